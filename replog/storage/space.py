@@ -140,12 +140,12 @@ class DirectorySpace:
         self._log = log
 
     def measure(self) -> Space | None:
-        """None if the filesystem does not report its size."""
+        """None if the filesystem does not report its size. It does not wait for an append."""
         found = disk_space(self._fs, self._directory)
         if found is None:
             return None
         free_bytes, capacity_bytes = found
-        newest, segments = self._snapshots.newest(), self._log().segments()
+        newest, segments = self._snapshots.newest(), self._log()._peek_segments()
         covered = newest.index if newest is not None else 0
         return Space(
             free_bytes=free_bytes,

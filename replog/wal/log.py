@@ -218,12 +218,18 @@ class Log:
     def segments(self) -> tuple[SegmentInfo, ...]:
         """The log's segments, oldest first."""
         with self._append_lock:
-            infos = [
-                SegmentInfo(s.path, s.first_sequence, s.next_sequence, s.end_offset, s.codec) for s in self._set.all()
-            ]
-            next_sequence, end_offset = self._append_position.place()
+            return self._peek_segments()
+
+    def _peek_segments(self) -> tuple[SegmentInfo, ...]:
+        """As `segments`, without waiting for an append, which holds its lock during a rollover.
+
+        No truncation may be running.
+        """
+        segments, (next_sequence, end_offset) = self._set.with_end()
+        infos = [SegmentInfo(s.path, s.first_sequence, s.next_sequence, s.end_offset, s.codec) for s in segments]
+        if next_sequence > infos[-1].first_sequence:  # otherwise the offset may still be the sealed segment's
             infos[-1] = infos[-1]._replace(next_sequence=next_sequence, end_offset=end_offset)
-            return tuple(infos)
+        return tuple(infos)
 
     # -- syncing --
 

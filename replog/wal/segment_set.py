@@ -70,6 +70,11 @@ class SegmentSet:
         with self._lock:
             return tuple(self._segments)
 
+    def with_end(self) -> tuple[tuple[Segment, ...], tuple[int, int]]:
+        """The result of `all`, and the log's next sequence and end offset at that moment."""
+        with self._lock:
+            return tuple(self._segments), self._end()
+
     # -- the list of segments --
 
     def add(self, segment: Segment) -> None:
