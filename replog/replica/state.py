@@ -107,7 +107,7 @@ class ReplicatedState:
         more, but only to recall its sessions.
         """
         core, held, index = self._core, self.quarantine.state_ahead, self.applier.applied_index
-        if core.committed_index < held:
+        if min(core.committed_index, core.persisted_index) < held:
             return False
         try:
             for _ in self._log.fetch(index + 1, held, 1 << 20):  # the sessions cannot be recalled in part
