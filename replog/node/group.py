@@ -334,6 +334,7 @@ class Group:
             if self.owner is not None:
                 steps.push_async_callback(self._write_final_snapshot, self.owner)
                 steps.push_async_callback(self.owner.snapshots.settle)
+                steps.push_async_callback(self.owner.writer.wait)  # an owner that has failed leaves its write running
             if self.scrubber is not None:
                 steps.push_async_callback(self.scrubber.stop)
 

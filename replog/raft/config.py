@@ -77,6 +77,12 @@ class CoreConfig:
 
     The node may have confirmed a leader's lease just before it crashed.
     """
+    async_appends: bool = False
+    """The driver takes further inputs and `Ready`s while appended entries are being synced.
+
+    An entry is then committed by a leader, and handed out for applying, only once it is `persisted`
+    on that node. The driver must observe `RaftCore.needs_barrier`, and detect a stalled disk.
+    """
 
     @classmethod
     def from_configs(cls, cluster: ClusterConfig, node: NodeConfig) -> CoreConfig:

@@ -60,7 +60,8 @@ class RaftCore:
     2. Call `ready`, and process the result in the order of its fields.
     3. Report completion with `persisted` and `applied`.
 
-    Only one write may be in progress, so call `persisted` before the next `ready`.
+    Call `persisted` before the next `ready`. With `CoreConfig.async_appends`, a write that has only
+    entries may still be in progress, unless the next `Ready` `needs_barrier`.
     """
 
     def __init__(
@@ -435,7 +436,7 @@ class RaftCore:
     # -- feedback from the driver -----------------------------------------------------------------
 
     def persisted(self, index: Index) -> None:
-        """Report that the last `Ready`'s write is durable, and the log is synced up to `index`."""
+        """Report that a `Ready`'s write is durable, and the log is synced up to `index`."""
         s = self._s
         log = s.log
         index = min(index, log.handed_index)  # ignore entries that were truncated meanwhile
@@ -542,6 +543,17 @@ class RaftCore:
             or s.hard_state_given.term != s.term
             or s.hard_state_given.vote != s.vote
         )
+
+    @property
+    def needs_barrier(self) -> bool:
+        """Whether all earlier writes must be reported as `persisted` before the next `ready`.
+
+        That `Ready` changes the term or the vote, or replaces entries. A report that came after it
+        could be mistaken for one about the new entries at the same indexes.
+        """
+        s = self._s
+        given = s.hard_state_given
+        return s.discard_from is not None or s.install is not None or (given.term, given.vote) != (s.term, s.vote)
 
     def ready(self) -> Ready:
         """Return all pending work, and clear it from the core."""

@@ -55,6 +55,7 @@ class Progress:
         "paused",
         "pending_snapshot",
         "removal_round",
+        "retry_at_tick",
         "state",
         "wants_commit",
         "window_bytes",
@@ -81,6 +82,8 @@ class Progress:
         """`State.ticks` when the last reply of this follower came."""
         self.writing_at_tick = active_at_tick
         """`State.ticks` when it last said that it is waiting for its disk."""
+        self.retry_at_tick = 0
+        """The earliest `State.ticks` at which a heartbeat reply may cause another probe."""
         self.commit_sent: Index = 0
         """The commit index that the last append carried."""
         self.commit_held: Index = 0
@@ -112,6 +115,7 @@ class Progress:
 
     def become_probe(self, next_index: Index | None = None) -> None:
         self.state = PROBE
+        self.retry_at_tick = 0
         self.next_index = max(self.match_index + 1, next_index or 0)
         self.paused = False
         self.pending_snapshot = 0

@@ -48,6 +48,9 @@ class Ready(Struct, frozen=True, kw_only=True):
 
     Call `RaftCore.persisted` after step 2, and `RaftCore.applied` after step 4. Either may produce
     more work.
+
+    With `CoreConfig.async_appends`, step 4 and later batches need not wait for a write that has
+    only `entries`. Step 3 then waits for the writes of earlier batches too.
     """
 
     messages_before_sync: tuple[CoreMessage, ...] = ()

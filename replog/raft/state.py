@@ -314,10 +314,11 @@ class State:
     def applicable_index(self) -> Index:
         """The last index that the next `Ready` may hand out for applying.
 
-        It must be committed, and either durable locally or written by that same `Ready`.
+        It must be committed, and either durable locally or written by that same `Ready`. The latter
+        is enough only if the driver waits for that write.
         """
         log = self.log
-        if log.persisted_index >= log.handed_index:
+        if log.persisted_index >= (log.committed_index if self.config.async_appends else log.handed_index):
             return log.committed_index
         return min(log.committed_index, max(log.persisted_index, self.applying_index))
 

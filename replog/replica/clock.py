@@ -6,7 +6,7 @@ nothing expires early.
 
 The clock stops while there is no working leader, because no lease, lock or session can be renewed
 then. A leader that is frozen, blocked on its disk or without a quorum keeps its role for a while,
-so it counts only the time in which it runs and hears from a quorum. Up to `grace_ms` of each such
+so it counts only the time in which it runs and can commit entries. Up to `grace_ms` of each such
 outage still counts.
 
 The time since the last entry is lost with the leader. So while a timer is pending, an idle leader
@@ -44,7 +44,7 @@ class Clock:
     def __init__(self, newest: Time, restored: Time = 0, *, grace_ms: int = _GRACE_MS_MIN) -> None:
         """`newest`: the time of the log's last entry. `restored`: that of the state."""
         self.is_stopped = False
-        """This node leads, but does not hear a quorum."""
+        """This node leads, but cannot commit."""
         self._grace_ms = grace_ms
         self._observed_ms = 0
         self._restored = restored

@@ -12,7 +12,7 @@ from msgspec import Struct
 from replog.raft.events import Event as CoreEvent
 from replog.replica.messages import Message
 from replog.statemachine import CommandError
-from replog.storage.changes import Change, RepairStep
+from replog.storage.changes import Change, LogWrite, RepairStep
 from replog.types import Index, NodeId, SnapshotMeta, SnapshotWriter
 
 _P = ParamSpec("_P")
@@ -71,8 +71,25 @@ class Send(Struct, frozen=True):
     messages: Sequence[Message]
 
 
+class Append(Struct):
+    """Write entries after those of earlier appends. The turn need not wait. An error is fatal."""
+
+    write: LogWrite
+    """It has only entries."""
+    last_index: Index
+    is_durable: bool = False
+    """The driver sets this after the sync. If it has resumed the turn by then, it runs another."""
+
+
+class AwaitAppends(Struct, frozen=True):
+    """Resume the turn once every `Append` is durable."""
+
+
 class Persist(Struct, frozen=True):
-    """Make `change` durable before resuming the turn. An error is fatal to the node."""
+    """Make `change` durable before resuming the turn. An error is fatal to the node.
+
+    An `AppliedMark` is only a hint, so the driver may store it later.
+    """
 
     change: Change
 
@@ -184,8 +201,8 @@ class Observe(Struct, frozen=True):
     applied_index: Index
 
 
-SlowEffect = Persist | DiskWork | RestoreState | KeepState
-"""The turn waits for these."""
-BackgroundEffect = TakeSnapshot | Flush | Compute | ReadAndSend
+SlowEffect = AwaitAppends | Persist | DiskWork | RestoreState | KeepState
+"""The turn waits for these. They are barriers: each begins only when every `Append` is durable."""
+BackgroundEffect = Append | TakeSnapshot | Flush | Compute | ReadAndSend
 """The turn only starts these."""
 Effect = SlowEffect | BackgroundEffect | WriteRecords | Send | Reply | Resolve | Fail | SetPeers | Observe

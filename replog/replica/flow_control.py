@@ -38,6 +38,34 @@ TURN_BYTES_MIN: Final = 64 * 1024
 """Below this, latency reflects only the fixed cost of an fsync."""
 
 
+class FollowerLatency:
+    """How long a follower takes to acknowledge entries, from the time when they were first sent.
+
+    Unlike the window's sample, it is not restarted by a retransmission. A probe is repeated while
+    the follower syncs it, which would make a slow disk look fast.
+    """
+
+    def __init__(self) -> None:
+        self._newest: tuple[Index, float] = (0, 0.0)
+        """The highest index that was sent, and when."""
+        self._awaited: tuple[Index, float] | None = None
+        self._last_seconds = 0.0
+
+    def sent(self, last_index: Index, now: float) -> None:
+        if last_index > self._newest[0]:
+            self._newest = last_index, now
+            self._awaited = self._awaited or self._newest
+
+    def acknowledged(self, match_index: Index, now: float) -> None:
+        if (awaited := self._awaited) and match_index >= awaited[0]:
+            self._last_seconds = now - awaited[1]
+            self._awaited = self._newest if self._newest[0] > match_index else None
+
+    def seconds(self, now: float) -> float:
+        """The last measurement, or the wait for the current one if that is already longer."""
+        return max(self._last_seconds, now - self._awaited[1] if self._awaited else 0.0)
+
+
 class SendWindow:
     """The send window for one follower during one term.
 
@@ -52,6 +80,7 @@ class SendWindow:
         self.bytes = min(WINDOW_BYTES_FIRST, bytes_max)
         self.acknowledgement_seconds = 0.0
         """Moving average of the time from sending to acknowledgement; 0 before the first."""
+        self.latency = FollowerLatency()
         self._shortest_seconds = float("inf")
         self._in_flight: deque[tuple[Index, int]] = deque(maxlen=messages_max + 1)
         """Unacknowledged appends, as (last index, cumulative bytes sent)."""
@@ -67,6 +96,7 @@ class SendWindow:
         """An append up to `last_index` left at `now` (seconds)."""
         if self._in_flight and last_index <= self._in_flight[-1][0]:
             self.lost()  # a retransmission
+        self.latency.sent(last_index, now)
         self._sent_bytes += size_bytes
         self._in_flight.append((last_index, self._sent_bytes))
         if not self._sample_index:
@@ -76,6 +106,7 @@ class SendWindow:
 
     def acknowledged(self, match_index: Index, now: float) -> bool:
         """Record an acknowledgement up to `match_index`. Returns whether the window changed."""
+        self.latency.acknowledged(match_index, now)
         in_flight = self._in_flight
         while in_flight and in_flight[0][0] <= match_index:
             self._delivered_bytes = in_flight.popleft()[1]

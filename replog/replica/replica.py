@@ -4,13 +4,15 @@ This is the only place that orders sending, syncing and applying. A turn feeds t
 core, and then processes each `Ready`::
 
     send messages that do not depend on the write    Send
-    write and sync                                   Persist
+    write and sync                                   Append or Persist
     send votes and acknowledgements                  Send
     apply committed entries                          Reply
     complete reads                                   Resolve
 
-`Replica.turn` is a generator of these effects. The driver executes each one before it requests the
-next, so no message can be sent before the sync that it depends on.
+`Replica.turn` is a generator of these effects, which the driver executes in order. A write that
+only adds entries is an `Append`, and may end during a later turn. Until then the messages that
+depend on it are held back, and the core neither counts its entries nor lets them be applied. Any
+other write is a barrier: the turn waits for all appends, and then for that write.
 
 A turn applies a bounded amount, so that heartbeats stay on time during a long replay. `has_work`
 says that another turn is due immediately.
@@ -32,7 +34,18 @@ from replog.replica.audit.trust import Use
 from replog.replica.clock import grace_ms
 from replog.replica.context import ReplicaContext
 from replog.replica.disk_space import SpaceGuard
-from replog.replica.effects import Effect, Fail, Fenced, MessageRejected, Observe, Persist, Resolve, Send
+from replog.replica.effects import (
+    Append,
+    AwaitAppends,
+    Effect,
+    Fail,
+    Fenced,
+    MessageRejected,
+    Observe,
+    Persist,
+    Resolve,
+    Send,
+)
 from replog.replica.inputs import Inputs
 from replog.replica.log.clock_records import ClockRecords
 from replog.replica.log.entries import Entries
@@ -103,6 +116,8 @@ class Replica:
         """The inputs of the current turn, until it reaches their proposals and other requests."""
         self._is_fence_reported = self._wants_commits = False
         self._grace_ticks = grace_ms(cluster) // cluster.tick_ms
+        self._commit_progress: tuple[Index, int] = (0, 0)
+        """The commit index, and the last tick at which it had risen or covered the whole log."""
 
         applied_index, memory = initial_applied_index(storage, application), Memory(meter)
         self.core = core = start_core(cluster, node, found, applied_index, draw_timeout)
@@ -139,6 +154,7 @@ class Replica:
         if agenda.before_inputs:
             yield from agenda.before_inputs.run(inputs)
         if admission.is_due:
+            yield from self._await_appends()  # no acknowledgement may be held while the identity changes
             yield from self.peers.settle(self.read_rounds.now_ticks)
         if admission.fence is None:
             self._observe(inputs)
@@ -178,24 +194,37 @@ class Replica:
     def _carry_out(self) -> Iterator[Effect]:
         """Process each `Ready` in field order, so that acknowledgements follow their write."""
         core, log, state, admission = self.core, self.log, self.state, self.admission
+        unsynced = log.unsynced
+        if unsynced:
+            yield from self._finish_appends()
         while core.has_ready():
+            if unsynced and (core.needs_barrier or admission.has_notes):
+                yield from self._await_appends()
             ready = core.ready()
-            write = log.prepare_write(ready)
+            write, write_end = log.prepare_write(ready), core.last_index
             if admission.recipients and ready.hard_state is None:
                 yield admission.send_claims()  # a new leader's must precede its appends
             if ready.messages_before_sync:
                 yield Send(log.attach(ready.messages_before_sync))
             if ready.snapshots_to_send:
                 yield from state.snapshots.start(ready.snapshots_to_send)
-            if write is not None:
+            if write is None:
+                pass
+            elif write.hard_state or write.install or write.discard_from is not None or admission.has_notes:
                 yield Persist(replace(write, notes=admission.take_notes()) if admission.has_notes else write)
                 if ready.snapshot is not None:
                     yield from state.installed(ready.snapshot)
-                core.persisted(core.last_index)
+                core.persisted(write_end)
+            else:
+                yield (append := Append(write, write_end))
+                if append.is_durable and not unsynced:
+                    core.persisted(write_end)
+                else:
+                    unsynced.append(append)
             if admission.recipients:
                 yield admission.send_claims()
-            if ready.messages_after_sync:
-                yield Send(log.attach(ready.messages_after_sync))
+            if messages := unsynced.hold(ready.messages_after_sync) if unsynced else ready.messages_after_sync:
+                yield Send(log.attach(messages))
             if ready.committed is not None:
                 state.applier.add(*ready.committed)
                 log.timeline.committed_index = ready.committed[1]
@@ -203,6 +232,20 @@ class Replica:
                 yield from state.reads.confirmed(ready.reads)
             if ready.events:
                 yield from self._on_events(ready.events)
+
+    def _finish_appends(self) -> Iterator[Effect]:
+        """Tell the core which appends have become durable, and send what has waited for them."""
+        unsynced = self.log.unsynced
+        if index := unsynced.pop_durable():
+            self.core.persisted(index)
+            if messages := unsynced.release(index, wants_commit=self._wants_commits):
+                yield Send(messages)
+
+    def _await_appends(self) -> Iterator[Effect]:
+        """Wait until all appends are durable, and finish them. The core may then have a `Ready`."""
+        if self.log.unsynced:
+            yield AwaitAppends()
+            yield from self._finish_appends()
 
     def _on_events(self, events: Sequence[Event]) -> Iterator[Effect]:
         yield Observe(events, self.applied_index)
@@ -292,9 +335,13 @@ class Replica:
         yield from self.rollout.tick(inputs.now_ticks)
         if self._proposals.held:
             yield from self._proposals.release()
-        # No lease can be renewed while commands are held back, so none may expire.
+        if core.committed_index != self._commit_progress[0] or core.committed_index == core.last_index:
+            self._commit_progress = core.committed_index, inputs.now_ticks
+        # No lease can be renewed while commands are held back or uncommitted, so none may expire.
         self.log.clock.is_stopped = core.is_leader and (
-            self._proposals.must_hold or not core.hears_quorum(self._grace_ticks)
+            self._proposals.must_hold
+            or not core.hears_quorum(self._grace_ticks)
+            or inputs.now_ticks - self._commit_progress[1] > self._grace_ticks
         )
         yield from self.peers.tick(inputs.now_ticks)
         yield from state.tick(inputs.now_ticks)
@@ -333,6 +380,9 @@ class Replica:
                     yield Fail(waiters, reason)
 
     def _run_after_writes(self, inputs: Inputs) -> Iterator[Effect]:
+        while self.log.unsynced:
+            yield from self._await_appends()
+            yield from self._carry_out()
         before = self.log.timeline.last_term, self.corruption.is_rebuilding
         yield from self._agenda.after_writes.run(inputs)
         yield from self._carry_out()
@@ -363,7 +413,7 @@ class Replica:
         Heartbeats rely only on durable state: the term was persisted before the election, and
         committed entries are on a majority's disks. A follower addresses its leader, or else the
         candidate that it is voting for. It rejects index 0, which promises nothing, and which a
-        leader can tell from the heartbeat reply of an idle follower.
+        leader can tell from the heartbeat reply of a follower that takes input.
         """
         core = self.core
         status = core.status()
@@ -415,6 +465,8 @@ class Replica:
             return False
         applier = self.state.applier
         if applier.unapplied_entries and not applier.is_stalled and self.state.quarantine.restore_error is None:
+            return True
+        if (unsynced := self.log.unsynced) and unsynced[0].is_durable:
             return True
         return True if self._agenda.after_writes else self.core.has_ready()
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from shutil import copyfileobj
 from typing import BinaryIO, NamedTuple
 
@@ -149,7 +150,7 @@ def start_core(
 ) -> RaftCore:
     """Create the core from the recovered state."""
     return RaftCore(
-        CoreConfig.from_configs(cluster, node),
+        replace(CoreConfig.from_configs(cluster, node), async_appends=True),
         draw_timeout=draw_timeout,
         hard_state=found.hard_state,
         membership=base_membership(cluster, found),

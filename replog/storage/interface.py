@@ -2,7 +2,8 @@
 
 All implementations pass the same test suite. Calls are synchronous and not concurrent: while
 `persist`, `compact` or `receive_chunk` runs in a thread, the node reads only the properties and,
-for a backup, a snapshot. A `DiskStorage` also has its snapshots read for peers in a thread.
+for a backup, a snapshot. A `DiskStorage` is also read while it appends, and has its snapshots read
+for peers in a thread. So only with a `DiskStorage` does a node keep working during a sync.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ from replog.kv import commands
 from replog.kv.store import KeyValueStore
 from replog.node.node import Node
 from replog.replica.application import Application, hooks
-from replog.replica.effects import Persist, Send
+from replog.replica.effects import Append, Persist, Send
 from replog.replica.inputs import Inputs
 from replog.replica.messages import Message
 from replog.replica.replica import Replica, ReplicaConfig
@@ -65,6 +65,9 @@ class _Member:
             for effect in self.replica.turn(inputs):
                 if isinstance(effect, Send):
                     sent += effect.messages
+                elif isinstance(effect, Append):
+                    persist_change(self.storage, effect.write)
+                    effect.is_durable = True
                 elif isinstance(effect, Persist):
                     persist_change(self.storage, effect.change)
             if not self.replica.has_work:

@@ -49,6 +49,7 @@ MET: dict[str, tuple[str, ...]] = {
     "lost-tails": ("blackouts", "partitions", "conflicts truncated"),
     "failing-disks": ("syncs failed", "storage failures", "crashes inside a write"),
     "full-disks": ("disks filled", "full disks", "snapshots failed", "snapshots installed"),
+    "slow-syncs": ("turns during a sync", "terms behind a sync", "crashes inside a write", "conflicts truncated"),
     "rotting-disks": ("rot", "logs split"),
     "corruption": ("files corrupted", "files corrupted during a repair", "logs split", "settled"),
     "fatal-corruption": ("files corrupted", "logs split"),

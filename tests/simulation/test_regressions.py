@@ -102,7 +102,7 @@ def single_voter_loses_its_first_write() -> None:
         node = simulator.add_node("n1")
 
         def lose_the_write() -> None:
-            node._storage.writing = None
+            node._storage.writing.clear()
             node.stop(power=True)
 
         node.crash_in_write = lose_the_write

@@ -1,21 +1,12 @@
-"""Detects a stalled disk while the owner waits for a write.
+"""Waits for the disk on behalf of the owner, and detects when it has stalled.
 
-The owner can serve no request during a write. So a node whose disk stalls transfers its leadership
-and redirects its callers.
+The owner works on during an append. It takes no input at a barrier, such as a vote or a compaction,
+or once a write has stalled. Only then are keepalives sent in place of heartbeats and their replies.
 
-Slow is relative. If all disks are slow, a new leader would be no faster, so a write counts as
-stalled only once it has taken an election timeout, and also far longer than it should:
-
-==================================  ================================================================
-The node                            compares the write with
-==================================  ================================================================
-leads, and a voter has the entries  the time until that voter acknowledged them
-leads, and a voter is idle          its own previous write to the log
-leads, and no voter is idle         nothing: their disks are as slow, or there are no other voters
-does not lead                       its own previous write to the log
-==================================  ================================================================
-
-A voter is idle if it answers heartbeats, which it cannot do during a write. After
+A node whose disk stalls transfers its leadership and redirects its callers. But slow is relative:
+if all disks are slow, a new leader would be no faster. So a write counts as stalled only once it
+has taken an election timeout, and also far longer than it should. A leader compares it with the
+time in which a voter acknowledges an append, and any other node with its own previous write. After
 `_WRITE_TIMEOUTS_MAX` election timeouts, every write has stalled.
 
 A write that finds the disk full is repeated until it succeeds, first with space from the reserve.
@@ -30,9 +21,10 @@ from typing import Final
 
 from replog.errors import DiskFull, NotLeader, Unavailable
 from replog.node.driver.inbox import Inbox
+from replog.node.driver.log_writer import LogWriter
 from replog.node.driver.persist_thread import Persister
 from replog.node.driver.waiters import fail
-from replog.raft.messages import AppendEntriesReply, HeartbeatReply
+from replog.raft.messages import HeartbeatReply
 from replog.replica.effects import DiskWork, Fail, Persist
 from replog.replica.messages import Message
 from replog.replica.replica import Replica
@@ -62,13 +54,19 @@ class DiskMonitor:
         replica: Replica,
         transport: PeerSender,
         persister: Persister,
+        writer: LogWriter,
         inbox: Inbox,
+        latency_of: Callable[[NodeId], float],
         on_failed: Callable[[Fail], None],
     ) -> None:
-        """`on_failed` fails callers or proposes their commands again."""
+        """`latency_of` returns the seconds in which a follower acknowledges, or 0 if unknown.
+
+        `on_failed` fails callers or proposes their commands again.
+        """
         self.stalls = False
         """The current write has stalled; callers are sent to other nodes."""
-        self.is_writing = False
+        self.is_blocking = False
+        """The owner is waiting in `run`, and takes no input."""
         self.full: DiskFull | None = None
         """Why the current write is waiting for space."""
         self.is_stopping = False
@@ -76,42 +74,70 @@ class DiskMonitor:
         self._replica = replica
         self._transport = transport
         self._persister = persister
+        self._writer = writer
         self._inbox = inbox
+        self._latency_of = latency_of
         self._fail = on_failed
         self._name = replica.config.node.node_id
         self._waited_ticks = 0
         """Ticks since the current write began. Ticks delivered together count as one: the loop was
         late, and the write may have ended long ago.
         """
-        self._next_warning_ticks = 0
-        self._next_keepalive_ticks = 0
-        self._idle_at: dict[NodeId, int] = {}
+        self._warned_ticks = 0
+        self._keepalive_ticks_left = 0
+        self._answered_at: dict[NodeId, int] = {}
         """The tick of the current write at which each follower last answered a heartbeat."""
-        self._acknowledged_at: dict[NodeId, int] = {}
-        """The tick of the current write at which each follower acknowledged its entries."""
         self._successor: NodeId | None = None
         """The node to which leadership was offered because of the stall."""
 
-    async def run(self, effect: Persist | DiskWork) -> None:
-        self.is_writing = True
-        self._waited_ticks = 0
-        self._idle_at, self._acknowledged_at = {}, {}
-        self._next_warning_ticks = max(1, 1000 // self._replica.config.cluster.tick_ms)
-        self._next_keepalive_ticks = 1 if self._replica.core.is_leader else self._replica.config.cluster.heartbeat_ticks
-        try:
-            if isinstance(effect, Persist):
-                await self._persister.persist(effect.change)
-            else:
-                await self._persister.in_thread(effect.work)
-        except DiskFull as error:
-            if not (isinstance(effect, Persist) and self._persister.can_resume):
-                raise
-            await self._wait_for_space(effect.change, error)
-        finally:
-            self.full = None
-            self.stalls = self.is_writing = False
+    @property
+    def must_block(self) -> bool:
+        """Whether the owner must wait in `run` before it takes another turn.
 
-    async def _wait_for_space(self, change: Change, error: DiskFull) -> None:
+        That silences a stalled leader, bounds the unsynced data, and keeps turns from reading a log
+        that is being reopened after a full disk.
+        """
+        writer = self._writer
+        return self.stalls or writer.error is not None or writer.queued_bytes > self._replica.config.node.turn_bytes_max
+
+    async def run(self, effect: Persist | DiskWork | None = None) -> None:
+        """Wait until all appends are durable, and then carry out `effect`."""
+        self.is_blocking = True
+        self._keepalive_ticks_left = 1 if self._replica.core.is_leader else self._replica.config.cluster.heartbeat_ticks
+        try:
+            await self._drain_writer()
+            if isinstance(effect, Persist):
+                try:
+                    await self._persister.persist(effect.change)
+                except DiskFull as error:
+                    await self._retry(effect.change, error)
+            elif effect is not None:
+                await self._persister.in_thread(effect.work)
+        finally:
+            self.on_write_ended()
+            self.stalls = self.is_blocking = False
+
+    async def _drain_writer(self) -> None:
+        writer = self._writer
+        while writer.is_busy:
+            writer.start()
+            await writer.wait()
+            if writer.error is not None:
+                assert writer.write is not None
+                await self._retry(writer.write, writer.error)
+                writer.synced()
+                self.on_write_ended()
+
+    def on_write_ended(self) -> None:
+        """The next write is timed from now on."""
+        self.full = None
+        self._waited_ticks = self._warned_ticks = 0
+        self._answered_at.clear()
+
+    async def _retry(self, change: Change, error: BaseException) -> None:
+        """Repeat a write until the disk has space for it. Any other `error` is raised."""
+        if not (isinstance(error, DiskFull) and self._persister.is_data_directory):
+            raise error
         text = f"{error}; retrying the write with the reserve, and then until there is space."
         self._replica.repairs.report(RepairKind.DISK_FULL, text)
         pause_seconds = _PAUSE_SECONDS_MIN
@@ -128,26 +154,23 @@ class DiskMonitor:
             pause_seconds = min(2 * pause_seconds, _PAUSE_SECONDS_MAX)
 
     def observe(self, messages: Sequence[Message]) -> None:
-        """Learn how fast the followers' disks are, from replies that arrive during a write."""
-        core = self._replica.core
+        """Note which followers could take over, from replies that arrive during a write."""
         for message in messages:
             if type(message) is HeartbeatReply:
-                self._idle_at[message.source] = self._waited_ticks
-            elif type(message) is AppendEntriesReply and message.match_index >= core.last_index > core.persisted_index:
-                self._acknowledged_at.setdefault(message.source, self._waited_ticks)
+                self._answered_at[message.source] = self._waited_ticks
 
     def on_tick(self) -> None:
         """Check the duration of the current write, if any.
 
-        Keepalives prevent an election meanwhile. Once the write has stalled, a leader's keepalives
-        stop, leadership is offered to a faster follower, and all callers are failed.
+        Once the write has stalled, a leader falls silent and offers its leadership to a faster
+        follower, and all callers are failed.
         """
-        if not self.is_writing:
+        if not (self.is_blocking or self._writer.is_busy):
             return
         elapsed = self._waited_ticks = self._waited_ticks + 1
         cluster = self._replica.config.cluster
-        if elapsed >= self._next_warning_ticks and self.full is None:
-            self._next_warning_ticks *= 2
+        if elapsed >= max(1000 // cluster.tick_ms, 2 * self._warned_ticks) and self.full is None:
+            self._warned_ticks = elapsed
             logger.warning(
                 "%s: a sync has taken %.1f s so far; check the disk", self._name, elapsed * cluster.tick_ms / 1000
             )
@@ -163,19 +186,20 @@ class DiskMonitor:
             self._send_away()
         # A stalled follower continues, because it cannot tell whether all disks have become slow.
         has_given_up = self.stalls and (core.is_leader or self._is_hopeless(elapsed))
-        if elapsed >= self._next_keepalive_ticks and not has_given_up:
-            self._next_keepalive_ticks = elapsed + cluster.heartbeat_ticks
+        self._keepalive_ticks_left -= 1
+        if self.is_blocking and self._keepalive_ticks_left <= 0 and not has_given_up:
+            self._keepalive_ticks_left = cluster.heartbeat_ticks
             self._transport.send(self._replica.keepalive())
 
     def _has_stalled(self, elapsed: int) -> bool:
-        """Decide by the table in the module's docstring."""
+        """Decide by the rule in the module's docstring."""
         if elapsed < self._replica.config.cluster.election_timeout_ticks_min:
             return False
         if self._is_hopeless(elapsed):
             return True
         if self._replica.core.is_leader:
             return bool(self._faster_voters(elapsed))
-        return elapsed >= _SLOWER_FACTOR * self._previous_write_ticks()
+        return self._is_far_longer(elapsed, self._persister.log_write_seconds)
 
     def _is_hopeless(self, elapsed: int) -> bool:
         """Whether the write is not worth waiting for, however slow the other disks are."""
@@ -183,17 +207,17 @@ class DiskMonitor:
         return self.full is not None or elapsed >= _WRITE_TIMEOUTS_MAX * timeout_ticks
 
     def _faster_voters(self, elapsed: int) -> list[NodeId]:
-        """The idle voters that would have finished the current write long ago."""
+        """The responsive voters that would have finished the current write long ago."""
         recently = elapsed - self._replica.config.cluster.election_timeout_ticks_min // 2
         return [
             node
             for node in self._replica.core.membership.voters
-            if self._idle_at.get(node, -1) >= recently
-            and elapsed >= _SLOWER_FACTOR * self._acknowledged_at.get(node, self._previous_write_ticks())
+            if self._answered_at.get(node, -1) >= recently
+            and self._is_far_longer(elapsed, self._latency_of(node) or self._persister.log_write_seconds)
         ]
 
-    def _previous_write_ticks(self) -> float:
-        return self._persister.log_write_seconds * 1000 / self._replica.config.cluster.tick_ms
+    def _is_far_longer(self, elapsed: int, seconds: float) -> bool:
+        return elapsed * self._replica.config.cluster.tick_ms / 1000 >= _SLOWER_FACTOR * seconds
 
     def _send_away(self) -> None:
         """Fail all callers.

@@ -1,7 +1,7 @@
 """The owner's input queue, filled by the transport, the services and the application.
 
-It fills while the owner syncs, and the next turn writes all of it with one sync. This is group
-commit, without a timer. All calls are on the loop, so it needs no lock.
+Proposals collect here while the log is being synced, and the next write takes all of them. This is
+group commit, without a timer. All calls are on the loop, so it needs no lock.
 """
 
 from __future__ import annotations
@@ -12,6 +12,8 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 from itertools import accumulate
 from typing import Final
+
+from msgspec.structs import replace
 
 from replog.client.futures import make_ahead
 from replog.config import MIB
@@ -52,6 +54,12 @@ class Inbox:
         self.turn_bytes_max = turn_bytes_max
         """The owner lowers this if the disk is slow."""
         self._grouped = 0
+        self.holds_proposals = False
+        """A write is running, so turns take everything but proposals.
+
+        The leader could not commit them before its next write anyway, and one batch costs every
+        node much less than many small ones.
+        """
         self.has_rest = False
         """The last turn has left proposals behind. All other inputs call `wake`."""
         self.waiter: asyncio.Future[None] | None = None
@@ -86,7 +94,7 @@ class Inbox:
         payloads.append(command)
         if len(payloads) + self._grouped >= self._proposals_max:
             self.command_bytes_max = -1
-        if self.waiter is not None:
+        if self.waiter is not None and not self.holds_proposals:
             self.wake()
         return future
 
@@ -96,7 +104,7 @@ class Inbox:
         self._grouped += len(payloads)
         if self.is_full:
             self.command_bytes_max = -1
-        if self.waiter is not None:
+        if self.waiter is not None and not self.holds_proposals:
             self.wake()
 
     def wake(self) -> None:
@@ -114,7 +122,7 @@ class Inbox:
 
     def wait(self) -> asyncio.Future[None] | None:
         """A future that resolves when input arrives, or None if there is some already."""
-        if self.inputs:
+        if replace(self.inputs, payloads=[], waiters=[], groups=[]) if self.holds_proposals else self.inputs:
             return None
         if self._callers:
             make_ahead(self._spare, self._callers)
@@ -129,6 +137,10 @@ class Inbox:
         self.inputs = rest = Inputs()
         self.has_rest = False
         if not (taken.payloads or taken.groups):
+            return taken
+        if self.holds_proposals:
+            rest.payloads, rest.waiters, rest.groups = taken.payloads, taken.waiters, taken.groups
+            taken.payloads, taken.waiters, taken.groups = [], [], []
             return taken
         if sum(map(len, taken.payloads)) > self.turn_bytes_max:
             count = _fitting(map(len, taken.payloads), self.turn_bytes_max)

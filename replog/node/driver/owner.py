@@ -17,6 +17,7 @@ from replog.errors import Busy, NodeStopped, NotLeader, OutcomeUnknown, StateCor
 from replog.node.driver.commit_waiters import CommitWaiters
 from replog.node.driver.disk_monitor import DiskMonitor
 from replog.node.driver.inbox import Inbox
+from replog.node.driver.log_writer import LogWriter
 from replog.node.driver.persist_thread import Persister
 from replog.node.driver.snapshot_threads import SnapshotThreads
 from replog.node.driver.ticker import Ticker
@@ -26,6 +27,8 @@ from replog.node.gate import Gate
 from replog.raft.messages import AppendEntries, AppendEntriesReply, Heartbeat, HeartbeatReply
 from replog.replica.disk_state import invalidate_state
 from replog.replica.effects import (
+    Append,
+    AwaitAppends,
     Compute,
     DiskWork,
     Effect,
@@ -37,6 +40,7 @@ from replog.replica.effects import (
     ReadAndSend,
     Reply,
     Resolve,
+    RestoreState,
     Send,
     SetPeers,
     SlowEffect,
@@ -49,6 +53,7 @@ from replog.replica.inputs import Inputs
 from replog.replica.messages import Message
 from replog.replica.pending import Interrupted
 from replog.replica.replica import Replica
+from replog.storage.changes import AppliedMark
 from replog.text.loggers import named_logger
 from replog.transport.interface import PeerSender
 from replog.types import NodeId
@@ -102,7 +107,8 @@ class Owner:
         """Handles single commands that were interrupted by a leader change."""
         self._stopping = False
         self._name = replica.config.node.node_id
-        self.disk = DiskMonitor(replica, transport, persister, inbox, self._fail)
+        self.writer = LogWriter(persister, self._on_write_ended)
+        self.disk = DiskMonitor(replica, transport, persister, self.writer, inbox, self._latency_of, self._fail)
         self.has_ended = False
         """The inbox is no longer drained. Set before callers are failed, so that an immediate retry
         is refused.
@@ -121,7 +127,7 @@ class Owner:
         self._effect: Effect | None = None
         """The effect that is being carried out."""
         self._slow: SlowEffect | None = None
-        """A slow effect of an inline turn, left for `run`."""
+        """The slow effect at which the current turn waits. An inline turn leaves it for `run`."""
         self._is_idle = False
         """`run` is waiting for the inbox, and no turn is in progress."""
         self._queued_records = replica.state.records.queued
@@ -140,7 +146,7 @@ class Owner:
         if is_alone and type(first) in _OF_ROUNDS and self._step(self.replica.read_rounds.receive, first):
             return
         self.windows.received(messages, self.ticker.clock)
-        if self.disk.is_writing:
+        if self.writer.is_busy or self.disk.is_blocking:
             self.disk.observe(messages)
         self.inbox.inputs.messages += messages
         for message in messages:
@@ -194,6 +200,23 @@ class Owner:
         self.disk.on_tick()
         self.gate.poll()
 
+    def _on_write_ended(self) -> None:
+        if self.has_ended:
+            return
+        self.disk.on_write_ended()
+        inbox = self.inbox
+        inbox.holds_proposals = False
+        if not (inbox.inputs.payloads or inbox.inputs.groups):  # otherwise the next turn adds them first
+            self.writer.start()
+        if self._is_idle and inbox.waiter is not None and not self.disk.must_block:
+            self._turn_inline()
+        else:
+            inbox.wake()
+
+    def _latency_of(self, follower: NodeId) -> float:
+        window = self.windows.by_node.get(follower)
+        return window.latency.seconds(self.ticker.clock()) if window is not None else 0.0
+
     def _limit_turns(self, size_bytes: int, seconds: float) -> None:
         self._turn_size.measured(size_bytes, seconds)
         self.inbox.turn_bytes_max = self._turn_size.bytes
@@ -223,11 +246,17 @@ class Owner:
                     await asyncio.sleep(0)
                 if self.failure is not None:
                     break  # an inline turn has failed
-                slow = self._begin_turn() if self._slow is None else self._slow
-                while slow is not None:
-                    await self._carry_out_slowly(slow)
-                    slow = self._run_effects()
-                self._slow = None
+                if self._slow is None:
+                    if self.disk.must_block:
+                        await self.disk.run()
+                    self._slow = self._begin_turn(inbox.drain())
+                if self._slow is not None:
+                    await self._finish_turn()
+            if self.failure is None and replica.log.unsynced:
+                # A last turn sends the acknowledgements and results that wait for these appends.
+                await self.disk.run()
+                self._slow = self._begin_turn(Inputs())
+                await self._finish_turn()
         except Exception as error:  # noqa: BLE001 - fail-stop: the node's promises are in doubt
             self.failure = error
         finally:
@@ -263,17 +292,17 @@ class Owner:
         """
         self._is_idle = False
         try:
-            self._slow = self._begin_turn()
+            self._slow = self._begin_turn(self.inbox.drain())
         except Exception as error:  # noqa: BLE001 - as in `run`, which ends now
             self.failure = error
-        if self._slow is not None or self.failure is not None or self.replica.has_work or self.inbox.has_rest:
+        is_due = self._slow is not None or self.failure is not None or self.replica.has_work or self.inbox.has_rest
+        if is_due or (self.writer.is_busy and self.disk.must_block):
             self.inbox.wake()
         else:
             self._is_idle = True
 
-    def _begin_turn(self) -> SlowEffect | None:
-        """Drain the inbox into a new turn, and proceed as in `_run_effects`."""
-        inputs = self.inbox.drain()
+    def _begin_turn(self, inputs: Inputs) -> SlowEffect | None:
+        """Start a new turn, and proceed as in `_run_effects`."""
         inputs.now_ticks, inputs.now_ms = self.ticker.now()
         if self.windows.changed:
             inputs.windows = self.windows.take_changed()
@@ -285,7 +314,7 @@ class Owner:
 
     def _run_effects(self) -> SlowEffect | None:
         """Carry out effects up to the next slow one, and return it; None at the end of the turn."""
-        queued = self._queued_records
+        queued, writer = self._queued_records, self.writer
         for effect in self._effects:
             self._effect = effect
             if queued:
@@ -293,21 +322,27 @@ class Owner:
             if type(effect) is Send:
                 self._transport.send(effect.messages)
                 self.windows.sent(effect.messages, self.ticker.clock)
-            elif type(effect) is Persist:
-                if not self.persister.persist_inline(effect.change):
-                    return effect
+            elif type(effect) is Append:
+                if not writer.is_busy and self.persister.persist_inline(effect.write):
+                    effect.is_durable = True
+                else:
+                    writer.add(effect)
+                    if not self.persister.is_data_directory:
+                        return AwaitAppends()  # `Storage` allows no other call during a write
             elif type(effect) is Reply:
                 (set_results if effect.are_bytes else resolve)(effect.waiters, effect.results)
             elif type(effect) is Resolve:
                 answer(effect.waiters, effect.value)
-            elif type(effect) is DiskWork and self.persister.is_inline():
-                effect.work()
             elif isinstance(effect, SlowEffect):
-                return effect
+                if not self._carry_out_inline(effect):
+                    return effect
             else:
                 self._carry_out(effect)
         if queued:
             self.replica.state.records.write()
+        if writer.is_busy:
+            writer.start()
+            self.inbox.holds_proposals = True
         self.inbox.admit(self._entry_bytes_max if self.replica.core.is_leader else -1)
         if self.after_turn is not None:
             self.after_turn()
@@ -315,17 +350,40 @@ class Owner:
             self.check_long_polls()
         return None
 
+    def _carry_out_inline(self, effect: SlowEffect) -> bool:
+        """Carry out `effect` if that needs no waiting. Returns whether it did."""
+        match effect:
+            case Persist(AppliedMark() as mark) if self.writer.is_busy:
+                self.writer.add_mark(mark)
+                return True
+            case _ if self.writer.is_busy:
+                return False
+            case Persist(change):
+                return self.persister.persist_inline(change)
+            case DiskWork(work) if self.persister.is_inline():
+                work()
+                return True
+            case _:
+                return isinstance(effect, AwaitAppends)
+
+    async def _finish_turn(self) -> None:
+        while self._slow is not None:
+            await self._carry_out_slowly(self._slow)
+            self._slow = self._run_effects()
+
     async def _carry_out_slowly(self, effect: SlowEffect) -> None:
         if isinstance(effect, Persist | DiskWork):
             await self.disk.run(effect)
-        elif isinstance(effect, KeepState):
+            return
+        await self.disk.run()
+        if isinstance(effect, KeepState):
             await self.snapshots.keep(effect)
-        else:
+        elif isinstance(effect, RestoreState):
             await self.snapshots.restore(effect.meta)
             self.after_restore()
 
     def stop(self) -> None:
-        """Make `run` end after the current turn."""
+        """Make `run` end after the current turn and its writes."""
         self._stopping = self.disk.is_stopping = True
         self.inbox.wake()
 

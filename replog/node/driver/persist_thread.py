@@ -1,6 +1,6 @@
 """Chooses where to write and fsync: inline on the loop, or in a thread.
 
-A thread lets the loop receive meanwhile, but the handoff takes longer than a sync on a fast disk,
+A thread lets the node work meanwhile, but the handoff takes longer than a sync on a fast disk,
 and under load the thread also waits for the GIL. So it is used for slow disks and very large
 writes.
 
@@ -101,9 +101,19 @@ class Persister:
             return False  # the thread gets the same error, and its caller can wait for space
         return True
 
+    def start_append(self, write: LogWrite, mark: AppliedMark | None) -> asyncio.Future[float]:
+        """Store `mark` and any entries in the thread. The result is for `measured`."""
+        self.persists += bool(write.frames)
+        return self._loop.run_in_executor(self._thread, self._append, write, mark)
+
+    def _append(self, write: LogWrite, mark: AppliedMark | None) -> float:
+        if mark is not None:
+            persist_change(self._storage, mark)
+        return self._timed(write) if write.frames else 0.0
+
     @property
-    def can_resume(self) -> bool:
-        """Whether the storage lets a write be repeated after `DiskFull`."""
+    def is_data_directory(self) -> bool:
+        """Whether the storage can be read during a write, and can repeat one after `DiskFull`."""
         return self._directory is not None
 
     async def resume(self, change: Change) -> None:

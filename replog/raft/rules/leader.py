@@ -69,6 +69,8 @@ def on_persisted(state: State) -> None:
     """The leader's own durable index advanced. It counts like any other voter's."""
     if maybe_commit(state):
         after_commit(state)
+    if state.transfer_target in state.peers and state.config.async_appends:
+        transfer.on_match(state, state.peers[state.transfer_target])
 
 
 def tick(state: State) -> None:
@@ -76,7 +78,7 @@ def tick(state: State) -> None:
     if config.check_quorum and not quorum_is_active(state, or_writing=True):
         step_down(state, state.term, None, QUORUM_LOST)
         return
-    if state.log.handed_index > state.log.persisted_index:
+    if state.log.handed_index > state.log.persisted_index and not config.async_appends:
         state.persist_waiting_ticks += 1
         if on_stalled_disk(state):
             return
@@ -189,6 +191,11 @@ def on_heartbeat_reply(state: State, message: HeartbeatReply) -> None:
         transfer.on_match(state, peer)
     elif peer.match_index == state.log.last_index and peer.state is REPLICATE:
         return  # fully caught up
+    if state.config.async_appends:
+        # A follower answers every read round during its sync, which is no sign of a lost message.
+        if state.ticks < peer.retry_at_tick:
+            return
+        peer.retry_at_tick = state.ticks + (state.config.heartbeat_ticks + 1) // 2
     wanted = min(state.log.last_index, peer.last_wanted)
     if peer.state is PROBE and peer.paused:
         peer.paused = False  # the probe or its reply may have been lost

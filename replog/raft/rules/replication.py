@@ -257,6 +257,10 @@ def maybe_commit(state: State) -> bool:
         if state.node_id in membership.voters_outgoing:
             match.append(persisted)
         index = min(index, majority_index(match))
+    if persisted < index < INDEX_MAX and state.config.async_appends:
+        # Raft would allow a quorum of followers alone. But the repair of a corrupt log relies on a
+        # leader's disk having all that it has committed (`replog.replica.repair.rebuild`).
+        index = persisted
     if index <= log.committed_index or index == INDEX_MAX or log.term_at(index) != state.term:
         return False
     return state.commit_to(index)

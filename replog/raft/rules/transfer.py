@@ -78,6 +78,8 @@ def on_match(state: State, peer: Progress) -> None:
     """
     if state.transfer_target != peer.node or peer.match_index != state.log.last_index:
         return
+    if state.config.async_appends and state.log.persisted_index < state.log.last_index:
+        return  # this leader is about to commit those entries, and can still answer their callers
     state.timeout_now_sent = True
     state.before_sync.append(TimeoutNow(source=state.node_id, target=peer.node, term=state.term))
 

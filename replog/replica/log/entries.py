@@ -16,6 +16,7 @@ from replog.raft.ready import EntriesToWrite, Ready
 from replog.replica.clock import Clock, grace_ms
 from replog.replica.log.entry_cache import EntryCache
 from replog.replica.log.timeline import LogTimeline
+from replog.replica.log.unsynced import UnsyncedAppends
 from replog.replica.messages import Message
 from replog.storage.batches import join
 from replog.storage.changes import LogWrite
@@ -57,6 +58,7 @@ class Entries(EntrySource):
         """The cluster time at the end of the log, when it was opened."""
         self.clock = Clock(self.recovered_time, state_time, grace_ms=grace_ms(cluster))
         self.timeline = LogTimeline(storage)
+        self.unsynced = UnsyncedAppends()
         self._append_bytes_max = config.append_bytes_max
         self._cache = EntryCache(config.cache_bytes)
         self.is_too_full = False
@@ -179,19 +181,24 @@ class Entries(EntrySource):
         A state machine may keep the cache's payload objects, so memory corruption in its state may
         affect them too.
         """
-        self._cache.evict(self.storage.last_index, 0)
+        self._cache.evict(self._durable_index, 0)
 
     def release(self, upto: Index) -> None:
         """Shrink the cache, because no entries up to `upto` are known to be needed.
 
         Reusing recently freed memory is much faster than touching new pages.
         """
-        self._cache.evict(min(upto, self.storage.last_index), _UNNEEDED_BYTES_MAX)
+        self._cache.evict(min(upto, self._durable_index), _UNNEEDED_BYTES_MAX)
 
     def evict(self) -> None:
         """Enforce the cache's limit. Only persisted entries are evicted, applied or not."""
-        self.is_too_full = False
-        self._cache.evict(self.storage.last_index)
+        self.is_too_full = bool(self.unsynced)  # those can be evicted only in a later turn
+        self._cache.evict(self._durable_index)
+
+    @property
+    def _durable_index(self) -> Index:
+        """The storage's last index may include entries whose sync is running, or has failed."""
+        return self.unsynced.first_index - 1 if self.unsynced else self.storage.last_index
 
 
 def split(frames: EntryFrames, bytes_max: int) -> Iterator[EntryFrames]:

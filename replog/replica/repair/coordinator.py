@@ -227,7 +227,7 @@ class CorruptionRepair:
     def _has_led_last_term(self, led_term: Term) -> bool:
         """Whether the log has every entry that was committed up to the term of its last one.
 
-        A leader syncs its entries before it reads their acknowledgements, so that survives a crash.
+        A leader commits only entries that it has synced itself, so that survives a crash.
         """
         core = self._core
         return 0 < led_term == core.last_entry.term and not core.may_have_lost_entries

@@ -14,7 +14,7 @@ from replog.replica.apply import Applier
 from replog.replica.audit.quarantine import Quarantine
 from replog.replica.audit.trust import StateTrust, Use
 from replog.replica.context import ReplicaContext
-from replog.replica.effects import Effect, Fail, Flush, Resolve, TakeSnapshot, Waiter, on_disk
+from replog.replica.effects import AwaitAppends, Effect, Fail, Flush, Resolve, TakeSnapshot, Waiter, on_disk
 from replog.replica.messages import SnapshotRequest, StateReport
 from replog.replica.snapshots.transfer import SnapshotProgress, SnapshotStreams
 from replog.types import INDEX_MAX, Index, NodeId, SnapshotMeta, SnapshotWriter
@@ -376,6 +376,7 @@ class Snapshots:
         if error is None and self._is_useful(meta.index, is_full=not meta.is_checkpoint):
             self.meta = meta
             self.taken += 1
+            yield AwaitAppends()  # the storage cannot measure its log during a write
             yield from self._compact(meta, self._trailing_index())
         yield from self._answer_waiters(error)
         if self._installs or self._requests:

@@ -1,7 +1,7 @@
 """Mutants: bugs that are planted to test the properties. Each breaks one rule, and must be found.
 
-`core`, `failover`, `replica`, `log` and `repair` list them. `planting` injects one, `kills` defines
-the runs that detect it, and `detection` checks that they still do.
+`core`, `failover`, `replica`, `appends`, `log` and `repair` list them. `planting` injects one,
+`kills` defines the runs that detect it, and `detection` checks that they still do.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from replog.deprecated.imports import old_names
+from replog.testing.mutants.appends import APPENDS
 from replog.testing.mutants.core import CORE
 from replog.testing.mutants.detection import detect
 from replog.testing.mutants.failover import FAILOVER, SETTINGS
@@ -17,7 +18,7 @@ from replog.testing.mutants.planting import CannotPlant, Edit, Mutant, edited, p
 from replog.testing.mutants.repair import REPAIR
 from replog.testing.mutants.replica import OWNER, READS, SESSIONS, VERSIONS
 
-ALL: tuple[Mutant, ...] = (*CORE, *FAILOVER, *SESSIONS, *READS, *VERSIONS, *SETTINGS, *OWNER, *LOG, *REPAIR)
+ALL: tuple[Mutant, ...] = (*CORE, *FAILOVER, *SESSIONS, *READS, *VERSIONS, *SETTINGS, *OWNER, *APPENDS, *LOG, *REPAIR)
 
 __all__ = ["ALL", "CannotPlant", "Edit", "Mutant", "detect", "edited", "planted"]
 

@@ -70,8 +70,7 @@ def new_leader_serves_a_read_before_it_commits() -> None:
 def one_acknowledgement_comes_before_the_leaders_own_sync() -> None:
     """The leader's disk is still writing entry 2 when the first follower acknowledges it.
 
-    So it is durable on one disk of three. The simulator never shows this to the core, because a
-    replica takes no message while it writes. Another owner of the core may.
+    So it is durable on one disk of three.
     """
     play(
         """

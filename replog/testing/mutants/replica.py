@@ -94,6 +94,8 @@ def replaced_leader_returns_during_a_slow_sync(simulator: Simulator, old: Simula
     """The first messages that the old leader gets from the new one are keepalives."""
     new = _replace_leader(simulator, old)
     new.sync_us_max = 1000 * SECOND
+    assert new.replica is not None
+    new.replica.admission.has_notes = True  # this makes the write a barrier
     new.propose_group([b"3 put k c"])
     simulator.seconds(0.02)
     simulator.reconnect()

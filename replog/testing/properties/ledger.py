@@ -186,11 +186,15 @@ class Ledger:
         record.log.replaced, record.log.durable_last = replaced, min(durable_last, index)
 
     def end_write(self, record: NodeRecord, write: Write) -> None:
-        if record.writing_state is not None:
-            record.durable_state, record.writing_state = record.writing_state, None
+        """`write` is durable. It may merge several appends, and later writes may have begun."""
+        if write.hard_state is not None:
+            record.durable_state, record.writing_state = write.hard_state, None
         if write.install is not None:
             record.snapshot_index = max(record.snapshot_index, write.install.index)
-        record.log.settle()
+        if write.install is not None or write.discard_from is not None:
+            record.log.settle()
+        elif write.frames and not record.log.replaced:
+            record.log.durable_last = write.frames[-1].last_index
 
     def recovered(self, record: NodeRecord, found: Recovered, frames: Sequence[EntryFrames]) -> LogMirror:
         """The log that a restart found on the disk. The caller compares it with the record."""

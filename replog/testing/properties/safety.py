@@ -83,6 +83,7 @@ class Monitor:
             self._monotonic_apply(record, replica, record.applied_index, applied)
             self._agreed_version(record, replica, applied)
             record.applied_index = applied
+        self._durable_locally(record, replica)
         self._monotonic_reads(record, replica)
         record.supported_version = replica.peers.announcer.supported_version()
 
@@ -260,10 +261,8 @@ class Monitor:
         kind = type(message)
         if kind in _WITHOUT_PROMISE:
             return
-        if isinstance(message, AppendEntriesReply) and message.rejected_prev_index == message.last_index == 0:
-            return  # a keepalive repeats its receiver's term, and affects only timers
         state = record.durable_state
-        if state.term < message.term:
+        if state.term < message.term and not self._echoes_term(message):
             self._broken(
                 "S8", f"{record.node} sends {kind.__name__} of term {message.term}, its disk knows term {state.term}"
             )
@@ -277,6 +276,21 @@ class Monitor:
             vote = record.node if kind is VoteRequest else message.target
             if state.term == message.term and state.vote != vote:
                 self._broken("S8", f"{record.node} votes for {vote} in term {state.term}, its disk has {state.vote}")
+
+    def _echoes_term(self, message: Message) -> bool:
+        """Whether `message` says nothing but a term that its receiver has on its own disk.
+
+        That is how a voter keeps its candidate waiting while it writes that term.
+        """
+        is_empty = isinstance(message, AppendEntriesReply) and message.rejected_prev_index == message.last_index == 0
+        return is_empty and self.ledger.records[message.target].durable_state.term >= message.term
+
+    def _durable_locally(self, record: NodeRecord, replica: Replica) -> None:
+        """S8: a node neither applies an entry nor counts it as persisted before its disk has it."""
+        synced = max(record.log.durable_last, record.snapshot_index)
+        for verb, index in (("applies", replica.applied_index), ("counts on", replica.core.persisted_index)):
+            if index > synced:
+                self._broken("S8", f"{record.node} {verb} {index}, its disk has synced up to {synced}")
 
     def on_acknowledged(self, record: NodeRecord, core: RaftCore, reply: AppendEntriesReply) -> None:
         """S9: match_index is true, and never goes back in a term. next_index is above it.

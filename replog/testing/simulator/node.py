@@ -17,6 +17,7 @@ from contextlib import suppress
 from contextvars import Context
 from dataclasses import replace
 from functools import partial
+from itertools import takewhile
 from random import Random
 from typing import Any, Protocol, cast
 
@@ -29,7 +30,7 @@ from replog.raft import RaftCore
 from replog.raft.messages import AppendEntriesReply
 from replog.raft.rules.read_index import lease_is_valid
 from replog.replica.application import Application
-from replog.replica.effects import Effect, Observe, Persist, RestoreState, TakeSnapshot
+from replog.replica.effects import Append, AwaitAppends, Effect, Observe, Persist, RestoreState, TakeSnapshot
 from replog.replica.inputs import Inputs
 from replog.replica.messages import Message
 from replog.replica.replica import Replica, ReplicaConfig
@@ -102,13 +103,17 @@ async def _inline(work: Callable[..., object], *arguments: Any) -> None:
     work(*arguments)
 
 
+def _is_append(write: Write) -> bool:
+    return bool(write.frames) and write == Write(frames=write.frames, will_be_read=write.will_be_read)
+
+
 class _ObservedStorage:
     """The storage of one process. It records in the ledger what has become durable."""
 
     def __init__(self, node: SimulatedNode, storage: Storage) -> None:
         self._node, self._storage = node, storage
-        self.writing: Write | None = None
-        """Requested by the replica, and not durable yet."""
+        self.writing: list[Write] = []
+        """Requested by the replica, and not durable yet, oldest first."""
         self.snapshots: list[TakeSnapshot] = []
         """Likewise."""
 
@@ -124,7 +129,13 @@ class _ObservedStorage:
         except DiskFull:
             world.coverage.add("full disks")
             raise
-        self.writing = None
+        if _is_append(write):
+            end = write.frames[-1].last_index
+            self.writing = [each for each in self.writing if not _is_append(each) or each.frames[-1].last_index > end]
+        elif write.applied is not None:  # it supersedes the marks that were still queued
+            self.writing = [each for each in self.writing if each.applied is None]
+        else:
+            self.writing = []
         world.ledger.end_write(node.record, write)
         if write.discard_from is not None:
             world.coverage.add("conflicts truncated")
@@ -149,7 +160,9 @@ class _ObservedStorage:
     def in_flight(self) -> list[Callable[[], object]]:
         """The writes that a crash would interrupt, unobserved."""
         storage = self._storage
-        jobs: list[Callable[[], object]] = [partial(storage.persist, self.writing)] if self.writing is not None else []
+        appended = [frames for write in takewhile(_is_append, self.writing) for frames in write.frames]
+        writes = [Write(frames=appended)] if appended else self.writing[:1]
+        jobs: list[Callable[[], object]] = [partial(storage.persist, write) for write in writes]
         return jobs + [partial(storage.write_snapshot, each.meta, each.writer) for each in self.snapshots]
 
 
@@ -193,7 +206,7 @@ class SimulatedNode:
     @property
     def busy(self) -> bool:
         """Whether a write is in flight."""
-        return self.up and self._storage.writing is not None
+        return self.up and bool(self._storage.writing)
 
     # --- The process
 
@@ -302,7 +315,7 @@ class SimulatedNode:
     def _owner_ended(self, _: asyncio.Task[None]) -> None:
         """After a storage failure the process exits. Any other failure ends the run, in `stop`."""
         error = self._owner.failure or AssertionError(f"the owner of {self.node} ended without a failure")
-        self._owner.failure, self._storage.writing = error, None
+        self._owner.failure, self._storage.writing = error, []
         self.stop(power=False)
         if isinstance(error, StorageError):
             self.world.coverage.add("full disks" if isinstance(error, DiskFull) else "storage failures")
@@ -316,12 +329,20 @@ class SimulatedNode:
         replies = [message for message in inputs.messages if type(message) is AppendEntriesReply]
         applied_index = record.applied_index
         record.turn_began_ms = world.clock.now_us / MILLISECOND * (1 + world.faults.drift)
+        if self.busy:
+            world.coverage.add("turns during a sync")
         with world.clock.aborting(AssertionError):
             if self._uses_leases and lease_is_valid(replica.core._s, inputs.now_ticks):
                 world.properties.on_lease(self.node, replica.core.term)
             for effect in Replica.turn(replica, inputs):
-                if type(effect) is Persist:
+                if type(effect) is Append:
+                    self._begin_write(replica, as_write(effect.write))
+                elif type(effect) is Persist:
                     self._begin_write(replica, as_write(effect.change))
+                elif type(effect) is AwaitAppends and replica.core.needs_barrier:
+                    is_truncation = replica.core._s.discard_from is not None
+                    world.coverage.add("truncations behind a sync" if is_truncation else "terms behind a sync")
+                    self._crash_if_due()
                 elif type(effect) is TakeSnapshot:
                     self._storage.snapshots.append(effect)
                 elif type(effect) is Observe:
@@ -346,7 +367,10 @@ class SimulatedNode:
 
     def _begin_write(self, replica: Replica, write: Write) -> None:
         self.world.properties.write(self.record, replica, write)
-        self._storage.writing = write
+        self._storage.writing.append(write)
+        self._crash_if_due()
+
+    def _crash_if_due(self) -> None:
         if self.crash_in_write is not None:
             crash, self.crash_in_write = self.crash_in_write, None
             crash()

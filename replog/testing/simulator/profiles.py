@@ -138,6 +138,18 @@ DIRECTED: Final[dict[str, FaultProfile]] = {
     "full-disks": FaultProfile(
         operations_per_second=500.0, full_disks=3.0, crashes=0.5, partitions=0.7, snapshots=1.0, restart_us_max=100_000
     ),
+    "slow-syncs": FaultProfile(
+        clients=8,
+        operations_per_second=500.0,
+        sync_us_max=30_000,
+        slow_disks=1.5,
+        partitions=1.5,
+        transfers=3.0,
+        crashes=2.0,
+        blackouts=0.3,
+        snapshots=1.0,
+        restart_us_max=100_000,
+    ),
     "rotting-disks": FaultProfile(operations_per_second=500.0, bit_flips=2.0, crashes=0.5, restart_us_max=100_000),
     "corruption": FaultProfile(
         operations_per_second=150.0,

@@ -181,7 +181,7 @@ async def test_a_leader_hands_over_if_it_hangs_in_a_write_without_entries():
         await cluster.nodes[leader].propose(b"key=value")
         syncs.set(HUNG_SECONDS, leader)
         disk = cluster.nodes[leader]._group.owner.disk
-        await until(lambda: disk.is_writing and disk._waited_ticks, "it rewrites its hard state")
+        await until(lambda: disk.is_blocking and disk._waited_ticks, "it rewrites its hard state")
         await asyncio.sleep(1.1)
         assert set(cluster.leaders()) - {leader}
 

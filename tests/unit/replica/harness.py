@@ -11,6 +11,7 @@ from typing import BinaryIO
 from replog.config import ClusterConfig, NodeConfig
 from replog.replica.application import Application, Failures
 from replog.replica.effects import (
+    Append,
     DiskWork,
     Effect,
     Fail,
@@ -104,6 +105,9 @@ class LocalNode:
                         sent += messages
                     case ReadAndSend(read, done):
                         sent += done(read())[0]
+                    case Append(write):
+                        persist_change(self.storage, write)
+                        effect.is_durable = True
                     case Persist(write):
                         persist_change(self.storage, write)
                     case DiskWork(work):

@@ -271,3 +271,13 @@ def test_a_wider_window_is_used_at_once() -> None:
     core.limit_in_flight("2", 10_000)
 
     assert only(AppendEntries, turn(core).messages_before_sync)
+
+
+def test_a_repeated_probe_does_not_make_a_slow_follower_look_fast() -> None:
+    window = SendWindow(1 << 20, 0.05, messages_max=8)
+    for now in (0.0, 1.0, 2.0):
+        window.sent(7, 100, now)
+    assert window.latency.seconds(2.25) == 2.25
+
+    window.acknowledged(7, 2.5)
+    assert window.latency.seconds(60.0) == 2.5

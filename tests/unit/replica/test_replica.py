@@ -6,7 +6,7 @@ import pytest
 
 from replog.errors import DiskFull, NotLeader, OutcomeUnknown, ProposalTooLarge
 from replog.raft.messages import AppendEntries, AppendEntriesReply
-from replog.replica.effects import Persist, Reply, Send, TakeSnapshot
+from replog.replica.effects import Append, Reply, Send, TakeSnapshot
 from replog.replica.snapshots.policy import RETRY_TICKS
 from replog.statemachine import CommandError
 from tests.unit.replica.harness import LocalCluster, LocalNode
@@ -33,8 +33,8 @@ def test_commands_of_one_turn_are_written_once_and_sent_before_the_leaders_own_s
     leader.turn()
 
     kinds = [type(effect) for effect in leader.effects]
-    assert kinds.count(Persist) == 1
-    assert kinds.index(Send) < kinds.index(Persist)
+    assert kinds.count(Append) == 1
+    assert kinds.index(Send) < kinds.index(Append)
     send = leader.effects[kinds.index(Send)]
     assert isinstance(send, Send)
     appends = [message for message in send.messages if isinstance(message, AppendEntries)]
@@ -68,7 +68,7 @@ def test_a_followers_acknowledgement_leaves_behind_its_persist() -> None:
         if isinstance(effect, Send)
         and any(isinstance(message, AppendEntriesReply) and message.match_index for message in effect.messages)
     ]
-    assert kinds.index(Persist) < acknowledgements[0]
+    assert kinds.index(Append) < acknowledgements[0]
 
 
 def test_a_group_gets_its_results_together_and_in_order() -> None:

@@ -11,7 +11,7 @@ from typing import Any
 
 from replog.config import KIB, MIB, ClusterConfig, NodeConfig
 from replog.replica.application import Application
-from replog.replica.effects import Persist, Reply, Resolve
+from replog.replica.effects import Append, Persist, Reply, Resolve
 from replog.replica.inputs import Inputs
 from replog.replica.replica import Replica, ReplicaConfig
 from replog.storage.data_directory import persist_change
@@ -43,6 +43,9 @@ class LoneNode:
         results: list[object] = []
         for effect in self.replica.turn(inputs):
             match effect:
+                case Append(write):
+                    await self._in_thread(persist_change, self.replica.storage, write)
+                    effect.is_durable = True
                 case Persist(write):
                     await self._in_thread(persist_change, self.replica.storage, write)
                 case Reply(_, replies):

@@ -1,0 +1,115 @@
+"""A node works on while it syncs entries, and a fault in that time loses nothing."""
+
+import asyncio
+
+import pytest
+
+from replog.testing.mutants.appends import replace_unsynced_entries
+from replog.testing.mutants.replica import idle_cluster
+from replog.testing.simulator.profiles import FaultProfile
+from replog.testing.simulator.simulator import Plan, Simulator
+from tests.simulation.disks.support import virtual, whole
+from tests.simulation.disks.test_slow_syncs import running
+
+SYNC_SECONDS = 0.2
+
+
+@virtual
+async def test_reads_on_every_node_finish_during_the_sync_of_a_write():
+    async with running() as (cluster, syncs):
+        leader, *_ = await whole(cluster)
+        syncs.set(SYNC_SECONDS)
+        write = cluster.nodes[leader].submit(b"key=value")
+        await asyncio.sleep(0.01)
+
+        async with asyncio.timeout(SYNC_SECONDS / 4):
+            for node in cluster.nodes.values():
+                await node.read_barrier()
+
+        assert not write.done()
+        await write
+
+
+@virtual
+async def test_a_write_waits_only_for_the_running_sync_and_its_own():
+    async def write(node, after):
+        await asyncio.sleep(after)
+        await node.propose(b"key=value", timeout=2.2 * SYNC_SECONDS)
+
+    async with running() as (cluster, syncs):
+        leader, *_ = await whole(cluster)
+        syncs.set(SYNC_SECONDS)
+        await asyncio.gather(*(write(cluster.nodes[leader], 0.03 * number) for number in range(30)))
+
+
+@virtual
+async def test_a_stop_during_a_sync_still_returns_the_result():
+    async with running(1) as (cluster, syncs):
+        syncs.set(SYNC_SECONDS)
+        write = cluster.nodes["n1"].submit(b"key=value")
+        await asyncio.sleep(0.01)
+
+        await cluster.nodes["n1"]._group.end()
+
+        assert await write == b"ok"
+
+
+@virtual
+async def test_a_leader_commits_what_it_is_syncing_before_it_hands_over():
+    async with running() as (cluster, syncs):
+        leader, successor, _ = await whole(cluster)
+        syncs.set(SYNC_SECONDS, leader)
+        write = cluster.nodes[leader]._group.propose_local([b"key=value"])
+        await asyncio.sleep(0.01)
+
+        await cluster.nodes[leader].transfer_leadership(successor)
+
+        assert await write == [b"ok"]
+
+
+@virtual
+async def test_the_cluster_time_stops_while_no_renewal_could_be_committed():
+    async with running() as (cluster, syncs):
+        leader = cluster.nodes[await cluster.leader()]
+        syncs.set(3)
+        before = leader._group.cluster_time()
+
+        await leader.propose(b"key=value")
+
+        assert leader._group.cluster_time() - before < 400
+
+
+def test_read_rounds_during_a_sync_do_not_each_cause_a_probe():
+    @idle_cluster()
+    def scenario(simulator, leader):
+        for node in simulator.nodes.values():
+            node.sync_seconds = lambda: 0.1
+        leader.propose_group([b"1 put k v"])
+        simulator.seconds(0.001)
+        kinds = []
+        simulator.sent = lambda message: kinds.append(type(message).__name__)
+        for _ in range(20):
+            leader.read(asyncio.Future.result)
+            simulator.seconds(0.001)
+
+        assert kinds.count("HeartbeatReply") >= 20
+        assert kinds.count("AppendEntries") <= 6
+
+    scenario()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seconds", [0, 0.7, 1.3], ids=["in the old sync", "in the truncation", "after it"])
+def test_the_power_fails_while_unsynced_entries_are_replaced(seconds, seed):
+    with Simulator(Plan(seed=seed, faults=FaultProfile(nodes=5, clients=1))) as simulator:
+        slow = replace_unsynced_entries(simulator)
+        assert simulator.coverage.counts["truncations behind a sync"]
+        simulator.seconds(seconds)
+
+        slow.stop(power=True)
+        del slow.sync_seconds
+        simulator.start_node(slow.node)
+        simulator.seconds(1)
+
+        assert slow.replica.applied_index == simulator.ledger.committed_index
