@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from cluster.chaos import disk, node_process
 from cluster.chaos.writers import Record, Writers, judge, read_everything
 from replog.kv.client import KeyValueClient
 from replog.server.local import LocalCluster
@@ -82,6 +83,25 @@ async def test_all_nodes_killed_at_once_under_load_come_back_with_everything(mak
                 cluster.start_all()
                 await cluster.wait_serving()
             await writers.wait_acknowledged(500)
+
+        await assert_nothing_is_lost(cluster, writers.record)
+
+
+@pytest.mark.long
+async def test_nodes_that_are_killed_during_slow_syncs_lose_nothing(make_cluster: MakeCluster) -> None:
+    """A fast disk is synced inline, so only a delay makes nodes take turns during their writes."""
+    cluster = make_cluster()
+    cluster.command = node_process.command(switched_disk=True)
+    for node in cluster.nodes.values():
+        disk.turn(node.data_dir, {"sync_seconds": 0.01})
+    async with running(cluster) as leader:
+        async with Writers(cluster.client, clients=2, in_flight=8) as writers:
+            for victims in ([leader], cluster.nodes.keys() - {leader}):
+                await writers.wait_acknowledged(300)
+                cluster.kill(*victims)
+            cluster.start_all()
+            await cluster.wait_serving()
+            await writers.wait_acknowledged(300)
 
         await assert_nothing_is_lost(cluster, writers.record)
 
