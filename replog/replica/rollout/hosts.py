@@ -70,7 +70,8 @@ def updated(leader: NodeId, reports: _Reports, record: CodeRecord, membership: M
     shared = {name for (name, _), count in counts.items() if count > len(voters) // 2}
     hosts = replace(hosts, shared_files=tuple(sorted({*hosts.shared_files, *(differing & shared)})))
     if len(known) == len(voters) >= _VOTERS_MIN and not any(_is_deploying(each, record) for each in known):
-        files |= differing.difference(hosts.shared_files)
+        repeated = {name for (name, _), count in counts.items() if count > 1}
+        files |= differing.difference(hosts.shared_files, repeated)
     joining = {
         node: each.fingerprint
         for node, each in reports.items()

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from replog.testing.shell import run
 from tests.simulation.disks.support import virtual
 from tests.simulation.rollout.programs import Release
@@ -52,3 +54,15 @@ async def three_releases_run_at_once():
 
 def test_three_releases_are_not_taken_for_three_hosts():
     run(three_releases_run_at_once(), seed=1)
+
+
+@pytest.mark.long
+@virtual
+async def test_two_releases_on_two_voters_each_are_not_taken_for_hosts():
+    async with Service(count=4) as service:
+        await asyncio.sleep(1)
+        await service.deploy(Release(price=200), "n3", "n4")
+        await asyncio.sleep(3)
+        await service.order()
+        for name in service.names:
+            await service.read(name)

@@ -125,7 +125,7 @@ MUTANTS = {
     ),
     "any file can be per host": (
         three_releases_run_at_once,
-        Edit(_HOSTS, "updated", "differing.difference(hosts.shared_files)", "differing - shared"),
+        Edit(_HOSTS, "updated", "hosts.shared_files, repeated", "repeated"),
     ),
     "a peer's record is ignored": (
         the_previous_code_on_one_node_unblocks,
