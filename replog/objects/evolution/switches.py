@@ -23,8 +23,8 @@ from replog.objects.rollback.muting import muted_logging
 class SchemaSwitches:
     def __init__(self, code: Code) -> None:
         self._code = code
-        self._failed: set[tuple[str, int]] = set()
-        """The objects and versions whose rehearsal has failed since the last change of code."""
+        self._failed: dict[tuple[str, int], str] = {}
+        """The error of each rehearsal since the last change of code, by object and version."""
 
     def due(self, versions: Versions) -> SchemaSwitch | None:
         """Return what must be logged before this code decides a command, if anything."""
@@ -46,9 +46,7 @@ class SchemaSwitches:
         name, schemas = lineage.names[0], [self._code.schema, *versions.schemas.values()]
         is_agreed = len(versions.schemas) == len(versions.members) and name in agreed_objects(schemas)
         highest = (lineage.newest if is_agreed else lineage.active).schema.version
-        version = next((each for each in (highest, stored.version) if (name, each) not in self._failed), None)
-        if version is None:
-            return None
+        version = stored.version if (name, highest) in self._failed else highest
         generation = lineage.holding(stored._replace(version=version))
         if (version, generation.state) == (stored.version, stored.state):
             return None
@@ -67,9 +65,11 @@ class SchemaSwitches:
     def rehearse(self, versions: Versions, switch: SchemaSwitch) -> None:
         """Convert copies of the objects, since a failure in the log would reach every node.
 
-        Raises `IncompatibleSchema`, after which `due` leaves the failed conversion out.
+        Raises `IncompatibleSchema`, after which `due` leaves a failed migration out.
         """
         for name, target in switch.states.items():
+            if problem := self._failed.get((name, target.version)):
+                raise IncompatibleSchema([problem])
             lineage = self._code.lineages[name]
             before, after = versions.stored(lineage.names), Stored(name, target.version, target.state)
             assert before is not None
@@ -77,8 +77,8 @@ class SchemaSwitches:
                 with muted_logging:
                     lineage.prepare(before, after, Moment.local(), versions)
             except IncompatibleSchema as error:
-                self._failed.add((name, target.version))
-                raise IncompatibleSchema([f"{name} stays at version {before.version}: {error}"]) from error
+                problem = self._failed[name, target.version] = f"{name} stays at version {before.version}: {error}"
+                raise IncompatibleSchema([problem]) from error
 
     def retry_failed(self) -> None:
         self._failed.clear()

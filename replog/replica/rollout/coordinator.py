@@ -88,6 +88,10 @@ class Rollout:
         self._successor_ticks = _SUCCESSOR_MS // context.cluster.tick_ms
         self._postponed = _Postponed()
         self._failed_rehearsal = ""
+        self._failed_since: Index = 0
+        """The index of the switch after which that rehearsal has failed."""
+        self._unconvertible = ""
+        """Why this leader can take no command, and no running node can take over."""
         self._fetcher = StateFetcher(context, state)
         self._sent_bytes: dict[tuple[Index, NodeId | None], int] = {}
         """The furthest that a transfer has come, by the switch's index and the receiver."""
@@ -228,7 +232,9 @@ class Rollout:
             self._stale_tick = now_ticks
         elif not self.unfinished():
             self._has_rejoined = True
-        self._switching_at, blocked = 0, ""
+        if self._failed_rehearsal and self._trust.decides and self._applier.last_command > provisional.record.since:
+            self._failed_rehearsal = ""  # this code has changed the state, so there is no way back
+        self._switching_at, self._unconvertible, blocked = 0, "", ""
         self._proposals.is_paused = False
         if core.is_leader:
             blocked = self._lead(peers)
@@ -316,7 +322,7 @@ class Rollout:
             return self._lead_provisionally(own, _not_suspended(peers), _not_suspended(voters))
         elif own.version:
             self._lead_exactly(own, peers, voters)
-        return ""
+        return self._unconvertible
 
     def _lead_exactly(self, own: CodeReport, peers: _Reports, voters: _Reports) -> None:
         if not (own.in_force and self._trust.is_enabled):
@@ -359,19 +365,27 @@ class Rollout:
         application, core = self._application, self._core
         assert application.versioned is not None
         # If `code_version` is unchanged, the nodes with the recorded schema decide to the last.
-        fitting = [
-            node for node in self.successors() if not (peers[node].is_switch_due or peers[node].failed_rehearsal)
-        ]
+        since, applied_index = self._provisional.record.since, self._applier.applied_index
+        fitting = {
+            node: each
+            for node, each in peers.items()
+            if each.since == since and core.membership.is_voter(node) and each.has_state
+            if not (each.is_switch_due or each.is_changing or each.is_stopping)
+        }
         self._proposals.is_paused = True
-        if current := [node for node in fitting if peers[node].applied_index >= self._applier.applied_index]:
+        if current := [node for node, each in fitting.items() if each.decides and each.applied_index >= applied_index]:
             self._hand_over(current)
-        if self._applier.applied_index < core.last_index or current or (fitting and not self._has_waited(1)):
+        if applied_index < core.last_index or current or (fitting and not self._has_waited(2)):
             return
         try:
             members, last_command = core.membership.nodes, self._applier.last_command
             payload = application.versioned._replog_schema_switch(self._node_id, members, last_command)
         except IncompatibleSchema as error:
-            self._failed_rehearsal = " ".join(str(error).split())
+            failure = " ".join(str(error).split()), self._provisional.record.since
+            if failure == (self._failed_rehearsal, self._failed_since):  # no smaller switch is left
+                self._unconvertible = f"{failure[0]}. Nothing was changed. Start a node with the previous code"
+                return
+            self._failed_rehearsal, self._failed_since = failure
             logger.exception("%s: %s", self._node_id, self._failed_rehearsal)
             application.failures.record("migration", self._failed_rehearsal)
             application.review_schema()
@@ -435,6 +449,7 @@ class Rollout:
             first = own.provisional_from if adoption is Adoption.UNVERIFIED else 0
             self._switch(CodeSwitch(version=own.version, is_adopted=True, unverified_from=first))
             return ""
+        absent = [node for node in absent if node not in self._peers()]  # a suspended node is running
         problem = self._state.backup_refusal() or self._problem(adoption, own, commands, absent, voters)
         if len(self._core.membership.members) == 1:
             raise ReplayDiverged(problem, own.provisional_from, commands.last_command)
@@ -462,6 +477,7 @@ class Rollout:
         entries = name_entries(own.provisional_from, max(own.provisional_from, commands.last_command))
         cause = {
             Adoption.CONTRADICTED: "gives other outcomes",
+            Adoption.UNCONFIRMED: "was not confirmed when that code came into force",
             Adoption.AWAITED: "cannot be compared with them",
             Adoption.RESTORED: "cannot be verified against the backup",
         }[adoption]
@@ -501,6 +517,8 @@ class Rollout:
             if error is not None and self._trust.decides and switch.version != provisional.record.version:
                 self._postpone(switch.version, f"the state cannot be stored, so no other code can be given it: {error}")
                 return
+            if error is not None and not switch.is_adopted:
+                parts = {}  # a state that cannot be stored either must not pass for this one
             if switch.is_adopted:  # other results alone must not make an exact state look overruled
                 parts = {name: each for name, each in parts.items() if name != RESULTS_PART}
                 switch = replace(switch, drops_results=self._application.is_switch_due)

@@ -78,6 +78,8 @@ class Adoption(Enum):
     """A voter that may have acknowledged its commands is not running."""
     CONTRADICTED = auto()
     """A command is known to have had another outcome."""
+    UNCONFIRMED = auto()
+    """A switch has compared the state with the exact one, and could not show their equality."""
     RESTORED = auto()
     """The state comes from a backup, which has no checksums for its last commands."""
 
@@ -105,6 +107,8 @@ def judge(
         return Adoption.CERTAIN
     if commands.is_restored:
         return Adoption.RESTORED
+    if own.needs_snapshot:
+        return Adoption.UNCONFIRMED
     # Only the leader of a term returns its results. A later leader answers a retry only through a
     # command in its own term.
     witnesses = [each for each in reports if each.led_term == commands.term]

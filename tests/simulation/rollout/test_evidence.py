@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from replog.testing.shell import run
-from tests.simulation.disks.support import virtual
+from tests.simulation.disks.support import until, virtual
 from tests.simulation.rollout.programs import Release
 from tests.simulation.rollout.service import Service
 from tests.simulation.rollout.shop import Shops, as_opaque
+from tests.simulation.rollout.test_rollouts import redeploy
 
 
 async def a_digest_misses_the_change():
@@ -68,3 +71,34 @@ async def test_a_replay_that_reorders_a_dict_does_not_count_as_verified():
         await service.roll(Release(requeues=True), "n1")
         (report,) = service.nodes["n1"].status().repairs
         assert "could not all be verified" in report.text
+
+
+@pytest.mark.long
+@virtual
+async def test_states_that_cannot_be_stored_do_not_confirm_each_other():
+    async with Service(cluster_version_max=13) as service:
+        await service.store_a_mistyped_value()
+        for name in service.names:  # the operator does not wait for readiness
+            await service.deploy(Release(price=200), name)
+            await asyncio.sleep(4)
+        await until(lambda: "restart the nodes with code version" in service.nodes["n1"].status().rollout, seconds=10)
+        await service.deploy(Release(), *service.names)
+        await service.check()
+
+
+@pytest.mark.long
+@virtual
+async def test_a_state_that_a_switch_has_not_confirmed_is_not_adopted():
+    async with Shops(as_opaque) as cluster:
+        leader, *followers = await cluster.by_role()
+        for name in followers:
+            await cluster.stop(name)
+            cluster.seen[await cluster.order(cluster.nodes[leader])] = 179
+            await cluster.deploy("fixed", name)
+            cluster.nodes[leader]._group.started().replica.state.snapshots.on_request = lambda _: ()
+            await asyncio.sleep(2)
+        cluster.kill(leader)
+        await cluster.deploy("fixed", leader)
+        await until(cluster.blocked, seconds=10)
+        await redeploy(cluster, cluster.blocked()[0])
+        await cluster.check("fixed", is_routine=False)

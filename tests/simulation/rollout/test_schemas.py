@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 
 import pytest
 
@@ -51,12 +52,14 @@ async def a_migration_fails_its_rehearsal():
     fixed = changed(OLD, ["migration", "body"])
     broken = fixed.source.replace("1000 *", "1 // 0 *")
     async with Service() as service:
-        service.begin_traffic()
         await service.roll(broken, "n1")
+        await service.order()
         await service.deploy(broken, "n2")
         await asyncio.sleep(3)
+        assert re.search("failed its rehearsal.*ZeroDivisionError", service.nodes["n2"].not_ready_reason())
+        await service.order()
         assert "total1" not in service.acknowledged
-        assert "ZeroDivisionError" in service.nodes["n2"].not_ready_reason()
+        service.begin_traffic()
         await service.roll(OLD, "n2")
         await service.roll(fixed, *service.names)
         await service.check()
@@ -107,3 +110,31 @@ async def test_an_added_attribute_leaves_the_others_in_place():
         await service.roll(new, "n2", "n3")
         await service.check()
         assert shop.orders is orders
+
+
+@pytest.mark.long
+@virtual
+async def test_code_whose_fields_cannot_be_recorded_takes_no_command_and_the_old_code_returns():
+    old, new = (each.source.replace('.get("city")', '.get("city", address.keys())') for each in (OLD, NEW))
+    async with Service(count=1) as service:
+        await service.roll(old, "n1")
+        await service.store_a_mistyped_value()
+        await service.deploy(new, "n1")
+        await until(lambda: "Start a node with the previous code" in service.nodes["n1"].not_ready_reason(), seconds=5)
+        await service.roll(old, "n1")
+        await service.call(service.shop.order, -1, {"city": "A"})
+        await service.roll(new, "n1")
+        await service.check()
+
+
+@pytest.mark.long
+@virtual
+async def test_an_earlier_failure_of_a_migration_does_not_put_a_canary_in_force():
+    source = changed(OLD, ["migration"]).source.replace("1000 *", "1000 // (99 in self.orders) *")
+    async with Service() as service:
+        await service.deploy(source, *service.names)
+        await service.call(service.shop.order, 99, {"city": "A"})
+        leader, canary, other = await service.by_role()
+        await service.roll(changed(OLD, ["body"]).followed_by(attributes=("count0", "total1")), canary)
+        await asyncio.sleep(2)
+        assert await service.leader() in (leader, other)
