@@ -53,13 +53,13 @@ class NodeConnection:
         *,
         on_broken: Callable[[NodeConnection], None],
         may_leave: Callable[[], bool],
-        on_leader: Callable[[str, str], None] | None,
+        on_leader: Callable[[pb.Welcome], None] | None,
         certificates: Certificates | None,
         forwards_for: Callable[[], str] | None,
     ) -> None:
         """`may_leave` tells whether there is another node to try if this one stops responding.
 
-        `on_leader` gets the id and address of a new leader that the node announces. If a node
+        `on_leader` gets the welcome with which the node announces a new leader. If a node
         forwards proposals on this connection, `forwards_for` returns the id of its history.
         """
         self.address = address
@@ -220,7 +220,7 @@ class NodeConnection:
                 call = awaited.get(reply.id)
                 if call is None:
                     if reply.welcome.leader and self._on_leader is not None:
-                        self._on_leader(reply.welcome.leader, reply.welcome.leader_address)
+                        self._on_leader(reply.welcome)
                 elif call.answered(reply):
                     awaited.pop(reply.id, None)
 

@@ -14,6 +14,7 @@ from replog.client.retry import NotSent
 from replog.errors import PeerRefused
 from replog.net.certificates import Certificates
 from replog.net.scheduling import ConnectPermit, cancel_and_wait
+from replog.rpc import client_pb2 as pb
 
 CONNECT_PATIENCE_SECONDS: Final = 1.0
 """A request waits this long for a connection and then tries another node. The attempt to connect
@@ -163,8 +164,9 @@ class Connections:
             connection.close()
             raise NotSent(objection)
 
-    def _on_leader(self, leader: str, address: str) -> None:
-        self._tracker.announced(leader, address)
+    def _on_leader(self, welcome: pb.Welcome) -> None:
+        self._tracker.learned(welcome.other_addresses)
+        self._tracker.announced(welcome.leader, welcome.leader_address)
         self.leader_announced.set()
         self.leader_announced = asyncio.Event()
 

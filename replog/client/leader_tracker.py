@@ -59,8 +59,8 @@ class LeaderTracker:
             del self._found_at[next(iter(self._found_at))]
 
     def learned(self, addresses: Sequence[str]) -> None:
-        """Record the advertised addresses of a node's peers."""
-        self._learned = tuple(address for address in addresses[:MET_ADDRESSES_MAX] if address)
+        """Record the addresses of a node's peers. Without a leader it may name none."""
+        self._learned = tuple(address for address in addresses[:MET_ADDRESSES_MAX] if address) or self._learned
 
     @property
     def knows_others(self) -> bool:
