@@ -136,7 +136,7 @@ class Endpoints:
         )
         self._client_service = ClientService(group, roles)
         self._admin_service = AdminService(
-            node, exporter.export, audit, lambda: statuses_of(group.other_addresses(), certificates)
+            node, exporter.export, audit, lambda: statuses_of(group.peer_addresses(), certificates)
         )
         admin_methods = self._admin_service.methods
         self._for_nodes = {**for_nodes, **{path: admin_methods[path] for path in FORWARDED}}
@@ -144,7 +144,7 @@ class Endpoints:
         self._alarms: dict[str, str] = {}
         """The text of each kind of alarm that has been logged; empty once it is disarmed."""
         self._health_service = HealthService()
-        self._status_page = StatusPage(self._read, group.other_addresses, certificates, self._events)
+        self._status_page = StatusPage(self._read, group.peer_addresses, certificates, self._events)
         self._pages = pages = MonitoringPages(
             registry,
             alive=self._not_alive_reason,

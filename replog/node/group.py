@@ -58,7 +58,7 @@ from replog.node.older_changes import OlderChanges
 from replog.node.scrubber import Scrubber
 from replog.node.status import machine_name
 from replog.object_names import no_object
-from replog.raft.events import MembershipChanged
+from replog.raft.events import LeaderChanged, MembershipChanged
 from replog.replica.application import Application
 from replog.replica.application.failures import Failures, guarded
 from replog.replica.application.queries import start_answers
@@ -548,7 +548,7 @@ class Group:
         if self._client is None:
             # The only voter is about to lead, and its learners may be down.
             is_sole_voter = self.running().replica.core.membership.all_voters == {self.config.node_id}
-            addresses = self.other_addresses()
+            addresses = self.peer_addresses()
             if is_sole_voter or not addresses:
                 await self.until_leader_known()
                 if not self.writable().replica.core.is_leader:  # its leader's membership has yet to arrive
@@ -559,8 +559,8 @@ class Group:
 
     def _follow_addresses(self, observed: Observe) -> None:
         """Keep the forwarder's addresses current, since all that it began with may be given up."""
-        has_changed = any(isinstance(event, MembershipChanged) for event in observed.events)
-        if has_changed and self._client is not None and (addresses := self.other_addresses()):
+        has_changed = any(isinstance(event, MembershipChanged | LeaderChanged) for event in observed.events)
+        if has_changed and self._client is not None and (addresses := self.peer_addresses()):
             self._client._leader_tracker.reconfigure(addresses)
 
     def _peer_client(self, addresses: list[str], *, follow_leader: bool) -> ReplogClient:
@@ -578,6 +578,8 @@ class Group:
 
     def _conflict_with(self, node: str) -> str:
         """The receiver cannot compare ids if it or this node has none, as after a restore."""
+        if not self.started().replica.admission.routes.is_admitted():
+            return "no leader has reached this node since its start"
         conflict = self.started().replica.admission.conflicts().get(node)
         return f"{node} does not share this node's history ({conflict[1]})" if conflict else ""
 
@@ -736,8 +738,12 @@ class Group:
         hint = self.started().disk.not_leader()
         return hint.leader, hint.address
 
-    def other_addresses(self) -> list[str]:
+    def peer_addresses(self) -> list[str]:
         return [*self.started().replica.admission.routes.others().values()]
+
+    def other_addresses(self) -> list[str]:
+        """The peers that clients may be referred to. See `Routes.is_admitted`."""
+        return self.peer_addresses() if self.started().replica.admission.routes.is_admitted() else []
 
     def history_id(self) -> str:
         """The id of this node's history; empty if it has none yet."""

@@ -652,7 +652,7 @@ class Node(ObjectAccess):
 
     def other_addresses(self) -> list[str]:
         """Return the addresses of the other members."""
-        return self._group.other_addresses()
+        return self._group.peer_addresses()
 
     @property
     def bound_address(self) -> str:

@@ -2,12 +2,16 @@
 
 If this node has moved, it learns the members' addresses, and tells the leader its own. If the
 leader has removed this node as dead, it asks to return (`replog.node.joining.returning`).
+
+It does either only towards the cluster that its seeds mean. The seeds of a staging copy name other
+copies, while its log still names the real members.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
 from replog.node.group import Group
@@ -29,21 +33,23 @@ _PAUSE_SECONDS_MAX: Final = 30.0
 async def search_members(group: Group, profile: Callable[[], Profile]) -> None:
     """Ask the seeds and the known members while they cannot dial this node. Runs until it stops."""
     replica, seeds = group.started().replica, Seeds(group.config)
-    routes, listed = replica.admission.routes, group.cluster.initial_members
-    # Initial members are usually outdated, unless the operator has entered this node's new address.
-    edited = listed.values() if listed.get(group.config.node_id) == routes.own_address else ()
+    routes = replica.admission.routes
     pause, logged = _PAUSE_SECONDS_MIN, ""
 
     async def discover(*addresses: str) -> View:
-        for address in addresses:
+        edited = [each for each in routes.seeds() if each not in group.config.join]
+        for address in (*edited, *addresses):
             seeds.add(address)
-        return await seeds.discover(profile())
+        view = await seeds.discover(profile())
+        return replace(view, seeds=(*view.seeds, *edited))
 
     while group.is_running:
         await asyncio.sleep(pause * random.uniform(0.5, 1.5))
         if _may_return(replica):
             pause = min(2 * pause, _PAUSE_SECONDS_MAX)
             view = await discover(*(member.address for member in replica.core.peers.values()))
+            if _has_rival(view):
+                view = replace(view, profiles=_at_seeds(view))
             refusal = await ask_to_return(seeds, view, profile(), replica.admission)
             if refusal and refusal != logged:
                 logger.info("%s: cannot rejoin: %s", group.config.node_id, refusal)
@@ -52,14 +58,48 @@ async def search_members(group: Group, profile: Callable[[], Profile]) -> None:
         pause, logged = _PAUSE_SECONDS_MIN, ""
         if replica.core.is_cut_off and routes.new_address():
             # `Routes` decides whether to use these addresses.
-            view = await discover(*edited, *routes.others().values())
+            view = await discover(*routes.others().values())
+            routes.vouch_for(_vouched(view, replica))
             for found in view.profiles.values():
                 if found.leader_address:
                     seeds.add(found.leader_address)
                 if not replica.peers.announcer.is_connected(found.node_id):
                     routes.offer(found.node_id, found.address, Standing.UNKNOWN)
             if not routes.is_duplicate and replica.admission.fence is None:
-                await tell_address(seeds, await seeds.leaders(profile(), view), profile(), replica.admission)
+                leaders = [*filter(routes.may_tell, await seeds.leaders(profile(), view))]
+                await tell_address(seeds, leaders, profile(), replica.admission)
+
+
+def _at_seeds(view: View) -> dict[str, Profile]:
+    """The processes that answer at a seed, under all addresses at which they were asked."""
+    seeded = {view.profiles[address].process for address in view.seeds if address in view.profiles}
+    return {address: found for address, found in view.profiles.items() if found.process in seeded}
+
+
+def _has_rival(view: View) -> bool:
+    """Whether one node id answers at a seed, and as another process at a member's address."""
+    seeded = _at_seeds(view)
+    nodes = {found.node_id for found in seeded.values()}
+    return any(found.node_id in nodes for address, found in view.profiles.items() if address not in seeded)
+
+
+def _vouched(view: View, replica: Replica) -> set[str]:
+    """The addresses of the peers that belong to the cluster that this node's seeds mean.
+
+    Those are the nodes at the seeds, and their leaders. If a seed is the recorded address of a
+    member, even of one that is down, they are all members. A rival voids that conclusion, since a
+    copy may have been given an address that a member once had.
+    """
+    routes, found = replica.admission.routes, _at_seeds(view)
+    addresses = {*routes.seeds(), *view.seeds, *found}
+    names_member = any(
+        member.address in addresses and (member.address not in found or found[member.address].node_id == node)
+        for node, member in replica.core.membership.members.items()
+    )
+    if names_member and not _has_rival(view):
+        found = {**view.profiles}
+        addresses.update(routes.others().values())
+    return addresses.union(*((each.address, each.leader_address) for each in found.values())) - {""}
 
 
 def _may_return(replica: Replica) -> bool:

@@ -30,6 +30,7 @@ from replog.cluster_version import VERSION_5, VERSION_6, VERSION_7, VERSION_10
 from replog.history import NO_RECORD, NO_STAMP, Fence, History, HistoryRecord, Presence, Stamp, TermStart
 from replog.raft.messages import AppendEntries, Heartbeat, TimeoutNow
 from replog.replica.admission import table
+from replog.replica.admission.acknowledged import Acknowledged
 from replog.replica.admission.announcer import Announcer
 from replog.replica.admission.directories import Directories
 from replog.replica.admission.processes import Processes
@@ -96,6 +97,7 @@ class Admission:
         record = found.history if found.history.epoch >= core.membership.epoch else NO_RECORD
         self._age_ms = table.ESTABLISHED_MS if record.is_established else log.recovered_time
         self.routes = Routes(context, record, announcer.is_connected, lambda: self.lacks_commit)
+        self._stored = Acknowledged(context, self.directories, self.routes.patience_ticks)
         self._saved = record
         self._bound = record.history
         self._followed = record.history
@@ -389,14 +391,15 @@ class Admission:
         if is_dialled:
             processes.answered(peer)
         acknowledged, (term, at_hello) = self._acknowledged(node), self._hellos.get(node, (0, 0))
+        has_answered = processes.has_answered(peer)
         return Contact(
             own=self.claim(node),
             peer=peer,
             is_member=node in core.membership.members,
             is_sole_voter=core.membership.all_voters == {node},
-            is_dialled=processes.has_answered(peer),
+            is_dialled=has_answered,
             is_rival=processes.is_rival(peer),
-            is_duplicate=processes.is_duplicate(peer),
+            is_duplicate=processes.is_duplicate(peer) or (not has_answered and self._is_old_copy(peer)),
             is_elsewhere=self.routes.is_elsewhere(peer),
             is_former_member=peer.incarnation in self.directories.known and not self._is_recorded(peer),
             address=self._address_of(self._node_id),
@@ -407,6 +410,14 @@ class Admission:
             acknowledged=acknowledged,
             acknowledged_at_hello=min(acknowledged, at_hello) if is_dialled and term == core.term else 0,
         )
+
+    def _is_old_copy(self, peer: Claim) -> bool:
+        """Whether `peer` is at a new address, with less than its member had stored.
+
+        One that has a leader was given its place by an operator, or is judged by its history.
+        """
+        is_related = peer.has_data and peer.history == self.history
+        return is_related and not peer.has_leader and self.routes.asks_to_move(peer) and self._stored.is_outdated(peer)
 
     def _is_recorded(self, peer: Claim) -> bool:
         return peer.node in self._core.membership.members and self.directories.expected(peer.node) == peer.incarnation
@@ -439,7 +450,7 @@ class Admission:
         may_resume = is_even and self._core.is_cut_off and not self._announcer.is_connected(peer.node)
         is_awaited = own.is_leader or is_readmitted or may_resume
         is_other_directory = contact.expected not in (0, peer.incarnation) and not is_awaited
-        is_related = rule is None and not (peer.is_duplicate or is_other_directory)
+        is_related = rule is None and not (peer.is_duplicate or is_other_directory or self._is_old_copy(peer))
         if is_answer:
             self.routes.answered(peer.node, is_related=is_related, is_duplicate=peer.is_duplicate)
         if is_offered and not is_related:
@@ -623,6 +634,7 @@ class Admission:
         core, cluster = self._core, self._cluster
         self._now_ticks = now_ticks
         self.routes.tick(now_ticks)
+        self._stored.tick(now_ticks)
         self._age_ms = max(self._age_ms + cluster.tick_ms, cluster_time) if self._timeline.last_index else 0
         self.has_notes |= self._age_ms >= table.ESTABLISHED_MS and not self._saved.is_established and bool(self._bound)
         if core.waits_for_initial_members and now_ticks >= self._founding_tick and not self.knows_cluster:

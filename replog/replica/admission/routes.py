@@ -8,6 +8,10 @@ The log decides who is a member. An address in it is only a route, and two sourc
   could also be a clone, so the address is tried only if the old one stays silent. While there is a
   leader, only the leader tries it, and logs it once the member has answered there. Without one,
   each node decides for itself, since a majority may have moved.
+
+A copy that was made for staging still has the real members in its log, but its seeds name other
+nodes. So a node states a new address only to the peers that its seeds vouch for
+(`replog.node.joining.search`), and no other peer ever dials it.
 """
 
 from __future__ import annotations
@@ -84,7 +88,7 @@ class Routes:
         self.own_address = ""
         """Where this process runs, if that may not be its member address. Set before the start."""
         self.is_duplicate = record.is_duplicate is True
-        """A member has seen this directory run beside another with its id, so it must stay put."""
+        """A member has shown that this directory is a copy of another, so it must stay put."""
         self.forwarded = record.forwarded or None
         """A member address that has proved to lead to this node, and its own address at the time.
 
@@ -92,13 +96,18 @@ class Routes:
         """
         self.redial: set[NodeId] = set()
         """The peers whose connections must be opened again, to see who answers now."""
+        self._vouched: set[str] = set()
+        """The addresses of the peers that this node's seeds vouch for."""
+        self._join, self._initial_members = context.config.join, cluster.initial_members
+        self._started_empty = not context.core.last_index
+        self._had_leader = False
         self._node_id = context.node_id
         self._core = context.core
         self._storage = context.storage
         self._is_enabled = context.config.auto_readmit
         self._is_connected = is_connected
         self._lacks_commit = lacks_commit
-        self._patience_ticks = max(
+        self.patience_ticks = max(
             _PATIENCE_MS_MIN // cluster.tick_ms, _PATIENCE_TIMEOUTS * cluster.election_timeout_ticks_max
         )
         self._dialled: dict[NodeId, str] | None = None
@@ -139,9 +148,28 @@ class Routes:
         addresses = self.others()
         if target in addresses:
             addresses[target] = (self._dialled or {}).get(target, addresses[target])
-        if own := self.new_address() or self._recorded(self._node_id):
+        own = self.new_address() or self._recorded(self._node_id)
+        if own and self.may_tell(addresses.get(target, "")):
             addresses[self._node_id] = own
         return tuple(each for each in sorted(addresses.items()) if len(each[1]) <= ADDRESS_CHARACTERS_MAX)
+
+    def seeds(self) -> tuple[str, ...]:
+        """The addresses at which the operator has said that this node's cluster is."""
+        # Initial members are usually outdated, unless they have this node's new address.
+        is_edited = self.new_address() == self._initial_members.get(self._node_id)
+        return *self._join, *(self._initial_members.values() if is_edited else ())
+
+    def may_tell(self, address: str) -> bool:
+        """Whether the peer at `address` may learn where this node runs, and so follow it there."""
+        return self.is_admitted() or not self.new_address() or not self.seeds() or address in self._vouched
+
+    def is_admitted(self) -> bool:
+        """Whether this process has had a leader, or has no data from before its start.
+
+        Until then it may run on a copied disk, whose log lists the members of another cluster. It
+        must not pass clients on to those. No leader dials a copy, so a copy never hears from one.
+        """
+        return self._started_empty or self._had_leader or self._core.leader is not None
 
     def dials(self, node: NodeId) -> bool:
         """Whether this node has an address for `node`."""
@@ -153,6 +181,13 @@ class Routes:
     def is_offered(self, node: NodeId) -> bool:
         """Whether `node` is dialled on its own word, so that the process there may be a copy."""
         return node in self._routes and self._routes[node].is_offered
+
+    def asks_to_move(self, peer: Claim) -> bool:
+        """Whether `peer` is at an address at which this node has not found that member yet."""
+        if self.is_offered(peer.node) and self._routes[peer.node].on_trial_since is not None:
+            return True
+        dialled = self._current().get(peer.node)
+        return dialled is not None and dict(peer.addresses).get(peer.node, dialled) != dialled
 
     def is_elsewhere(self, peer: Claim) -> bool:
         """Whether the cluster of `peer` has at least half of the shared voters at other addresses.
@@ -171,15 +206,17 @@ class Routes:
         update = f"`replog member update {node} {quote(self.own_address or 'ADDRESS')}`"
         if self.is_duplicate:
             return (
-                f"this node is a copy, because another {node} was running at its member address: stop this node, or "
-                "make it a test cluster with `replog recover DATA_DIR --as-new-cluster`; to let it replace the "
-                f"other, stop that and run {update}"
+                f"this node is a copy, because another {node} has run at its member address since its data was copied: "
+                "stop this node, or make it a test cluster with `replog recover DATA_DIR --as-new-cluster`; to let it "
+                f"replace the other, stop that and run {update}"
             )
         if not self.new_address():
             return ""
-        condition = "the members follow it once the old address is silent; if not" if self._is_enabled else "if so"
+        condition = "the members follow it once the old address is silent; if not," if self._is_enabled else "if so,"
+        if not any(map(self.may_tell, self.others().values())):
+            condition = "its seeds lead to no member, so it may be a copy; if it has moved, correct its seeds or"
         return (
-            f"{node} seems to have moved from {recorded} to {self.own_address}: {condition}, run {update}, or "
+            f"{node} seems to have moved from {recorded} to {self.own_address}: {condition} run {update}, or "
             f"`replog member add-learner {node} {quote(self.own_address)}` if it was removed meanwhile"
         )
 
@@ -216,6 +253,11 @@ class Routes:
         elif address and self.own_address and address == self._recorded(self._node_id):
             self.forwarded = address, self.own_address
 
+    def vouch_for(self, addresses: set[str]) -> None:
+        """Note that the seeds vouch for the peers at `addresses`, and tell those of the move."""
+        self.redial.update(node for node, at in self._current().items() if at in addresses and not self.may_tell(at))
+        self._vouched |= addresses
+
     def follow(self, leader: Claim, *, is_blank: bool) -> None:
         """Take the addresses of an accepted leader, if this log lacks entries that it committed."""
         if not leader.addresses or leader.committed.index <= self._core.last_index:
@@ -235,7 +277,7 @@ class Routes:
         if offer is not None and offer.address == address:
             offer.last_tick = self._now_ticks
             offer.standing = offer.standing if standing is Standing.UNKNOWN else standing
-        elif offer is None or self._now_ticks - offer.last_tick >= self._patience_ticks // 2:
+        elif offer is None or self._now_ticks - offer.last_tick >= self.patience_ticks // 2:
             self._offers[node] = _Offer(address, self._now_ticks, self._now_ticks, standing)
             if offer is None and standing is not Standing.UNSTATED:
                 self.redial.add(node)  # an open connection would hide that the old address answers
@@ -256,16 +298,17 @@ class Routes:
         if self.is_offered(node):
             # A failed trial ends at the next tick, which redirects the transport too. Until then
             # the same process may answer again, and must not pass for the one at the old address.
-            self._routes[node].on_trial_since = None if is_related else self._now_ticks - self._patience_ticks
+            self._routes[node].on_trial_since = None if is_related else self._now_ticks - self.patience_ticks
 
     # -- turns ------------------------------------------------------------------------------------
 
     def tick(self, now_ticks: int) -> None:
         """Try the offered addresses that are due, and give up those that have not answered."""
         self._now_ticks = now_ticks
+        self._had_leader |= self._core.leader is not None
         if not (self._routes or self._offers):
             return
-        oldest = now_ticks - self._patience_ticks
+        oldest = now_ticks - self.patience_ticks
         for node, route in [*self._routes.items()]:
             if route.on_trial_since is not None and route.on_trial_since <= oldest:
                 del self._routes[node]
@@ -276,11 +319,11 @@ class Routes:
         for node, offer in [*self._offers.items()]:
             if self._is_connected(node):
                 offer.last_tick = now_ticks
-            if offer.last_tick <= oldest - self._patience_ticks or node not in self._core.peers:
+            if offer.last_tick <= oldest - self.patience_ticks or node not in self._core.peers:
                 del self._offers[node]
             elif (offer.first_tick <= oldest or are_all_due) and self._may_try(node, offer):
                 self._routes[node] = _Route(offer.address, now_ticks, None, is_offered=True)
-                offer.first_tick = now_ticks + self._patience_ticks  # in case this trial fails
+                offer.first_tick = now_ticks + self.patience_ticks  # in case this trial fails
 
     def _may_try(self, node: NodeId, offer: _Offer) -> bool:
         core = self._core

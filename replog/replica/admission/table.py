@@ -3,7 +3,8 @@
 ============  ========================================================  ======================
 rule          the peer                                                  this node
 ============  ========================================================  ======================
-duplicate     has run beside the process at its member's address        refuses it
+duplicate     has run beside the process at its member's address,       refuses it
+              or calls from elsewhere with less than that has stored
 rival         calls while another process with its id is connected      refuses it
 copy          calls from a cluster whose voters have other addresses    refuses it
 superseded    is of this cluster, recovered without this disk           is fenced
@@ -85,7 +86,7 @@ class Contact:
     is_rival: bool = False
     """The peer has data, and calls under the id of another process that is connected."""
     is_duplicate: bool = False
-    """The peer is a proven copy: it has run at the same time as the member with its id."""
+    """The peer is a proven copy: it has run beside the member, or lacks what that has stored."""
     is_elsewhere: bool = False
     """The peer has at least half of the shared voters at other addresses, as a cloned cluster does.
     """

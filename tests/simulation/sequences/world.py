@@ -157,6 +157,8 @@ class World:
         """The nodes that start with the members' addresses as their seeds."""
         self._copied: dict[str, Memory] = {}
         """By copy that could take its original's place: what its disk knew at first."""
+        self._drilled: set[str] = set()
+        """The copies whose seeds name only copies. None of them may ever take a member's place."""
         self._absent: set[str] = set()
         """The nodes that this step has stopped, even if it has started them again."""
         self._unreached: set[str] = set()
@@ -472,6 +474,7 @@ class World:
         names = [self._add_copy(node, step.kind) for node in step.nodes]
         if step.kind == "drill":
             seeds = tuple(copies.addresses[name] for name in names)
+            self._drilled.update(names)
             await self.round()
         if step.kind in ("drill", "join-copy"):
             copies.seeds.update(dict.fromkeys(names, seeds))
@@ -535,6 +538,8 @@ class World:
         }
         for name in admitted:
             node = copies.ids[name]
+            if name in self._drilled:
+                raise Violation("copy admitted", f"{name} has taken the place of {node}, although its seeds are copies")
             if node in majority - self._absent - self._unreached:
                 raise Violation("copy admitted", f"{name} has taken the place of {node}, which is up")
             if node not in self._members or name not in copies.nodes:

@@ -1,0 +1,210 @@
+"""Copies of the disks start while a real member is down. Their seeds or logs give them away."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from replog import ReplogError
+from replog.raft.rules.membership import UpdateMember
+from replog.storage import hard_state
+from replog.testing.mutants.planting import Edit, edited
+from replog.testing.shell import run
+from tests.simulation.disks.support import until, virtual
+from tests.simulation.joining.test_copies import THREE, Production
+from tests.simulation.sequences.machines import file_number, files_of
+
+STAGING = ["n4:7000", "n5:7000", "n6:7000"]
+
+
+async def stays_apart(cluster, machines, down=()):
+    """Run the copies with their clients, and then start the members that are `down`."""
+    await cluster.start(*machines)
+    await asyncio.sleep(9)
+    async with cluster.client([cluster.addresses[machines[0]]]) as client:
+        for access in (client, cluster.nodes[machines[0]]):
+            with suppress(ReplogError):
+                await access.propose(b"staging=1", timeout=2)
+    if down:
+        await cluster.start(*down)
+    await asyncio.sleep(2)
+    await cluster.is_unharmed()
+    assert not any("staging" in cluster.nodes[name].state_machine.pairs for name in THREE)
+
+
+async def current_copies_have_their_own_seeds(names=("n3",), seeds=STAGING):
+    async with Production() as cluster:
+        await cluster.stop(names[0])
+        await stays_apart(cluster, cluster.copy(*names, join=seeds), names[:1])
+
+
+@pytest.mark.parametrize(
+    ("names", "seeds"),
+    [(("n3",), STAGING), (THREE, STAGING), (("n3", "n2"), STAGING), (("n3",), ["unknown:7000"])],
+    ids=["the first to boot", "all", "a majority", "seeds that do not resolve yet"],
+)
+def test_a_copy_whose_seeds_lead_to_no_member_takes_no_seat(names, seeds):
+    run(current_copies_have_their_own_seeds(names, seeds), seed=1)
+
+
+@virtual
+async def test_edited_initial_members_count_as_seeds():
+    async with Production() as cluster:
+        await cluster.stop("n3")
+        cluster.settings["n6"] = {"initial_members": dict(zip(THREE, STAGING, strict=True))}
+        await stays_apart(cluster, cluster.copy("n3"), ["n3"])
+
+
+async def a_copy_has_a_former_address_of_its_original():
+    async with Production() as cluster:
+        cluster.network.aliases["former"] = ["n2"]
+        await cluster.nodes["n1"].change_membership([UpdateMember(node="n2", address="former:7000")])
+        await asyncio.sleep(1)
+        await cluster.stop("n3")
+        machines = cluster.copy("n3", "n1", "n2", join=["n4:7000", "former:7000", "n6:7000"])
+        await cluster.nodes["n1"].change_membership([UpdateMember(node="n2", address="n2:7000")], force=True)
+        cluster.network.aliases["former"] = ["n5"]
+        await stays_apart(cluster, machines, ["n3"])
+
+
+def test_a_reused_address_among_the_seeds_does_not_pass_for_a_member():
+    run(a_copy_has_a_former_address_of_its_original(), seed=1)
+
+
+async def an_outdated_copy_has_the_real_seeds(name="n3", *, of_files=False):
+    async with Production() as cluster:
+        (machine,) = cluster.copy(name, join=["n2:7000"])
+        if of_files:
+            cluster.disks[machine] = files_of(cluster.disks[machine])
+        await cluster.nodes["n1"].propose(b"k=newer")
+        await asyncio.sleep(9 if name == "n1" else 0.2)
+        cluster.kill(name)
+        await stays_apart(cluster, [machine], [name])
+
+
+@pytest.mark.parametrize("of_files", [False, True], ids=["image", "files"])
+@pytest.mark.parametrize("name", ["n1", "n3"], ids=["leader", "follower"])
+def test_a_copy_that_lacks_acknowledged_entries_takes_no_seat(name, of_files, monkeypatch):
+    monkeypatch.setattr(hard_state, "file_number", file_number)
+    run(an_outdated_copy_has_the_real_seeds(name, of_files=of_files), seed=1)
+
+
+async def a_copy_lacks_a_restart():
+    async with Production() as cluster:
+        machines = cluster.copy("n3")
+        await cluster.restart("n3")
+        await asyncio.sleep(2)
+        await cluster.stop()
+        await cluster.start("n1", "n2")
+        await stays_apart(cluster, machines, ["n3"])
+
+
+def test_a_copy_from_before_a_restart_is_known_although_all_members_have_restarted():
+    run(a_copy_lacks_a_restart(), seed=1)
+
+
+async def a_clone_has_the_settings_of_its_original():
+    async with Production() as cluster:
+        await stays_apart(cluster, cluster.copy("n3", advertise_address="n3:7000"))
+
+
+def test_a_copy_that_does_not_know_its_address_forwards_no_client():
+    run(a_clone_has_the_settings_of_its_original(), seed=1)
+
+
+@pytest.mark.parametrize("seed", ["n2:7000", "n3:7000", "second:7000", "all:7000"])
+@virtual
+async def test_a_real_move_needs_only_one_seed_that_is_a_member_or_its_own_former_address(seed):
+    async with Production() as cluster:
+        cluster.network.aliases["second"] = ["n2"]
+        cluster.kill("n3", power=True)
+        await cluster.nodes["n1"].propose(b"k=missed")
+        await cluster.start(*cluster.copy("n3", join=[seed]))
+        await until(lambda: not cluster.nodes["n6"].not_ready_reason(), "it has moved", 15)
+
+
+@pytest.mark.parametrize(("cause", "remedy"), [("seeds", "seeds"), ("seeds", "update"), ("log", "update")])
+@virtual
+async def test_a_member_that_is_taken_for_a_copy_names_remedies_that_work(cause, remedy):
+    async with Production() as cluster:
+        cluster.copy("n3", join=["gone:7000" if cause == "seeds" else "n1:7000"])
+        if cause == "log":
+            await cluster.nodes["n1"].propose(b"k=newer")
+            await asyncio.sleep(0.2)
+        await cluster.stop("n3")
+        await cluster.start("n6")
+        await asyncio.sleep(8)
+        reason = cluster.nodes["n6"].not_ready_reason()
+        assert "`replog member update n3 n6:7000`" in reason
+        assert ("its seeds lead to no member" if cause == "seeds" else "this node is a copy") in reason
+
+        if remedy == "seeds":
+            cluster.options["n6"]["join"] = ["n2:7000"]
+            await cluster.restart("n6")
+        else:
+            await cluster.nodes["n1"].change_membership([UpdateMember(node="n3", address="n6:7000")])
+
+        await until(lambda: not cluster.nodes["n6"].not_ready_reason(), "it is ready")
+        await until(lambda: len(cluster.nodes["n1"].status().membership.voters) == 3, "it votes")
+        assert await cluster.nodes["n6"].propose(b"k=moved", timeout=5) == b"ok"
+
+
+async def a_copy_has_the_address_of_a_retired_member():
+    cluster = Production()
+    for options in cluster.options.values():
+        options["dead_member_seconds"] = 8
+    async with cluster:
+        seeds = ["n4:7000", "n5:7000", "n3:7000"]
+        machines = cluster.copy("n1", "n2", join=seeds)
+        await cluster.stop("n3")
+        cluster.options["n7"]["join"] = ["n1:7000"]
+        await cluster.start("n7")
+        await until(lambda: cluster.nodes["n1"].status().membership.retired, "n3 is retired")
+
+        cluster.options["n3"], cluster.settings["n3"] = {"join": seeds}, {}
+        await cluster.start("n3", *machines)
+        await asyncio.sleep(10)
+        assert cluster.nodes["n1"].status().membership.nodes == ("n1", "n2", "n7")
+
+
+def test_a_copy_does_not_return_in_place_of_a_member_that_was_removed_as_dead():
+    run(a_copy_has_the_address_of_a_retired_member(), seed=1)
+
+
+@virtual
+async def test_a_client_that_connects_before_the_first_election_learns_the_other_addresses():
+    async with Production() as cluster:
+        await cluster.stop("n3")
+        await cluster.nodes["n1"].propose(b"k=only n1 can lead")
+        await cluster.stop()
+        await cluster.start("n1")
+        async with cluster.client(["n1:7000"], timeout=20) as client:
+            first = asyncio.ensure_future(client.propose(b"k=1"))
+            await asyncio.sleep(1)
+            await cluster.start("n3")
+            await first
+            await cluster.start("n2")
+            cluster.kill("n1")
+            assert await client.propose(b"k=2") == b"ok"
+
+
+ROUTES, ACKNOWLEDGED = "replog.replica.admission.routes", "replog.replica.admission.acknowledged"
+SEARCH = "replog.node.joining.search"
+
+
+@pytest.mark.parametrize(
+    ("change", "scenario"),
+    [
+        ((ROUTES, "Routes.may_tell", "not self.seeds()", "True"), current_copies_have_their_own_seeds),
+        ((ROUTES, "Routes.is_admitted", "self._started_empty", "True"), a_clone_has_the_settings_of_its_original),
+        ((SEARCH, "_has_rival", "return any", "return False and any"), a_copy_has_a_former_address_of_its_original),
+        ((SEARCH, "_has_rival", "return any", "return False and any"), a_copy_has_the_address_of_a_retired_member),
+        ((ACKNOWLEDGED, "Acknowledged.is_outdated", "or lacks_entries", ""), an_outdated_copy_has_the_real_seeds),
+        ((ACKNOWLEDGED, "Acknowledged.is_outdated", "lacks_run or", ""), a_copy_lacks_a_restart),
+    ],
+)
+def test_a_scenario_finds_the_mutant(change, scenario):
+    with edited(Edit(*change)), pytest.raises((AssertionError, ReplogError)):
+        run(scenario(), seed=1)
