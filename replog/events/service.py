@@ -15,7 +15,6 @@ from zlib import crc32
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 
-from replog.cluster_version import VERSION_2, VERSION_14
 from replog.errors import AlreadyCommitted, ConfigError, LeaseLost, LocalFailure, VersionConflict
 from replog.events import protocol, snapshot
 from replog.events.head import BLOCK_BYTES, BLOCK_MS, Block, ConsumerState, Epoch, Head
@@ -37,6 +36,8 @@ from replog.types import CommandError, Entry, EntryKind
 
 _VERSIONS_CACHED_MAX: Final = 131_072
 _STREAMS_PER_PAGE: Final = 1000
+_VERSION_14: Final = 14
+"""The cluster version that has changed what a recovery and a reset do to a consumer."""
 _NOBODY: Final = protocol.NUMBER_MAX
 """A holder's number that no client draws."""
 
@@ -52,7 +53,7 @@ class EventLogService(DiskStateMachine, LongPolling, UsesWallClock, HasMetrics):
 
     def __init__(self) -> None:
         self._head = Head()
-        self._cluster_version: int = VERSION_2
+        self._cluster_version = 0
         self._opened: Store | None = None
         self._versions: dict[str, int] = {}
         """A cache of the versions of streams. It always has those with a consumer."""
@@ -245,7 +246,7 @@ class EventLogService(DiskStateMachine, LongPolling, UsesWallClock, HasMetrics):
             return False
         start = self._start(consumer.stream, reset.start)
         # In a log that is at its limit, the oldest record is gone before the next holder arrives.
-        follows_oldest = reset.start is None and self._cluster_version >= VERSION_14
+        follows_oldest = reset.start is None and self._cluster_version >= _VERSION_14
         consumer.progress = -start if follows_oldest else start - 1
         if consumer.holder is not None:
             consumer.holder = _NOBODY
@@ -261,7 +262,7 @@ class EventLogService(DiskStateMachine, LongPolling, UsesWallClock, HasMetrics):
         A holder may be ahead of the restored position. Its next commit would cover the records in
         between, whose output was undone.
         """
-        if self._cluster_version >= VERSION_14:
+        if self._cluster_version >= _VERSION_14:
             for consumer in self._holders():
                 consumer.holder = _NOBODY
 
