@@ -55,7 +55,7 @@ class Inbox:
         """The owner lowers this if the disk is slow."""
         self._grouped = 0
         self.holds_proposals = False
-        """A write is running, so turns take everything but proposals.
+        """A write is running, so proposals alone are no reason for a turn, and usually stay here.
 
         The leader could not commit them before its next write anyway, and one batch costs every
         node much less than many small ones.
@@ -138,7 +138,8 @@ class Inbox:
         self.has_rest = False
         if not (taken.payloads or taken.groups):
             return taken
-        if self.holds_proposals:
+        # A request may be a leadership transfer, after which earlier proposals would be refused.
+        if self.holds_proposals and not (taken.requests or taken.changes):
             rest.payloads, rest.waiters, rest.groups = taken.payloads, taken.waiters, taken.groups
             taken.payloads, taken.waiters, taken.groups = [], [], []
             return taken
