@@ -78,10 +78,14 @@ def on_match(state: State, peer: Progress) -> None:
     """
     if state.transfer_target != peer.node or peer.match_index != state.log.last_index:
         return
-    if state.config.async_appends and state.log.persisted_index < state.log.last_index:
+    if _is_syncing(state):
         return  # this leader is about to commit those entries, and can still answer their callers
     state.timeout_now_sent = True
     state.before_sync.append(TimeoutNow(source=state.node_id, target=peer.node, term=state.term))
+
+
+def _is_syncing(state: State) -> bool:
+    return state.config.async_appends and state.log.persisted_index < state.log.last_index
 
 
 def tick(state: State) -> bool:
@@ -89,6 +93,8 @@ def tick(state: State) -> bool:
 
     A leader that is no voter any more steps down then. Returns whether it did.
     """
+    if state.transfer_target is not None and _is_syncing(state):
+        state.transfer_asked_tick = state.ticks  # the wait for the leader's own disk does not count
     if (
         state.transfer_target is None
         or state.ticks - state.transfer_asked_tick < state.config.election_timeout_ticks_min
