@@ -522,6 +522,7 @@ class DiskStorage:
 
 
 _OWN_PERSIST = DiskStorage.persist
+_OWN_READ = DiskStorage.read_frames
 
 
 def persist_change(storage: Storage, change: Change) -> None:
@@ -531,6 +532,16 @@ def persist_change(storage: Storage, change: Change) -> None:
         persist(change)
     else:
         persist(as_write(change))
+
+
+def allows_turns_during_appends(storage: Storage) -> bool:
+    """Whether only replog's own code writes and reads this log, which it can do concurrently.
+
+    An application's methods may rely on the promise of `Storage` that calls do not overlap. The
+    simulator's wrapper waives that with `_replog_is_concurrent`.
+    """
+    methods = getattr(storage.persist, "__func__", None), getattr(storage.read_frames, "__func__", None)
+    return methods == (_OWN_PERSIST, _OWN_READ) or getattr(storage, "_replog_is_concurrent", False) is True
 
 
 def data_directory_of(storage: Storage) -> DiskStorage | None:

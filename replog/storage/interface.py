@@ -2,8 +2,8 @@
 
 All implementations pass the same test suite. Calls are synchronous and not concurrent: while
 `persist`, `compact` or `receive_chunk` runs in a thread, the node reads only the properties and,
-for a backup, a snapshot. A `DiskStorage` is also read while it appends, and has its snapshots read
-for peers in a thread. So only with a `DiskStorage` does a node keep working during a sync.
+for a backup, a snapshot. A `DiskStorage` also has its snapshots read for peers in a thread. Unless
+its `persist` or `read_frames` is replaced, the node also keeps working while it appends.
 """
 
 from __future__ import annotations

@@ -136,7 +136,7 @@ class DiskMonitor:
 
     async def _retry(self, change: Change, error: BaseException) -> None:
         """Repeat a write until the disk has space for it. Any other `error` is raised."""
-        if not (isinstance(error, DiskFull) and self._persister.is_data_directory):
+        if not (isinstance(error, DiskFull) and self._persister.can_resume):
             raise error
         text = f"{error}; retrying the write with the reserve, and then until there is space."
         self._replica.repairs.report(RepairKind.DISK_FULL, text)

@@ -54,6 +54,7 @@ from replog.replica.messages import Message
 from replog.replica.pending import Interrupted
 from replog.replica.replica import Replica
 from replog.storage.changes import AppliedMark
+from replog.storage.data_directory import allows_turns_during_appends
 from replog.text.loggers import named_logger
 from replog.transport.interface import PeerSender
 from replog.types import NodeId
@@ -327,7 +328,7 @@ class Owner:
                     effect.is_durable = True
                 else:
                     writer.add(effect)
-                    if not self.persister.is_data_directory:
+                    if not allows_turns_during_appends(self.replica.storage):
                         return AwaitAppends()  # `Storage` allows no other call during a write
             elif type(effect) is Reply:
                 (set_results if effect.are_bytes else resolve)(effect.waiters, effect.results)

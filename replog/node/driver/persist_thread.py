@@ -112,8 +112,8 @@ class Persister:
         return self._timed(write) if write.frames else 0.0
 
     @property
-    def is_data_directory(self) -> bool:
-        """Whether the storage can be read during a write, and can repeat one after `DiskFull`."""
+    def can_resume(self) -> bool:
+        """Whether the storage lets a write be repeated after `DiskFull`."""
         return self._directory is not None
 
     async def resume(self, change: Change) -> None:

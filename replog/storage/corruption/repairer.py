@@ -42,7 +42,10 @@ class Hole(NamedTuple):
 
 
 class Repairer:
-    """Only `scrub` and `check_snapshot` may run concurrently with the storage's other calls."""
+    """Only `scrub` and `check_snapshot` may run concurrently with the storage's other calls.
+
+    After a failed read, `find_hole` may also run during an append. It waits for a rollover to end.
+    """
 
     def __init__(
         self,

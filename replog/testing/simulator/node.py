@@ -34,6 +34,7 @@ from replog.replica.effects import Append, AwaitAppends, Effect, Observe, Persis
 from replog.replica.inputs import Inputs
 from replog.replica.messages import Message
 from replog.replica.replica import Replica, ReplicaConfig
+from replog.storage.data_directory import allows_turns_during_appends
 from replog.storage.interface import Storage, Write
 from replog.storage.old_interface import as_write
 from replog.testing.disks.virtual import PowerCut, VirtualDisk
@@ -112,6 +113,7 @@ class _ObservedStorage:
 
     def __init__(self, node: SimulatedNode, storage: Storage) -> None:
         self._node, self._storage = node, storage
+        self._replog_is_concurrent = allows_turns_during_appends(storage)
         self.writing: list[Write] = []
         """Requested by the replica, and not durable yet, oldest first."""
         self.snapshots: list[TakeSnapshot] = []

@@ -21,6 +21,8 @@ from tests.integration.nodes.test_node import machine
 class StallingStorage:
     """Passes everything on, but a `persist` waits while `gate` is closed."""
 
+    _replog_is_concurrent = True
+
     def __init__(self, storage: Storage) -> None:
         self.inner = storage
         self.gate = threading.Event()

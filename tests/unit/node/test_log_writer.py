@@ -4,10 +4,7 @@ import asyncio
 import threading
 from contextlib import asynccontextmanager
 
-import pytest
-
 from replog.errors import StorageFailed
-from replog.node.driver.persist_thread import Persister
 from replog.raft.messages import AppendEntries, Heartbeat, HeartbeatReply, VoteReply, VoteRequest
 from tests.integration.cluster_of_nodes import until
 from tests.unit.node.test_owner import acknowledged, running
@@ -47,25 +44,21 @@ class Follower:
         return HeartbeatReply in map(type, self.sent.messages[count:])
 
 
-@pytest.fixture
-def writing(monkeypatch):
-    @asynccontextmanager
-    async def start(is_data_directory=True, **settings):
-        monkeypatch.setattr(Persister, "is_data_directory", is_data_directory)
-        cluster = LocalCluster(**settings)
-        cluster.elect()
-        cluster.tick(2)
-        async with running(cluster["n2"], "thread") as (owner, sent, _):
-            follower = Follower(cluster, owner, sent)
-            try:
-                yield follower, await follower.append()
-            finally:
-                follower.gate.set()
-
-    return start
+@asynccontextmanager
+async def writing(is_concurrent=True, **settings):
+    cluster = LocalCluster(**settings)
+    cluster["n2"].storage._replog_is_concurrent = is_concurrent
+    cluster.elect()
+    cluster.tick(2)
+    async with running(cluster["n2"], "thread") as (owner, sent, _):
+        follower = Follower(cluster, owner, sent)
+        try:
+            yield follower, await follower.append()
+        finally:
+            follower.gate.set()
 
 
-async def test_appends_that_arrive_during_a_sync_share_the_next_and_its_acknowledgement(writing):
+async def test_appends_that_arrive_during_a_sync_share_the_next_and_its_acknowledgement():
     async with writing() as (follower, first):
         for _ in range(3):
             last = await follower.append()
@@ -79,12 +72,12 @@ async def test_appends_that_arrive_during_a_sync_share_the_next_and_its_acknowle
         assert acknowledged(follower.sent) == [first, last]
 
 
-async def test_no_turn_runs_while_a_custom_storage_writes(writing):
-    async with writing(is_data_directory=False) as (follower, _):
+async def test_no_turn_runs_while_a_custom_storage_writes():
+    async with writing(is_concurrent=False) as (follower, _):
         assert not await follower.answers_heartbeats()
 
 
-async def test_a_node_takes_no_input_while_too_much_is_unsynced(writing):
+async def test_a_node_takes_no_input_while_too_much_is_unsynced():
     async with writing(turn_bytes_max=65_536) as (follower, _):
         await follower.append(bytes(40_000))
         assert await follower.answers_heartbeats()
@@ -93,7 +86,7 @@ async def test_a_node_takes_no_input_while_too_much_is_unsynced(writing):
         assert not await follower.answers_heartbeats()
 
 
-async def test_a_vote_is_written_after_the_queued_appends(writing):
+async def test_a_vote_is_written_after_the_queued_appends():
     async with writing() as (follower, _):
         last = await follower.append()
         await follower.receive(
@@ -107,7 +100,7 @@ async def test_a_vote_is_written_after_the_queued_appends(writing):
         assert [write.hard_state is not None for write in follower.writes] == [False, False, True]
 
 
-async def test_nothing_is_written_or_acknowledged_after_a_failed_sync(writing):
+async def test_nothing_is_written_or_acknowledged_after_a_failed_sync():
     async with writing() as (follower, _):
         await follower.append()
         follower.error = StorageFailed("fdatasync failed")
