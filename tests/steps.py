@@ -11,6 +11,7 @@ STEPS = {
         "gate-simulations": [
             # Raft's safety properties under every fault profile.
             "simulation/test_gate.py::test_all_properties_hold",
+            "simulation/disks/test_async_appends.py",
             # The rules that keep a cluster from splitting, or from deleting the last good copy.
             "simulation/disks/test_one_history.py",
             "simulation/disks/test_replaced_disks.py",

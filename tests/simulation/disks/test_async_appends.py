@@ -1,6 +1,7 @@
 """A node works on while it syncs entries, and a fault in that time loses nothing."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
@@ -65,6 +66,52 @@ async def test_a_leader_commits_what_it_is_syncing_before_it_hands_over():
         await cluster.nodes[leader].transfer_leadership(successor)
 
         assert await write == [b"ok"]
+
+
+@virtual
+async def test_the_handover_of_a_stopping_leader_does_not_overtake_queued_writes():
+    async with running() as (cluster, syncs):
+        leader = cluster.nodes[await cluster.leader()]
+        syncs.set(0.05)
+        syncing = leader.submit(b"key=first")
+        await asyncio.sleep(0.01)
+        queued = leader.submit(b"key=second")
+
+        await cluster.stop(leader.config.node_id)
+
+        assert await asyncio.gather(syncing, queued) == [b"ok", b"ok"]
+
+
+@virtual
+async def test_a_transfer_outlasts_a_sync_that_is_longer_than_the_election_timeout():
+    async with running() as (cluster, syncs):
+        leader, successor, _ = await whole(cluster)
+        syncs.set(1.2)
+        write = cluster.nodes[leader].submit(b"key=value")
+        await asyncio.sleep(0.01)
+        syncs.set(0)
+
+        await cluster.nodes[leader].transfer_leadership(successor)
+
+        assert await write == b"ok"
+
+
+@pytest.mark.parametrize("method", ["persist", "read_frames"])
+@virtual
+async def test_no_turn_runs_during_the_write_of_a_disk_storage_that_the_application_has_changed(method):
+    async with running(1) as (cluster, syncs):
+        node = cluster.nodes["n1"]
+        owner = node._group.owner
+        setattr(owner.replica.storage, method, partial(getattr(owner.replica.storage, method)))
+        syncs.set(SYNC_SECONDS)
+        write = node.submit(b"key=value")
+        await asyncio.sleep(0.01)
+        turns = owner.turns
+
+        await asyncio.sleep(SYNC_SECONDS / 2)
+
+        assert owner.turns == turns
+        await write
 
 
 @virtual

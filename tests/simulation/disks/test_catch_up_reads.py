@@ -10,7 +10,6 @@ from replog.node.driver.snapshot_threads import SnapshotThreads
 from replog.replica.flow_control import SendWindows
 from replog.testing.disks.memory_files import MemoryFile
 from replog.testing.mutants.planting import edit, edited
-from replog.testing.shell import run
 from replog.testing.shell.hosts import HOST
 from replog.testing.shell.tasks import VirtualExecutors
 from tests.simulation.disks.support import cluster_of, until, virtual, whole
@@ -36,7 +35,7 @@ def slow_reads(name, bytes_per_second):
             (loop.block if asyncio._get_running_loop() else spent.append)(len(data) / bytes_per_second)
         return data
 
-    async def slowly(executors, executor, function, arguments):
+    async def run(executors, executor, function, arguments):
         def timed():
             spent.clear()
             return function(*arguments), sum(spent)
@@ -46,7 +45,7 @@ def slow_reads(name, bytes_per_second):
 
     with (
         patch.object(MemoryFile, "pread", read),
-        patch.object(VirtualExecutors, "submit", lambda *job: loop.create_task(slowly(*job))),
+        patch.object(VirtualExecutors, "submit", lambda *job: loop.create_task(run(*job))),
     ):
         yield
 
@@ -62,6 +61,8 @@ async def catch_up(source):
         if source == "snapshot":
             await leader.take_snapshot()
         before = leader.status()
+        # Whether a large window delays writes depends on timing, since one slow reply shrinks it.
+        assert leader._group.owner.windows.by_node[late].bytes <= 1 << 20, "disturbed: the old window was kept"
         with slow_reads(name, 5e6):
             await cluster.start(late)
             while cluster.nodes[late].status().applied_index < before.last_index:
@@ -73,8 +74,6 @@ async def catch_up(source):
         assert max(latencies) < LATENCY_MAX[source], "disturbed: writes waited"
 
 
-SEED = 3
-"""With some seeds a slow read delays the reply to the first probe, which shrinks any window."""
 LATENCY_MAX = {"snapshot": 0.1, "log": 0.7}
 MUTANTS = {
     "chunks on the loop": ("snapshot", edit(SnapshotThreads.read_and_send, "is None", "is not None")),
@@ -83,14 +82,15 @@ MUTANTS = {
 
 
 @pytest.mark.parametrize("source", LATENCY_MAX)
-def test_writes_continue_during_a_catch_up(source):
-    run(catch_up(source), seed=SEED)
+@virtual
+async def test_writes_continue_during_a_catch_up(source):
+    await catch_up(source)
 
 
 @pytest.mark.parametrize(("source", "mutant"), MUTANTS.values(), ids=MUTANTS)
 def test_the_check_finds_a_mutant(source, mutant):
     with edited(mutant), pytest.raises(AssertionError, match="disturbed"):
-        run(catch_up(source), seed=SEED)
+        virtual(catch_up)(source)
 
 
 @virtual

@@ -9,6 +9,7 @@ import pytest
 
 from replog import OutcomeUnknown
 from replog.node.driver.disk_monitor import DiskMonitor
+from replog.node.driver.persist_thread import Persister
 from replog.raft.rules.election import wait_for_slow_voter
 from replog.replica.replica import Replica
 from replog.testing.disks.memory_files import DirectorySynced, Synced
@@ -57,9 +58,15 @@ class SlowSyncs:
 
         async def finish(job):
             result, seconds = await job
+            if persister is not None:  # a real thread has no measurement until its write ends
+                measured, persister.log_write_seconds = persister.log_write_seconds, previous
             await asyncio.sleep(seconds)
+            if persister is not None:
+                persister.log_write_seconds = measured
             return result
 
+        persister = work.__self__ if isinstance(getattr(work, "__self__", None), Persister) else None
+        previous = persister and persister.log_write_seconds
         return self._loop.create_task(finish(self._run_in_executor(executor, timed)))
 
 
