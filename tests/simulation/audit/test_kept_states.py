@@ -247,7 +247,10 @@ _KEEPER, _GUARD = "replog.replica.repair.receiver", "replog.replica.audit.replac
                 _GUARD, "ReplacementGuard.reason_to_keep", "may_replace(chunk.late_from, self._first_hand_upto)", "True"
             ),
         ),
-        (the_only_peer_is_corrupt, Edit(_GUARD, "ReplacementGuard.reason_to_keep", "trust.has_other_majority", "True")),
+        (
+            the_only_peer_is_corrupt,
+            Edit(_GUARD, "ReplacementGuard.reason_to_keep", "verification.has_other_majority", "True"),
+        ),
         (the_node_dies_in_its_repair, Edit(_KEEPER, "IncomingSnapshots._keep_state", "files.has(reason)", "False")),
         (
             the_node_dies_after_the_checkpoint_of_a_wrong_replay,
