@@ -87,7 +87,7 @@ class Auditor(Audit):
 
     def may_apply(self, first: Index, last: Index) -> bool:
         if not self._trust.decides:
-            return self._provisional.may_apply(first, last)
+            return self._may_apply_provisionally(first, last)
         if self._repair.wrong_since is None and not (self._verification.is_live or self._trust.is_accepted):
             self._verification.applies_late(first, last)
             # A state machine that stores each command itself must wait for the record of that.
@@ -95,7 +95,13 @@ class Auditor(Audit):
         return not (self._verification.is_held and self._core.is_leader)
 
     def may_advance(self, index: Index) -> bool:
-        return bool(self.barrier) or self._trust.decides or self._provisional.may_apply(index, index)
+        return bool(self.barrier) or self._trust.decides or self._may_apply_provisionally(index, index)
+
+    def _may_apply_provisionally(self, first: Index, last: Index) -> bool:
+        if self._trust.awaits_restart:
+            self._trust.suspension = "awaits its restart with the code in force"
+            return False
+        return self._provisional.may_apply(first, last)
 
     def at_stop(self, index: Index, time: Time) -> None:
         if index == self._trust.replay.stop and not self._trust.decides:
@@ -116,6 +122,11 @@ class Auditor(Audit):
         return self._switches.may_switch(index, switch)
 
     def after_switch(self) -> None:
+        application, has_decided = self._application, self.barrier == INDEX_MAX
+        is_on_disk = application.disk_machine is not None and application.cluster_version >= VERSION_14
+        self._trust.awaits_restart = (
+            is_on_disk and has_decided and application.has_other_code and not self._provisional.is_provisional
+        )
         self._plan()
 
     def after_conversion(self, index: Index) -> None:

@@ -97,7 +97,8 @@ CONDITIONS: Final = (
         "opaque", lambda it: it.has_only_results and it.provisional.whole_digest.is_opaque is not False, Use.READ
     ),
     # This code cannot apply the next entry. The node only logs and votes, until it is restarted
-    # with other code, or its code is in force and it has fetched a snapshot.
+    # with other code, or its code is in force and it has fetched a snapshot. A node that
+    # `awaits_restart` is suspended by choice, for a limited time.
     Condition("suspended", lambda it: it.suspension, _RESULTS | _READS | _CLAIMS),
     # A thread reads a snapshot for the digest of a switch, and no other may be taken meanwhile.
     Condition("being digested", lambda it: it.provisional.whole_digest.is_writing, _WRITES),
@@ -134,6 +135,12 @@ class StateTrust:
         """Whether the next entry cannot be applied, and waits for a snapshot that covers it."""
         self.suspension = ""
         """Why a node that keeps running cannot apply that entry; empty if it is not suspended."""
+        self.awaits_restart = False
+        """This node's code was just replaced, and it leaves the next commands to its successor.
+
+        Its state on disk thus stays exact. Otherwise its restart would pause all writes for a
+        second digest of the whole state.
+        """
         self.is_accepted = False
         """An operator has chosen this node's state, and the cluster has yet to adopt it."""
         self.accepted_at: Index = 0
@@ -247,12 +254,15 @@ class StateTrust:
         self.is_accepted = False
         self._records.end_acceptance()
 
+    def end_wait_for_restart(self) -> None:
+        self.awaits_restart, self.suspension = False, ""
+
     def restored(self, index: Index) -> None:
         """Another node's snapshot has replaced the state."""
         if self.repair.wrong_since is not None:
             self._discard_marks(index)
         self.replay.skip_to(index)
-        self.is_blocked, self.suspension = False, ""
+        self.is_blocked, self.awaits_restart, self.suspension = False, False, ""
         self.provisional.restored()
         self.verification.restored(index)
         self.verification.is_live |= not self.is_enabled

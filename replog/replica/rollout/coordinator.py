@@ -37,6 +37,7 @@ logger = named_logger("replog")
 
 _Reports = Mapping[NodeId, CodeReport]
 _FILES_NAMED: Final = 5
+_RESTART_MS: Final = 60_000
 _POLL_MS: Final = 500
 _SUCCESSOR_MS: Final = 20_000
 """How long writes wait for the new code while no snapshot is on its way. It doubles each time."""
@@ -76,7 +77,7 @@ class Rollout:
         mark = context.storage.recovered.applied
         self._has_stopped_cleanly = mark is not None and mark.is_final
         self._received: dict[NodeId, tuple[CodeReport, int]] = {}
-        self._now_ticks = self._polled_tick = 0
+        self._now_ticks = self._polled_tick = self._applying_tick = 0
         self._recent_index = self._polled_index = state.applier.applied_index
         """The applied index at the last two polls."""
         self._term: Term = 0
@@ -170,7 +171,7 @@ class Rollout:
             return f"blocked: {self._state.quarantine.blocked}"
         reports = sorted({**peers, self._node_id: own}.items())
         others = [
-            f"{node} runs {each.version}, which cannot apply the log, and only votes"
+            f"{node} runs {each.version}, and is suspended"
             if each.is_suspended
             else f"{node} runs {each.version}{', with other outcomes' if each.differs_at else ''}"
             if each.version != own.in_force
@@ -227,6 +228,7 @@ class Rollout:
             provisional.is_provisional and not provisional.differs and bool(state.reads.highest_index)
         )
         self._choose_reader(exact)
+        self._limit_wait_for_restart(peers)
         self._note_progress(peers)
         if state.fresh_tick is None:
             self._stale_tick = now_ticks
@@ -270,6 +272,19 @@ class Rollout:
             self.reader = None
         else:
             self.reader = self._core.leader if self._core.leader in readers else readers[0]
+
+    def _limit_wait_for_restart(self, peers: _Reports) -> None:
+        """Resume applying once this node's state is needed, or the deployment has not continued."""
+        if not (self._trust.awaits_restart and self._trust.suspension):
+            self._applying_tick = self._now_ticks
+        elif (
+            self._state.reads.highest_index
+            or self._trust.is_accepted
+            or not self._provisional.has_exact_peer
+            or any(each.since > self._provisional.record.since for each in peers.values())
+            or (self._now_ticks - self._applying_tick) * self._cluster.tick_ms >= _RESTART_MS
+        ):
+            self._trust.end_wait_for_restart()
 
     def _note_progress(self, peers: _Reports) -> None:
         """A transfer that fails and starts over advances only once it passes its previous end.

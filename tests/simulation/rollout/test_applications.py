@@ -14,7 +14,7 @@ from replog.raft.rules.membership import RemoveNode
 from replog.sqlite import SQLiteStateMachine
 from tests.integration.cluster_of_nodes import metric
 from tests.simulation.disks.support import until, virtual
-from tests.simulation.rollout.shop import Shops, as_custom
+from tests.simulation.rollout.shop import Shops, as_custom, as_sqlite
 from tests.sweeps import sweep
 
 
@@ -162,3 +162,30 @@ async def test_commands_that_wait_for_a_switch_keep_their_order():
         await asyncio.gather(*tasks)
         assert await cluster.leader() != leader
         assert [*await cluster.orders(cluster.nodes[second])] == [*range(1, 300)]
+
+
+@virtual
+async def test_the_last_restart_of_a_database_needs_no_second_pause(caplog):
+    caplog.set_level("INFO", "replog")
+    async with Shops(as_sqlite) as cluster:
+        cluster.begin_traffic()
+        await cluster.roll("refactored", "n1", "n2")
+        await asyncio.sleep(2)
+        caplog.clear()
+        await cluster.roll("refactored", "n3")
+        await cluster.check("refactored")
+        assert "puts code version" not in caplog.text
+        assert not cluster.transfers
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("reason", ["a read", "time"])
+@virtual
+async def test_an_old_database_node_that_is_not_restarted_resumes(reason):
+    async with Shops(as_sqlite) as cluster:
+        await cluster.roll("refactored", "n1", "n2")
+        await cluster.order(leader := cluster.nodes[await cluster.leader()])
+        await asyncio.sleep(1)
+        assert cluster.nodes["n3"].status().applied_index < leader.applied_index
+        await (cluster.nodes["n3"].read_barrier(timeout=2) if reason == "a read" else asyncio.sleep(61))
+        assert cluster.nodes["n3"].status().applied_index == leader.applied_index

@@ -31,7 +31,7 @@ async def test_the_last_old_node_votes_forwards_and_hands_leadership_on():
         await service.start("n1")  # only n3 has the whole log
         await service.order()
         await service.read("n3")
-        assert "cannot apply the log, and only votes" in service.nodes["n1"].status().rollout
+        assert "and is suspended" in service.nodes["n1"].status().rollout
         await service.roll(NEW, "n2", "n3")
         await service.check()
 
