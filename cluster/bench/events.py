@@ -18,6 +18,7 @@ from pathlib import Path
 from statistics import median
 from typing import Final, NamedTuple
 
+from cluster.bench import slow_syncs
 from cluster.bench.processes import cpu_seconds, rss_bytes
 from cluster.bench.tables import Lines, alternating, header, row, with_range
 from replog.events import EventLog
@@ -35,11 +36,15 @@ class _System(NamedTuple):
     append: Callable[[], Awaitable[object]]
     replay: Callable[[int], Awaitable[None]]
     """Reads this many records from the beginning."""
+    pids: Sequence[int]
 
 
 @asynccontextmanager
-async def _cluster(directory: Path, count: int = 3) -> AsyncIterator[tuple[LocalCluster, EventLog]]:
+async def _cluster(
+    directory: Path, count: int = 3, prefix: tuple[str, ...] = ()
+) -> AsyncIterator[tuple[LocalCluster, EventLog]]:
     with LocalCluster.create(str(directory), count, process={"app": "events"}) as cluster:
+        cluster.command_prefixes = dict.fromkeys(cluster.nodes, prefix)
         cluster.start_all()
         await cluster.wait_serving()
         await cluster.wait_leader()
@@ -50,22 +55,22 @@ async def _cluster(directory: Path, count: int = 3) -> AsyncIterator[tuple[Local
 
 
 @asynccontextmanager
-async def _replog(directory: Path) -> AsyncIterator[_System]:
-    async with _cluster(directory / "replog") as (_, log):
+async def _replog(directory: Path, prefix: tuple[str, ...]) -> AsyncIterator[_System]:
+    async with _cluster(directory / "replog", prefix=prefix) as (cluster, log):
 
         async def replay(count: int) -> None:
             async for record in log.read(limit=count):
                 assert record.data == _DATA
 
-        yield _System(lambda: log.append("bench", _DATA), replay)
+        yield _System(lambda: log.append("bench", _DATA), replay, [cluster.process(name).pid for name in cluster.nodes])
 
 
 @asynccontextmanager
-async def _jetstream(directory: Path, program: str) -> AsyncIterator[_System]:
+async def _jetstream(directory: Path, prefix: tuple[str, ...], program: str) -> AsyncIterator[_System]:
     import nats
     from nats.js.api import AckPolicy, ConsumerConfig
 
-    ports = free_ports(6)
+    ports, pids = free_ports(6), []
     routes = ", ".join(f'"nats://127.0.0.1:{port}"' for port in ports[3:])
     async with AsyncExitStack() as stack:
         for number in range(3):
@@ -74,7 +79,10 @@ async def _jetstream(directory: Path, program: str) -> AsyncIterator[_System]:
                 f'jetstream {{ store_dir: "{directory}/nats{number}", sync_interval: always }}\n'
                 f'cluster {{ name: bench, listen: "127.0.0.1:{ports[3 + number]}", routes: [{routes}] }}\n'
             )
-            process = await asyncio.create_subprocess_exec(program, "-c", str(config), stderr=subprocess.DEVNULL)
+            process = await asyncio.create_subprocess_exec(
+                *prefix, program, "-c", str(config), stderr=subprocess.DEVNULL
+            )
+            pids.append(process.pid)
             stack.push_async_callback(process.wait)
             stack.callback(process.kill)
         await asyncio.sleep(1)
@@ -97,7 +105,7 @@ async def _jetstream(directory: Path, program: str) -> AsyncIterator[_System]:
             while count:
                 count -= len(await consumer.fetch(min(count, 2000), timeout=60))
 
-        yield _System(lambda: stream.publish("bench", _DATA), replay)
+        yield _System(lambda: stream.publish("bench", _DATA), replay, pids)
 
 
 async def _rates(system: _System, seconds: float) -> list[float]:
@@ -139,7 +147,7 @@ async def growth(directory: Path, sizes: Sequence[int]) -> Lines:
             yield row(f"{size:,}", f"{peak_bytes >> 20} MiB", f"{min(restarts[1:]):.2f} s", f"{restarts[0]:.2f} s")
 
 
-async def rates(directory: Path, *, seconds: float, rounds: int, nats_server: str) -> Lines:
+async def rates(directory: Path, *, seconds: float, rounds: int, nats_server: str, sync_ms: float = 0) -> Lines:
     """The table of appends and replay. It has JetStream's figures if `nats_server` is given."""
     systems = {"replog": _replog}
     if nats_server:
@@ -147,8 +155,9 @@ async def rates(directory: Path, *, seconds: float, rounds: int, nats_server: st
     found: dict[str, list[list[float]]] = {name: [] for name in systems}
     for name in alternating(list(systems), rounds):
         with tempfile.TemporaryDirectory(dir=directory) as where:
-            async with systems[name](Path(where)) as system:
+            async with systems[name](Path(where), slow_syncs.command_prefix(directory, sync_ms)) as system:
                 found[name].append(await _rates(system, seconds))
+                slow_syncs.check_applied(name, system.pids, sync_ms, 1 / found[name][-1][0])
     yield header("Workload", *(f"{name}, records/s" for name in found), *(["Ratio"] if nats_server else []))
     for number, workload in enumerate([*(f"Appends, {tasks:,} in flight" for tasks in _IN_FLIGHT), "Replay"]):
         figures = [[each[number] for each in runs] for runs in found.values()]
@@ -159,7 +168,11 @@ async def rates(directory: Path, *, seconds: float, rounds: int, nats_server: st
 async def _main(directory: Path, arguments: argparse.Namespace) -> None:
     if arguments.seconds:
         async for line in rates(
-            directory, seconds=arguments.seconds, rounds=arguments.rounds, nats_server=arguments.nats_server
+            directory,
+            seconds=arguments.seconds,
+            rounds=arguments.rounds,
+            nats_server=arguments.nats_server,
+            sync_ms=arguments.sync_ms,
         ):
             print(line, flush=True)
     if arguments.sizes:
@@ -173,6 +186,7 @@ if __name__ == "__main__":
     parser.add_argument("--seconds", type=float, default=3, help="of each rate; 0 skips them")
     parser.add_argument("--rounds", type=int, default=1, help="of the rates, in which the systems alternate")
     parser.add_argument("--nats-server", default="", help="the path of the program, version 2.10 or later")
+    parser.add_argument("--sync-ms", type=float, default=0, help="added to every sync during the rates")
     parser.add_argument("--sizes", type=int, nargs="*", default=SIZES, help="none skips them")
     parser.add_argument("--dir", help="for the data; default: the temporary directory")
     arguments = parser.parse_args()
