@@ -68,10 +68,22 @@ def write_certificates(path: str, certificates: Iterable[x509.Certificate]) -> N
 
 
 def write_keys(path: str, keys: Sequence[Key]) -> None:
-    """Atomically write `keys`, overwriting any in the file."""
+    """Atomically write `keys`, overwriting any in the file. Git is told to ignore it."""
+    _hide_from_git(Path(path))
     write_file(
         path, b"".join(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()) for key in keys), 0o600
     )
+
+
+def _hide_from_git(key: Path) -> None:
+    """The rule goes beside the key, so it holds wherever the directory is copied."""
+    rules, rule = key.with_name(".gitignore"), os.fsencode(f"/{key.name}*")
+    with contextlib.suppress(OSError):  # a read-only file of the user's must not prevent a rotation
+        if not rules.exists():
+            write_file(str(rules), rule + b"\n", 0o644)
+        elif rule not in rules.read_bytes().splitlines():
+            with rules.open("ab") as file:
+                file.write(b"\n" + rule + b"\n")
 
 
 def fits(key: Key, certificate: x509.Certificate) -> bool:
