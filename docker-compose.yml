@@ -1,6 +1,7 @@
 # A three-node cluster with one volume per node. docs/deployment.md is the guide. Settings go in .env, where
 # REPLOG_APP selects what the nodes host: kv (the default), sql, events, or module:Class from the directory `app`.
 #
+#     cluster/compose.sh setup                               (once, or all checkouts of one name share their volumes)
 #     docker compose up --build --detach                     (the older docker-compose works too)
 #     docker compose exec node1 replog kv put greeting hello
 #     docker compose exec node3 replog kv get greeting
@@ -20,6 +21,7 @@
 #     replog status --endpoints 127.0.0.1:7001 --certificates me
 x-image: &image
   image: ${REPLOG_IMAGE:-replog-node} # built once, by the service `certificates`
+  pull_policy: never # a registry's image of that name is someone else's
   read_only: true
   tmpfs:
     - /tmp
@@ -48,7 +50,8 @@ x-node: &node
   user: "10001:10001"
 
 x-postgres: &postgres
-  image: replog-patroni # built once, by the service `postgres1`
+  image: ${REPLOG_PATRONI_IMAGE:-replog-patroni} # built once, by the service `postgres1`
+  pull_policy: never
   profiles: ["patroni"]
   read_only: true
   tmpfs:
@@ -114,7 +117,7 @@ services:
       REFUSED_REPLOG_TLS_AUTHORITY: ${REPLOG_TLS_AUTHORITY:-}
       IGNORED_REPLOG_CERTIFICATES: ${REPLOG_CERTIFICATES:-} # not refused, because clients on the host use it
     volumes:
-      - backups:/backups
+      - ${REPLOG_BACKUP_VOLUME:-backups}:/backups
       - authority:/store/certificates
       - node1-certificates:/store/certificates/node1
       - node2-certificates:/store/certificates/node2
@@ -174,7 +177,7 @@ services:
     volumes:
       - ${REPLOG_VOLUME_1:-node1}:/var/lib/replog
       - node1-certificates:/certificates:ro
-      - backups:/backups
+      - ${REPLOG_BACKUP_VOLUME:-backups}:/backups
     ports:
       - "127.0.0.1:${REPLOG_PORT_1:-7001}:7000"
 
@@ -187,7 +190,7 @@ services:
     volumes:
       - ${REPLOG_VOLUME_2:-node2}:/var/lib/replog
       - node2-certificates:/certificates:ro
-      - backups:/backups
+      - ${REPLOG_BACKUP_VOLUME:-backups}:/backups
     ports:
       - "127.0.0.1:${REPLOG_PORT_2:-7002}:7000"
 
@@ -200,7 +203,7 @@ services:
     volumes:
       - ${REPLOG_VOLUME_3:-node3}:/var/lib/replog
       - node3-certificates:/certificates:ro
-      - backups:/backups
+      - ${REPLOG_BACKUP_VOLUME:-backups}:/backups
     ports:
       - "127.0.0.1:${REPLOG_PORT_3:-7003}:7000"
 
@@ -214,7 +217,7 @@ services:
     volumes:
       - ${REPLOG_VOLUME_4:-node4}:/var/lib/replog
       - node4-certificates:/certificates:ro
-      - backups:/backups
+      - ${REPLOG_BACKUP_VOLUME:-backups}:/backups
     ports:
       - "127.0.0.1:${REPLOG_PORT_4:-7004}:7000"
 
@@ -228,7 +231,7 @@ services:
     volumes:
       - ${REPLOG_VOLUME_5:-node5}:/var/lib/replog
       - node5-certificates:/certificates:ro
-      - backups:/backups
+      - ${REPLOG_BACKUP_VOLUME:-backups}:/backups
     ports:
       - "127.0.0.1:${REPLOG_PORT_5:-7005}:7000"
 

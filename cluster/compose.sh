@@ -5,7 +5,8 @@ set -eu
 
 usage() {
     cat <<END
-usage: $0 upgrade [OPTION]...          deploy new code and settings, one node at a time
+usage: $0 setup [NAME]                 give this checkout its own project, images and backup directory
+       $0 upgrade [OPTION]...          deploy new code and settings, one node at a time
            --no-build                  use the image as it is
            --no-check                  deploy even if replog check rejects the application
        $0 page                         open the status page for a browser on this machine
@@ -73,6 +74,83 @@ finish() {
 }
 trap finish EXIT
 trap 'exit 1' HUP INT TERM
+
+setting() { # NAME: its value in the shell, or else in .env
+    printenv "$1" || sed -En "s/^ *(export +)?$1 *= *[\"']?([^\"'[:space:]]*).*/\2/p" .env 2>/dev/null | tail -n 1
+}
+
+# Compose names a project after its directory, so all clones called `replog` would share containers and volumes.
+project_name() {
+    name=$(setting COMPOSE_PROJECT_NAME)
+    [ -n "$name" ] || name=$(compose config | sed -n 's/^name: //p' | tr -d '"') # Compose 1 prints none
+    [ -n "$name" ] || name=$(basename "$(pwd -P)" | tr A-Z a-z | tr -cd a-z0-9_-)
+    echo "$name"
+}
+
+marker='# The project of the checkout '
+marked_checkout() { sed -n "s/^$marker//p" .env 2>/dev/null | tail -n 1; }
+is_here() { [ "$1" -ef . ] || [ "$1" -ef "$(dirname "$0")/.." ]; } # DIRECTORY
+
+is_named_here() { # a name in a .env that was copied from another checkout does not count
+    [ -z "${COMPOSE_PROJECT_NAME:-}" ] || return 0
+    marked=$(marked_checkout)
+    [ -n "$(setting COMPOSE_PROJECT_NAME)" ] && is_here "${marked:-.}"
+}
+
+find_owner() { # sets $owner to the checkout that has created the project's containers, if that still exists
+    owner=$(compose ps --all --quiet $three | head -n 1)
+    [ -z "$owner" ] ||
+        owner=$(docker inspect --format '{{index .Config.Labels "com.docker.compose.project.working_dir"}}' "$owner")
+    [ -d "$owner" ] || owner=
+}
+
+check_owner() {
+    if is_named_here; then return; fi
+    find_owner
+    is_here "${owner:-.}" || fail "this project belongs to the checkout $owner; nothing was changed.
+For a separate cluster, run \`$0 setup\`. To operate that one from here, pass its project's name to that command."
+}
+
+has_volumes() { printf '%s\n' "$volumes" | grep -Eqx "$1_(authority|backups|node[1-5])"; } # PROJECT
+
+record_default() { # VARIABLE VALUE FORMER_DEFAULT
+    case $(setting "$1") in "" | "$3") echo "$1=$2" ;; esac
+}
+
+setup() { # NAME, or nothing
+    [ -e docker-compose.yml ] || fail "run this in the directory of docker-compose.yml"
+    volumes=$(docker volume ls --quiet)
+    current=$(project_name)
+    find_owner
+    if [ -n "$1" ]; then
+        project=$1
+        printf '%s\n' "$1" | LC_ALL=C grep -Eqx '[a-z0-9]+([_-][a-z0-9]+)*' || [ "$1" = "$current" ] ||
+            fail "invalid project name $1: use lowercase letters and digits, joined by - or _"
+        [ "${COMPOSE_PROJECT_NAME:-$1}" = "$1" ] || fail "COMPOSE_PROJECT_NAME in the shell overrides $1; unset it"
+    elif is_named_here || is_here "$owner"; then
+        project=$current
+    elif [ -z "$owner" ] && has_volumes "$current"; then
+        fail "the project $current has volumes, and nothing shows whose they are; nothing was changed.
+If they are this checkout's, run \`$0 setup $current\`. For a separate cluster, pass another name."
+    else
+        project=replog-$(od -An -N4 -tx1 /dev/urandom | tr -d ' \n')
+    fi
+    if [ "$project" != "$current" ] || ! is_here "$(marked_checkout)"; then
+        lines=$(
+            printf '\n%s\n' "$marker$(pwd -P)"
+            echo "COMPOSE_PROJECT_NAME=$project"
+            if ! has_volumes "$project"; then # an existing cluster keeps its images and its backups
+                record_default REPLOG_IMAGE "$project-node" "$current-node"
+                record_default REPLOG_PATRONI_IMAGE "$project-patroni" "$current-patroni"
+                record_default REPLOG_BACKUP_VOLUME ./backups ""
+            fi
+        )
+        printf '%s\n' "$lines" >>.env
+    fi
+    echo "This checkout's project is $project. Keep .env, which records that."
+    [ -n "$(setting REPLOG_BACKUP_VOLUME)" ] ||
+        echo "$0: warning: \`down --volumes\` deletes this cluster's /backups; docs/deployment.md shows how to move them" >&2
+}
 
 find_contact() { # sets $contact to a running node that knows a leader
     for contact in $five; do
@@ -168,6 +246,7 @@ To move the data of node4 and node5 aside, run: $0 scale 3"
 }
 
 scale() {
+    check_owner
     find_contact || fail "no running node knows a leader; nothing was changed"
     locked=$(with_keys 'find . -name tls.key.locked')
     if [ "$1" = 5 ]; then
@@ -182,6 +261,7 @@ scale() {
 }
 
 stop_for_recovery() {
+    check_owner
     if find_contact; then fail "the cluster has a leader; to recover it anyway, stop all nodes first"; fi
     compose stop $five
 }
@@ -221,6 +301,7 @@ with_backup_options() { # FUNCTION ARGUMENT...
 }
 
 restore() {
+    check_owner
     for option; do
         case $option in --dry-run | --help | -h)
             with_identities node1 backup restore "$@"
@@ -282,6 +363,7 @@ upgrade() {
         *) usage >&2 && exit 2 ;;
         esac
     done
+    check_owner
     remedy="no node was changed"
     existing=$(compose ps --all --quiet $five)
     [ -n "$existing" ] || fail "the cluster has no containers; start it with: $program up --build --detach"
@@ -318,16 +400,32 @@ upgrade() {
     remedy=
 }
 
+keep_private() { # FILE: keep it out of git and out of the image
+    directory=$(cd "$(dirname "$1")" && pwd -P)
+    file=$(basename "$1")
+    if ! git -C "$directory" check-ignore --quiet -- "$file" 2>/dev/null &&
+        rules=$(git -C "$directory" rev-parse --git-path info/exclude 2>/dev/null); then
+        (cd "$directory" && mkdir -p "${rules%/*}" && printf '\n/%s\n' "$(git rev-parse --show-prefix)$file" >>"$rules")
+    fi
+    file=${directory#"$(pwd -P)/"}/$file
+    case $file in app/* | cluster/* | replog/*) printf '\n%s\n' "$file" >>.dockerignore ;; esac
+}
+
 keygen() { # FILE, in the format of age-keygen
     [ ! -e "$1" ] || fail "$1 exists, and backups may need the key in it; nothing was changed"
     key=$(offline --entrypoint python3 certificates -c \
         'from pyrage import x25519; key = x25519.Identity.generate(); print(f"# public key: {key.to_public()}\n{key}")')
+    keep_private "$1"
     (umask 077 && printf '%s\n' "$key" >"$1")
     sync "$1"
     printf '%s\n' "$key" | sed -n 's/^# public key: //p'
 }
 
 case "$*" in
+setup | "setup ${2:-}")
+    setup "${2:-}"
+    exit
+    ;;
 "keygen "?*)
     keygen "$2"
     exit
@@ -366,6 +464,7 @@ recover)
     exit
     ;;
 unlock)
+    check_owner
     locked=yes
     unlock 'node*'
     exit

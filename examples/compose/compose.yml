@@ -8,6 +8,7 @@ services:
 
   web:
     image: ${REPLOG_IMAGE:-replog-node} # the nodes' image has replog, this directory and its requirements
+    pull_policy: never
     entrypoint: ["gunicorn", "web:app", "--bind", "0.0.0.0:8000", "--threads", "8"]
     user: "10002:10002"
     read_only: true

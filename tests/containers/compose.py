@@ -42,6 +42,10 @@ class Compose:
         self._environment = {**inherited, **settings, "DOCKER_BUILDKIT": "0", "COMPOSE_PROJECT_NAME": self.name}
         self.override(FIVE)
 
+    def use_the_default_name(self) -> None:
+        del self._environment["COMPOSE_PROJECT_NAME"]
+        self.name = self.directory.name
+
     def override(self, nodes: tuple[str, ...], **more: str) -> None:
         """Keep stopped nodes' names from the host's DNS server, and allow for a busy machine."""
         health = {"interval": "5s", "timeout": "60s"}

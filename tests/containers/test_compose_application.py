@@ -130,6 +130,8 @@ def check_a_new_host(project, web, copy):
     wait_for(lambda: project.shell(search), lambda found: "Visits.add(" in found)
     offsite = {"/mnt/offsite/replog": str(copy)}
     project.shell(commands("deployment", "Continuous backup", offsite, position=1))
+    project("stop")
+    project("run", "--rm", "-T", "certificates", "rm -r /backups/*")
     project("down", "--volumes")
 
     with_key = {"restore /backups": "restore /backups --identity backup.key"}

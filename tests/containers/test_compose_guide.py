@@ -66,6 +66,7 @@ def copy_this_release(project):
 
 
 def start(project):
+    project.shell("echo REPLOG_IMAGE=replog-node >>.env")  # it is built already
     follow(project, "Docker Compose", {"--build": "--no-build"})
     project.wait_healthy(*NODES)
 
