@@ -60,6 +60,7 @@ async def search_members(group: Group, profile: Callable[[], Profile]) -> None:
             # `Routes` decides whether to use these addresses.
             view = await discover(*routes.others().values())
             routes.vouch_for(_vouched(view, replica))
+            routes.is_among_copies = _has_rival(view) and not _names_member(view, replica)
             for found in view.profiles.values():
                 if found.leader_address:
                     seeds.add(found.leader_address)
@@ -83,6 +84,15 @@ def _has_rival(view: View) -> bool:
     return any(found.node_id in nodes for address, found in view.profiles.items() if address not in seeded)
 
 
+def _names_member(view: View, replica: Replica) -> bool:
+    """Whether a seed is the recorded address of a member, and no other node answers there."""
+    found, seeds = _at_seeds(view), {*replica.admission.routes.seeds(), *view.seeds}
+    return any(
+        found[member.address].node_id == node if member.address in found else member.address in seeds
+        for node, member in replica.core.membership.members.items()
+    )
+
+
 def _vouched(view: View, replica: Replica) -> set[str]:
     """The addresses of the peers that belong to the cluster that this node's seeds mean.
 
@@ -92,11 +102,7 @@ def _vouched(view: View, replica: Replica) -> set[str]:
     """
     routes, found = replica.admission.routes, _at_seeds(view)
     addresses = {*routes.seeds(), *view.seeds, *found}
-    names_member = any(
-        member.address in addresses and (member.address not in found or found[member.address].node_id == node)
-        for node, member in replica.core.membership.members.items()
-    )
-    if names_member and not _has_rival(view):
+    if _names_member(view, replica) and not _has_rival(view):
         found = {**view.profiles}
         addresses.update(routes.others().values())
     return addresses.union(*((each.address, each.leader_address) for each in found.values())) - {""}

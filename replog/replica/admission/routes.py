@@ -96,6 +96,8 @@ class Routes:
         """
         self.redial: set[NodeId] = set()
         """The peers whose connections must be opened again, to see who answers now."""
+        self.is_among_copies = False
+        """The seeds lead to no member, but to a copy of one that is running."""
         self._vouched: set[str] = set()
         """The addresses of the peers that this node's seeds vouch for."""
         self._join, self._initial_members = context.config.join, cluster.initial_members
@@ -333,6 +335,8 @@ class Routes:
             return True  # it may have moved in an entry that this node gets only once it replies
         if not self._is_enabled or offer.standing is Standing.UNSTATED:
             return False
+        if self.is_among_copies and not self.is_admitted():
+            return False  # the copies would elect a leader, and a member that has none would follow it
         if core.is_leader:
             return offer.standing is Standing.BEHIND
         return core.is_cut_off or offer.address == self._recorded(node)

@@ -57,6 +57,33 @@ async def test_edited_initial_members_count_as_seeds():
         await stays_apart(cluster, cluster.copy("n3"), ["n3"])
 
 
+async def a_majority_is_down():
+    async with Production() as cluster:
+        await cluster.stop("n1", "n2")
+        await cluster.start(*cluster.copy(*THREE, join=STAGING))
+        await asyncio.sleep(20)
+        assert not cluster.leaders()
+        await cluster.start("n1", "n2")
+        await cluster.is_unharmed()
+
+
+def test_copies_elect_no_leader_while_one_of_their_originals_runs():
+    run(a_majority_is_down(), seed=1)
+
+
+@virtual
+async def test_a_whole_cluster_completes_its_move_once_the_last_old_machine_stops():
+    async with Production() as cluster:
+        await cluster.stop("n1", "n2")
+        await cluster.start(*cluster.copy(*THREE, join=STAGING))
+        await asyncio.sleep(8)
+        assert "its seeds lead to no member" in cluster.nodes["n4"].not_ready_reason()
+
+        await cluster.stop("n3")
+
+        assert await cluster.nodes["n4"].propose(b"k=moved", timeout=30) == b"ok"
+
+
 async def a_copy_has_a_former_address_of_its_original():
     async with Production() as cluster:
         cluster.network.aliases["former"] = ["n2"]
@@ -198,6 +225,7 @@ SEARCH = "replog.node.joining.search"
     ("change", "scenario"),
     [
         ((ROUTES, "Routes.may_tell", "not self.seeds()", "True"), current_copies_have_their_own_seeds),
+        ((ROUTES, "Routes._may_try", "self.is_among_copies", "False"), a_majority_is_down),
         ((ROUTES, "Routes.is_admitted", "self._started_empty", "True"), a_clone_has_the_settings_of_its_original),
         ((SEARCH, "_has_rival", "return any", "return False and any"), a_copy_has_a_former_address_of_its_original),
         ((SEARCH, "_has_rival", "return any", "return False and any"), a_copy_has_the_address_of_a_retired_member),

@@ -71,6 +71,7 @@ REGRESSIONS = {
     "a member and its clone have both moved, and either may stay": "2: crash n1, clone n2, readdress n2",
     "a copy stands in for either side of an even partition": "2: partition n2, drill n1, partition n2",
     "a staging copy takes the seat of a member that is down": "3: crash n2, drill n1 n2 n3",
+    "an outdated directory at a new address is expected to rejoin": "3: partition n2, rollback n2, readdress n2",
     "clones stop their originals": "3: clone n1 n2",
     "a recovered copy fences its original": "3: recover-copy n2",
     "the second replacement loses the quorum": "3: replace n1 n2",

@@ -363,7 +363,7 @@ class World:
         images, image = self._images[name], older[position]
         del images[images.index(image) :]
         self.cluster.disks[name] = image.disk
-        self._faults[name] |= image.corruption
+        self._faults[name] |= image.corruption | {"went back"}
         self._faults[name].add("forgot" if self._is_current(image.memory) else "replaced")
         self.oracle.forget(name, image.memory)
 
@@ -777,6 +777,8 @@ class World:
         oracle, members, faults = self.oracle, self._members, self._faults
         if self._is_in_doubt or oracle.has_branched or any(faults[name] & _NEED_AN_OPERATOR for name in members):
             return ""
+        if any(faults[name] & {"went back", "lost its end"} for name in members & self._unreached):
+            return ""  # an outdated directory at a new address is a copy, until an operator admits it
         intact = sorted(name for name in members if not faults[name])
         if 2 * len(intact) >= len(members):
             return f"every quorum has one of the intact {' '.join(intact)}"
