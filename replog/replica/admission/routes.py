@@ -307,7 +307,10 @@ class Routes:
     def tick(self, now_ticks: int) -> None:
         """Try the offered addresses that are due, and give up those that have not answered."""
         self._now_ticks = now_ticks
-        self._had_leader |= self._core.leader is not None
+        if not self._had_leader and self._core.leader is not None:
+            self._had_leader = True
+            if self._vouched:  # it has moved, and may now tell the peers that its seeds do not know
+                self.redial.update(node for node in self._current() if not self._is_connected(node))
         if not (self._routes or self._offers):
             return
         oldest = now_ticks - self.patience_ticks

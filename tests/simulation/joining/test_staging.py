@@ -84,6 +84,14 @@ async def test_a_whole_cluster_completes_its_move_once_the_last_old_machine_stop
         assert await cluster.nodes["n4"].propose(b"k=moved", timeout=30) == b"ok"
 
 
+@virtual
+async def test_a_majority_that_has_moved_with_all_seeds_brings_the_other_members_along():
+    async with Production() as cluster:
+        await cluster.stop("n1", "n2")
+        await cluster.start(*cluster.copy("n1", "n2", join=STAGING[:2]))
+        assert await cluster.nodes["n3"].propose(b"k=moved", timeout=30) == b"ok"
+
+
 async def a_copy_has_a_former_address_of_its_original():
     async with Production() as cluster:
         cluster.network.aliases["former"] = ["n2"]

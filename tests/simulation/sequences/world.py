@@ -158,7 +158,7 @@ class World:
         self._copied: dict[str, Memory] = {}
         """By copy that could take its original's place: what its disk knew at first."""
         self._drilled: set[str] = set()
-        """The copies whose seeds name only copies. None of them may ever take a member's place."""
+        """The copies whose seeds name only copies. A working majority must not admit them."""
         self._absent: set[str] = set()
         """The nodes that this step has stopped, even if it has started them again."""
         self._unreached: set[str] = set()
@@ -538,7 +538,7 @@ class World:
         }
         for name in admitted:
             node = copies.ids[name]
-            if name in self._drilled:
+            if name in self._drilled and majority and not self._absent & majority:
                 raise Violation("copy admitted", f"{name} has taken the place of {node}, although its seeds are copies")
             if node in majority - self._absent - self._unreached:
                 raise Violation("copy admitted", f"{name} has taken the place of {node}, which is up")
@@ -548,6 +548,7 @@ class World:
             self.say(f"    {name} has taken the place of {node}")
             former = self.oracle.memories[node]
             copies.exchange(name)
+            self._drilled.clear()  # their seeds may now lead to a member
             self.oracle.forget(node, self._copied.get(name, Memory()))
             self._copied[name] = former
             self._faults[node].add("forgot")
