@@ -45,7 +45,7 @@ def unfinished_switch(own: CodeReport, voters: Mapping[NodeId, CodeReport], quor
     """Say what a switch to the version of `own` still needs; empty if none is due or in flight."""
     same = {node: each for node, each in voters.items() if each.version == own.version and each.has_state}
     failure = max((each.failed_rehearsal for each in same.values()), default="")
-    if own.has_other_code and failure:
+    if failure and (own.has_other_code or len(same) < len(voters)):
         return f"code version {own.version} has failed its rehearsal: {failure}"
     if own.has_other_code:
         return f"code version {own.version} has a majority, and is not in force yet" if len(same) >= quorum else ""

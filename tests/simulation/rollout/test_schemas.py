@@ -138,3 +138,16 @@ async def test_an_earlier_failure_of_a_migration_does_not_put_a_canary_in_force(
         await service.roll(changed(OLD, ["body"]).followed_by(attributes=("count0", "total1")), canary)
         await asyncio.sleep(2)
         assert await service.leader() in (leader, other)
+
+
+@pytest.mark.long
+@virtual
+async def test_a_failed_migration_that_changes_no_type_leaves_the_last_node_unready_too():
+    broken = OLD.source + "    @replog.migration(2)\n    def broken(self) -> None:\n        1 // 0\n"
+    async with Service() as service:
+        await service.roll(broken, "n1")
+        await service.deploy(broken, "n2")
+        for _ in range(300):
+            assert service.nodes["n2"].not_ready_reason()
+            await asyncio.sleep(0.01)
+        assert "failed its rehearsal" in service.nodes["n2"].not_ready_reason()
