@@ -179,6 +179,8 @@ class HistoryRecord:
     """As in `replog.replica.admission.routes`. Releases before cluster version 10 ignore it."""
     forwarded: tuple[str, str] | UnsetType = UNSET
     """Likewise."""
+    seeds: int | UnsetType = UNSET
+    """From version 14 on: a checksum of the `join` with which the node last had a leader."""
 
 
 NO_RECORD: Final = HistoryRecord()

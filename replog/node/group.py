@@ -743,7 +743,11 @@ class Group:
 
     def other_addresses(self) -> list[str]:
         """The peers that clients may be referred to. See `Routes.is_admitted`."""
-        return self.peer_addresses() if self.started().replica.admission.routes.is_admitted() else []
+        replica = self.started().replica
+        routes = replica.admission.routes
+        if replica.core.membership.all_voters == {self.config.node_id}:  # its copy leads too
+            return [at for node, at in routes.others().items() if replica.peers.announcer.is_connected(node)]
+        return self.peer_addresses() if routes.is_admitted() else []
 
     def history_id(self) -> str:
         """The id of this node's history; empty if it has none yet."""

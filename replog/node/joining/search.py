@@ -97,12 +97,13 @@ def _vouched(view: View, replica: Replica) -> set[str]:
     """The addresses of the peers that belong to the cluster that this node's seeds mean.
 
     Those are the nodes at the seeds, and their leaders. If a seed is the recorded address of a
-    member, even of one that is down, they are all members. A rival voids that conclusion, since a
-    copy may have been given an address that a member once had.
+    member, even of one that is down, they are all members. The same holds for unedited seeds, which
+    earlier moves may have outdated. A rival voids that conclusion, since a copy
+    may have been given an address that a member once had.
     """
     routes, found = replica.admission.routes, _at_seeds(view)
     addresses = {*routes.seeds(), *view.seeds, *found}
-    if _names_member(view, replica) and not _has_rival(view):
+    if (routes.has_unedited_seeds or _names_member(view, replica)) and not _has_rival(view):
         found = {**view.profiles}
         addresses.update(routes.others().values())
     return addresses.union(*((each.address, each.leader_address) for each in found.values())) - {""}

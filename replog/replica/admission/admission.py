@@ -26,7 +26,7 @@ from typing import Final
 from msgspec import UNSET
 
 from replog import history
-from replog.cluster_version import VERSION_5, VERSION_6, VERSION_7, VERSION_10
+from replog.cluster_version import VERSION_5, VERSION_6, VERSION_7, VERSION_10, VERSION_14
 from replog.history import NO_RECORD, NO_STAMP, Fence, History, HistoryRecord, Presence, Stamp, TermStart
 from replog.raft.messages import AppendEntries, Heartbeat, TimeoutNow
 from replog.replica.admission import table
@@ -635,6 +635,8 @@ class Admission:
         self._now_ticks = now_ticks
         self.routes.tick(now_ticks)
         self._stored.tick(now_ticks)
+        if cluster_version >= VERSION_14 and core.leader is not None:
+            self.has_notes |= self.routes.confirm_seeds()
         self._age_ms = max(self._age_ms + cluster.tick_ms, cluster_time) if self._timeline.last_index else 0
         self.has_notes |= self._age_ms >= table.ESTABLISHED_MS and not self._saved.is_established and bool(self._bound)
         if core.waits_for_initial_members and now_ticks >= self._founding_tick and not self.knows_cluster:
@@ -715,6 +717,7 @@ class Admission:
             claimants=self.readmission.claimants()[:_CLAIMANTS_MAX] if not self._has_data else (),
             is_duplicate=self.routes.is_duplicate or UNSET,
             forwarded=self.routes.forwarded or UNSET,
+            seeds=self.routes.confirmed_seeds or UNSET,
         )
 
     def take_notes(self) -> Notes:

@@ -21,6 +21,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum
 from typing import Final
+from zlib import crc32
 
 from replog.errors import MembershipRefused, NotLeader, TryLater
 from replog.history import HistoryRecord
@@ -103,6 +104,9 @@ class Routes:
         self._join, self._initial_members = context.config.join, cluster.initial_members
         self._started_empty = not context.core.last_index
         self._had_leader = False
+        self._seeds_checksum = crc32(",".join(sorted(self._join)).encode())
+        self.confirmed_seeds = record.seeds or 0
+        """The checksum of the `join` with which this directory last had a leader."""
         self._node_id = context.node_id
         self._core = context.core
         self._storage = context.storage
@@ -158,8 +162,17 @@ class Routes:
     def seeds(self) -> tuple[str, ...]:
         """The addresses at which the operator has said that this node's cluster is."""
         # Initial members are usually outdated, unless they have this node's new address.
-        is_edited = self.new_address() == self._initial_members.get(self._node_id)
+        is_edited = self.new_address() == self._initial_members.get(self._node_id) and len(self._initial_members) > 1
         return *self._join, *(self._initial_members.values() if is_edited else ())
+
+    @property
+    def has_unedited_seeds(self) -> bool:
+        return bool(self._join) and self.confirmed_seeds == self._seeds_checksum
+
+    def confirm_seeds(self) -> bool:
+        """Note that this node has a leader with its seeds, and return whether that is new."""
+        before, self.confirmed_seeds = self.confirmed_seeds, self._seeds_checksum
+        return before != self.confirmed_seeds
 
     def may_tell(self, address: str) -> bool:
         """Whether the peer at `address` may learn where this node runs, and so follow it there."""

@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 
 from replog import ReplogError
-from replog.raft.rules.membership import UpdateMember
+from replog.raft.rules.membership import AddLearner, UpdateMember
 from replog.storage import hard_state
 from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
@@ -223,6 +223,50 @@ async def test_a_client_that_connects_before_the_first_election_learns_the_other
             await cluster.start("n2")
             cluster.kill("n1")
             assert await client.propose(b"k=2") == b"ok"
+
+
+async def all_nodes_move_in_turn_with_unedited_seeds():
+    async with Production() as cluster:
+        await cluster.stop()
+        for name in THREE:
+            cluster.options[name], cluster.settings[name] = {"join": ["n1:7000"]}, {"initial_members": {}}
+        await cluster.start(*THREE)
+        await asyncio.sleep(4)
+        for name in THREE:
+            await cluster.stop(name)
+            await cluster.start(*cluster.copy(name, join=["n1:7000"]))
+            await until(lambda: not any(each.not_ready_reason() for each in cluster.nodes.values()), "it has moved", 15)
+            await asyncio.sleep(2)
+
+
+def test_seeds_that_are_outdated_but_unedited_do_not_hinder_a_move():
+    run(all_nodes_move_in_turn_with_unedited_seeds(), seed=1)
+
+
+@virtual
+async def test_a_founder_that_lists_only_itself_can_move():
+    async with Production() as cluster:
+        await cluster.stop("n1")
+        cluster.settings["n4"] = {"initial_members": {"n1": "n4:7000"}}
+        await cluster.start(*cluster.copy("n1"))
+        await until(lambda: not cluster.nodes["n4"].not_ready_reason(), "it has moved", 15)
+
+
+@virtual
+async def test_a_copy_of_the_only_voter_refers_no_client_to_a_real_learner():
+    async with Production(("n1",)) as cluster:
+        await cluster.start("n2")
+        await cluster.nodes["n1"].change_membership([AddLearner(node="n2", address="n2:7000", stays=True)])
+        await asyncio.sleep(3)
+        await cluster.start(*cluster.copy("n1", join=STAGING))
+        await asyncio.sleep(5)
+        async with cluster.client(["n4:7000"]) as client:
+            await client.propose(b"k=1")
+            await cluster.stop("n4")
+            for _ in range(2):
+                with suppress(ReplogError):
+                    await client.propose(b"staging=1", timeout=8)
+        assert "staging" not in cluster.nodes["n1"].state_machine.pairs
 
 
 ROUTES, ACKNOWLEDGED = "replog.replica.admission.routes", "replog.replica.admission.acknowledged"
