@@ -103,6 +103,8 @@ class Digest(NamedTuple):
     """If a digest of this state may be only a sample: lists the names of all parts."""
     is_corrupt: bool = False
     """The state machine has found that its own memory has changed."""
+    has_gaps: bool = False
+    """Some of the state has no part, so equal parts do not verify it."""
     strict_parts: Parts | None = None
     """Checksums that also cover what `parts` ignore, such as the order of a dict.
 

@@ -259,6 +259,13 @@ def _plan(record: RecordedState, generation: Generation, defaulting: frozenset[s
     return _DigestPlan(layouts, record, generation, defaulting, is_version_6)
 
 
+def _held_attributes(lineage: ObjectLineage, versions: Versions) -> list[str]:
+    """Return the recorded attributes that this code still has, and that all members start alike."""
+    stored, active = versions.stored(lineage.names), lineage.active
+    names = versions.recorded[stored.name].initial if stored is not None and stored.state is not None else ()
+    return [name for name in names if current_name(active.schema.state, name) in active.shapes]
+
+
 def _one_by_one(generation: Generation, stored: Shape) -> Attributes:
     """Those attributes of an invalid state that can be encoded."""
     hosted, found = generation.hosted, dict[str, msgspec.Raw]()
@@ -291,6 +298,7 @@ class Digests:
     def steps(self, versions: Versions) -> Generator[None, None, Digest]:
         """The first step captures the state."""
         captured = [each for lineage in self._code.lineages.values() for each in self._capture(lineage, versions)]
+        expected = sum(len(_held_attributes(lineage, versions)) for lineage in self._code.lineages.values())
         found, strict = Parts(), Parts()
         while captured:
             name, raw, layout = captured.pop(0)
@@ -302,7 +310,7 @@ class Digests:
                 found[name] = crc32(_encode((yield from steps)))
             except (RecursionError, TypeError, ValueError, OverflowError):
                 continue  # the attribute is not compared
-        return Digest(found, strict_parts=strict)
+        return Digest(found, has_gaps=len(found) < expected, strict_parts=strict)
 
     def _capture(self, lineage: ObjectLineage, versions: Versions) -> Iterator[tuple[str, msgspec.Raw, Layout]]:
         stored, active = versions.stored(lineage.names), lineage.active

@@ -64,7 +64,7 @@ class FileEnd:
         assert self._mark is not None
         self._is_digested = True
         if not digest.is_corrupt:
-            self._mark = replace(self._mark, sweep=self.index, parts=recorded(digest.parts))
+            self._mark = replace(self._mark, sweep=self.index, parts=recorded(digest.with_strict_parts))
 
     def marks(self, base: Index, last: Index) -> tuple[Mark, ...]:
         """The marks of a file with the entries after `base` and up to `last`."""

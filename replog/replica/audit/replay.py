@@ -127,5 +127,6 @@ class Replay(Audit):
         self._same_state = mark.index
         names = digest.all_parts() if digest.all_parts is not None else parts
         is_strict = all(mark.parts.get(_key(name), each) == each for name, each in digest.with_strict_parts.items())
-        if parts and is_strict and all(name in parts and _key(name) in mark.parts for name in names):
+        is_complete = not digest.has_gaps and all(name in parts and _key(name) in mark.parts for name in names)
+        if parts and is_strict and is_complete:
             self.same_digest_index = mark.index

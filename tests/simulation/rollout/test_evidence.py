@@ -8,7 +8,7 @@ import pytest
 
 from replog.testing.shell import run
 from tests.simulation.disks.support import until, virtual
-from tests.simulation.rollout.programs import Release
+from tests.simulation.rollout.programs import Release, changed
 from tests.simulation.rollout.service import Service
 from tests.simulation.rollout.shop import Shops, as_opaque
 from tests.simulation.rollout.test_rollouts import redeploy
@@ -62,13 +62,14 @@ def test_the_old_code_keeps_serving_while_its_state_cannot_be_stored():
     run(a_state_cannot_be_stored(), seed=1)
 
 
+@pytest.mark.parametrize("changes", [["order of a dict"], ["body", "removed field"]])
 @virtual
-async def test_a_replay_that_reorders_a_dict_does_not_count_as_verified():
+async def test_a_replay_whose_change_the_digest_cannot_show_does_not_count_as_verified(changes):
     async with Service(count=1) as service:
         for number in (11, 12, 11):
             await service.call(service.shop.order, number, {"city": "A"})
         service.kill("n1")
-        await service.roll(Release(requeues=True), "n1")
+        await service.roll(changed(Release(), changes), "n1")
         (report,) = service.nodes["n1"].status().repairs
         assert "could not all be verified" in report.text
 
