@@ -27,6 +27,7 @@ def test_a_second_checkout_deletes_neither_the_first_cluster_nor_any_backup(buil
 
     with ExitStack() as stack:
         shop, staging = checkout("shop"), checkout("staging")
+        stack.callback(images.succeeds, "docker", "volume", "rm", f"{shop.name}_backups")
         start(shop)  # without `setup`, like a cluster of an earlier release
         with pytest.raises(AssertionError, match="belongs to the checkout"):
             staging.shell("cluster/compose.sh restore /backups/one.rbk")
