@@ -15,7 +15,7 @@ It then compares them in two directions:
 
 - `points` computes this node's parts, `reporter` sends them, and `verdicts` acts on differences
 - `verification` confirms a restarted node's state with its peers, by the steps in `rules`
-- `mixed` does so while the members run different code
+- `mixed` does so while the members run different code, and `switches` when that code changes
 - `quarantine` takes a wrong state out of service, and `replacement` guards what replaces it
 
 `auditor` connects them to the applier and the peers.

@@ -8,10 +8,10 @@ from replog.cluster_version import VERSION_14
 from replog.errors import ApplicationOutdated, IncompatibleSchema, ReplayDiverged
 from replog.replica.apply import Applier, Audit
 from replog.replica.audit.digester import Digester, boundary
-from replog.replica.audit.mixed.switches import SwitchAudit
 from replog.replica.audit.points import OwnPoints
 from replog.replica.audit.records import AuditRecords
 from replog.replica.audit.reporter import Reporter
+from replog.replica.audit.switches import SwitchAudit
 from replog.replica.audit.trust import StateTrust
 from replog.replica.audit.verdicts import Verdicts
 from replog.replica.context import ReplicaContext

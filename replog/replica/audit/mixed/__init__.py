@@ -1,6 +1,5 @@
-"""The part of the audit that only a change of the application's code needs.
+"""The evidence that only a change of the application's code needs.
 
 - `provisional`: records which commands other code has applied, and compares the result with a peer
 - `whole_digest`: the evidence that two versions of the code have built the same state
-- `switches`: checks that evidence when the log puts a code version in force
 """
