@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Self
 
@@ -31,6 +32,7 @@ class EtcdCluster:
         *,
         quota_bytes: int = 0,
         grpc_only: bool = False,
+        command_prefix: Sequence[str] = (),
     ) -> None:
         """With `tls`, members present it to clients, require theirs, and use TLS between peers.
 
@@ -60,7 +62,11 @@ class EtcdCluster:
             if tls is not None:
                 options |= {"cert-file": tls.certificate, "key-file": tls.key, "trusted-ca-file": tls.authority}
                 options |= {"client-cert-auth": "true", "peer-auto-tls": "true"}
-            self._commands[name] = [binary, *(f"--{option}={value}" for option, value in options.items())]
+            self._commands[name] = [
+                *command_prefix,
+                binary,
+                *(f"--{option}={value}" for option, value in options.items()),
+            ]
 
     def start(self, name: str) -> None:
         self.processes[name] = subprocess.Popen(

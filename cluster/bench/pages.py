@@ -62,6 +62,12 @@ def headline(blocks: Mapping[str, str]) -> str:
     ):
         lines.append(row(name, *(cell("sustained", f"{load};{each}[^;]*", column) for each in ("replog", "etcd")), ""))
     for name, labels in (
+        ("Mixed requests/s with 2 ms added to each sync, 64 in flight", "2 ms;64 in flight"),
+        ("The same with 8 ms added", "8 ms;64 in flight"),
+    ):
+        figures = (cell("slower-disks", f"{labels};{each}[^;]*", "Requests/s") for each in ("replog", "etcd"))
+        lines.append(row(name, *figures, ""))
+    for name, labels in (
         ("Peak puts/s to the leader, 1 in flight", "put;1"),
         ("Peak puts/s, 1,024 in flight", "put;1,024"),
         ("Peak linearizable reads/s, 1,024 in flight", "range;1,024"),

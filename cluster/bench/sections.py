@@ -29,7 +29,7 @@ from cluster.bench.restore import restore
 from cluster.bench.rollback import LARGE_ITEMS, rollback
 from cluster.bench.rollout import STATE_BYTES, rollout
 from cluster.bench.rows import Comparison
-from cluster.bench.sustained import sustained
+from cluster.bench.sustained import slower_disks, sustained
 from cluster.bench.tables import Lines, header, progress, row
 from cluster.bench.watches import watches
 from cluster.bench.workloads import workloads
@@ -114,6 +114,7 @@ def _builds(peer: Peer) -> Check:
     return lambda _: peer.command()
 
 
+_COMPILER: Final = _program("cc", "gcc")
 _BUILDS: Final = {peer: _builds(peer) for peer in PEERS}
 
 # --- Sections
@@ -121,6 +122,12 @@ _BUILDS: Final = {peer: _builds(peer) for peer in PEERS}
 
 def _sustained(run: Run) -> Lines:
     return sustained(run.directory, keys=run.pick(100_000, 1_000), seconds=run.pick(60, 2), etcd=run.etcd)
+
+
+def _slower_disks(run: Run) -> Lines:
+    return slower_disks(
+        run.directory, keys=run.pick(10_000, 1_000), seconds=5 * run.seconds, rounds=run.rounds, etcd=run.etcd
+    )
 
 
 async def _etcd(run: Run) -> Lines:
@@ -176,8 +183,10 @@ async def _sql(run: Run) -> Lines:
     yield await sql.tables(Path(run.directory), seconds=2 * run.seconds, import_mib=run.pick(1024, 4))
 
 
-def _events(run: Run) -> Lines:
-    return events.rates(Path(run.directory), seconds=2 * run.seconds, rounds=run.rounds, nats_server="nats-server")
+def _events(run: Run, sync_ms: float = 0) -> Lines:
+    return events.rates(
+        Path(run.directory), seconds=2 * run.seconds, rounds=run.rounds, nats_server="nats-server", sync_ms=sync_ms
+    )
 
 
 def _event_growth(run: Run) -> Lines:
@@ -213,15 +222,17 @@ async def _wal(run: Run) -> Lines:
 
 SECTIONS: Final = {
     "sustained": Section(_sustained, 280, [_recent_etcd]),
+    "slower-disks": Section(_slower_disks, 260, [_recent_etcd, _COMPILER]),
     "etcd": Section(_etcd, 120, [_recent_etcd, _program("h2load", "nghttp2-client")]),
     "libraries": Section(_libraries, 180, [*_BUILDS.values()], draws_chart=True),
-    "delays": Section(_delays, 100, [_BUILDS[OPENRAFT], _program("cc", "gcc")]),
+    "delays": Section(_delays, 100, [_BUILDS[OPENRAFT], _COMPILER]),
     "bytecodes": Section(_bytecodes, 15),
     "failover": Section(lambda run: failover(run.directory, times=run.pick(15, 1), etcd=run.etcd), 55, [_recent_etcd]),
     "engines": Section(_engines, 210, [_recent_etcd, _disk_engine]),
     "restart": Section(_restart, 300, [_recent_etcd, _disk_engine]),
     "sql": Section(_sql, 240),
     "events": Section(_events, 90, [_nats]),
+    "events-slower-disk": Section(lambda run: _events(run, sync_ms=2), 90, [_nats, _COMPILER]),
     "event-growth": Section(_event_growth, 180),
     "wal": Section(_wal, 25),
     "workloads": Section(lambda run: workloads(run.directory, rounds=run.rounds, seconds=0.7 * run.seconds), 85),

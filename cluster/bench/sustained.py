@@ -1,7 +1,8 @@
 """A load that resembles production, beside etcd: TLS, random keys, and clients on every node.
 
 Half of the requests are puts, and half are linearizable reads. Each system runs alone, first with
-a fixed number of requests in flight and then at a fixed rate.
+a fixed number of requests in flight and then at a fixed rate. `slower_disks` repeats that with
+time added to every sync.
 """
 
 from __future__ import annotations
@@ -9,22 +10,26 @@ from __future__ import annotations
 import asyncio
 import selectors
 import ssl
+import tempfile
 import time
 import urllib.request
 from array import array
+from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
-from typing import Final
+from statistics import median
+from typing import Final, NamedTuple
 
+from cluster.bench import slow_syncs
 from cluster.bench.disk_engine import Workload
 from cluster.bench.etcd_cluster import EtcdCluster, etcd_version
 from cluster.bench.outages import GrpcClient
 from cluster.bench.plain_etcd import SILENT_SECONDS_MAX, PlainConnection, field, put_request
 from cluster.bench.processes import cpu_seconds
-from cluster.bench.tables import Lines, header, progress, row
+from cluster.bench.tables import Lines, alternating, header, progress, row, with_range
 from replog.config import CertificateFiles
 from replog.errors import OperatorError
 from replog.rpc.etcd import api_pb2 as pb
@@ -33,6 +38,8 @@ from replog.server.local import LocalCluster
 IN_FLIGHT: Final = 64
 RATE: Final = 2_000
 """About half of what etcd sustains on two cores. Near that limit, latency only shows a queue."""
+SLOW_DISK_RATE: Final = 500
+ADDED_SYNC_MS: Final = (0, 2, 8)
 _CONNECTIONS_PER_NODE: Final = 2
 _SNAPSHOTS_METRIC: Final = b"replog_snapshots_taken_total"
 _SNAPSHOT_ENTRIES: Final = 100_000
@@ -49,15 +56,22 @@ class _System:
     """Returns the number of snapshots that all nodes have taken."""
 
 
+class _Latencies(NamedTuple):
+    """The seconds that each request took."""
+
+    puts: array[float]
+    reads: array[float]
+
+
 class _Client:
     """One connection, which measures each request from the time at which it was due."""
 
-    def __init__(self, connection: PlainConnection, work: Workload, latencies: array[float], seed: int) -> None:
+    def __init__(self, connection: PlainConnection, work: Workload, latencies: _Latencies, seed: int) -> None:
         self.connection, self._work, self._latencies = connection, work, latencies
         self._put, self._range = connection.head("KV/Put"), connection.head("KV/Range")
         self._random = Random(seed)
-        self.due: dict[int, float] = {}
-        """The requests in flight, by stream."""
+        self.due: dict[int, tuple[float, array[float]]] = {}
+        """The requests in flight, by stream: when each was due, and where its latency belongs."""
         connection.call(self._range, field(1, b"k"))  # consumes the rest of the handshake
 
     def send(self, times: Sequence[float]) -> None:
@@ -66,7 +80,7 @@ class _Client:
             key, value = self._work.pair(self._random.randrange(self._work.keys))
             is_put = self._random.getrandbits(1)
             head, request = (self._put, put_request(key, value)) if is_put else (self._range, field(1, key))
-            self.due[self.connection.next_stream] = due
+            self.due[self.connection.next_stream] = due, self._latencies.puts if is_put else self._latencies.reads
             frames.append(self.connection.begin(head, [request], ends=True))
         if frames:
             self.connection.socket.sendall(b"".join(frames))
@@ -74,7 +88,8 @@ class _Client:
     def receive(self) -> int:
         """Returns the number of requests that have finished."""
         streams, now = self.connection.finished(), time.monotonic()
-        self._latencies.extend(now - self.due.pop(stream) for stream in streams)
+        for due, latencies in map(self.due.pop, streams):
+            latencies.append(now - due)
         return len(streams)
 
 
@@ -85,9 +100,9 @@ def _context(tls: CertificateFiles, protocol: str) -> ssl.SSLContext:
     return context
 
 
-def _drive(system: _System, work: Workload, rate: int) -> list[float]:
-    """Returns the sorted latencies. With `rate` 0, each response releases the next request."""
-    context, latencies = _context(system.tls, "h2"), array("d")
+def _drive(system: _System, work: Workload, rate: int) -> _Latencies:
+    """Run the load. With `rate` 0, each response releases the next request."""
+    context, latencies = _context(system.tls, "h2"), _Latencies(array("d"), array("d"))
     # Unlike epoll, select has timeouts below a millisecond, which the schedule needs.
     with ExitStack() as stack, selectors.SelectSelector() as selector:
         clients = [
@@ -123,7 +138,16 @@ def _drive(system: _System, work: Workload, rate: int) -> list[float]:
         while any(client.due for client in clients):
             for client in ready(SILENT_SECONDS_MAX):
                 client.receive()
-    return sorted(latencies)
+    return latencies
+
+
+def _percentiles_ms(latencies: Sequence[float], *shares: float) -> list[float]:
+    ordered = sorted(latencies)
+    return [ordered[int(share * (len(ordered) - 1))] * 1e3 for share in shares]
+
+
+def _load_name(rate: int) -> str:
+    return f"{rate:,} requests/s" if rate else f"{IN_FLIGHT} in flight"
 
 
 async def _fill(system: _System, work: Workload) -> None:
@@ -136,13 +160,14 @@ async def _fill(system: _System, work: Workload) -> None:
 
 async def _measure(system: _System, work: Workload, rate: int) -> str:
     snapshots, cpu, began = system.snapshots(), sum(map(cpu_seconds, system.pids)), time.monotonic()
-    latencies = await asyncio.to_thread(_drive, system, work, rate)
+    puts, reads = await asyncio.to_thread(_drive, system, work, rate)
+    latencies = puts + reads
     seconds, cpu = time.monotonic() - began, sum(map(cpu_seconds, system.pids)) - cpu
     line = row(
-        f"{rate:,} requests/s" if rate else f"{IN_FLIGHT} in flight",
+        _load_name(rate),
         system.name,
         f"{len(latencies) / seconds:,.0f}",
-        *(f"{latencies[int(share * (len(latencies) - 1))] * 1e3:,.1f}" for share in (0.5, 0.99, 0.999, 1)),
+        *(f"{each:,.1f}" for each in _percentiles_ms(latencies, 0.5, 0.99, 0.999, 1)),
         f"{cpu / len(latencies) * 1e6:,.0f}",
         str(system.snapshots() - snapshots),
     )
@@ -174,7 +199,7 @@ async def _replog(local: LocalCluster) -> AsyncIterator[_System]:
 
 @asynccontextmanager
 async def _etcd(binary: str, where: Path, local: LocalCluster) -> AsyncIterator[_System]:
-    """The members use the certificates of `local`."""
+    """The members use the certificates and the command prefix of `local`."""
 
     def snapshots() -> int:
         """A file is named TERM-INDEX.snap. etcd deletes old ones, so the newest index is used."""
@@ -183,7 +208,11 @@ async def _etcd(binary: str, where: Path, local: LocalCluster) -> AsyncIterator[
 
     assert local.certificate_files is not None
     with EtcdCluster(
-        binary, where, CertificateFiles.in_directory(local.node("n1").certificates), grpc_only=True
+        binary,
+        where,
+        CertificateFiles.in_directory(local.node("n1").certificates),
+        grpc_only=True,
+        command_prefix=local.command_prefixes.get("n1", ()),
     ) as etcd:
         etcd.start_all()
         yield _System(
@@ -195,9 +224,8 @@ async def _etcd(binary: str, where: Path, local: LocalCluster) -> AsyncIterator[
         )
 
 
-async def sustained(where: str, *, keys: int, seconds: float, etcd: str, rate: int = RATE) -> Lines:
-    """Each of the four runs lasts `seconds`."""
-    local = LocalCluster.create(
+def _local_cluster(where: str) -> LocalCluster:
+    return LocalCluster.create(
         f"{where}/replog",
         3,
         cluster_id="sustained",
@@ -205,6 +233,11 @@ async def sustained(where: str, *, keys: int, seconds: float, etcd: str, rate: i
         process={"app": "kv", "log_level": "warning"},
         secure=True,
     )
+
+
+async def sustained(where: str, *, keys: int, seconds: float, etcd: str, rate: int = RATE) -> Lines:
+    """Each of the four runs lasts `seconds`."""
+    local = _local_cluster(where)
     work = Workload(keys, 100, seconds, rounds=1, restarts=0, skipped=())
     rows: dict[int, list[str]] = {0: [], rate: []}
     for running in (_replog(local), _etcd(etcd, Path(where), local)):
@@ -216,3 +249,34 @@ async def sustained(where: str, *, keys: int, seconds: float, etcd: str, rate: i
     yield header("Load", "System", "Requests/s", *latencies, "CPU µs/request", "Snapshots", labels=2)
     for lines in rows.values():
         yield "\n".join(lines)
+
+
+async def _measure_apart(system: _System, work: Workload, rate: int, sync_ms: float) -> list[float]:
+    """Returns the requests per second, and then the p50 and p99 of puts and of reads."""
+    began = time.monotonic()
+    puts, reads = await asyncio.to_thread(_drive, system, work, rate)
+    throughput = (len(puts) + len(reads)) / (time.monotonic() - began)
+    slow_syncs.check_applied(system.name, system.pids, sync_ms, min(puts))
+    return [throughput, *_percentiles_ms(puts, 0.5, 0.99), *_percentiles_ms(reads, 0.5, 0.99)]
+
+
+async def slower_disks(where: str, *, keys: int, seconds: float, rounds: int, etcd: str) -> Lines:
+    """For each added time, the systems alternate on new clusters. Each run lasts `seconds`."""
+    work = Workload(keys, 100, seconds, rounds=1, restarts=0, skipped=())
+    latencies = (f"{kind} {name}, ms" for kind in ("Put", "Read") for name in ("p50", "p99"))
+    yield header("Added to each sync", "Load", "System", "Requests/s", *latencies, labels=3)
+    for sync_ms in ADDED_SYNC_MS:
+        runs: dict[int, dict[str, list[list[float]]]] = {0: defaultdict(list), SLOW_DISK_RATE: defaultdict(list)}
+        for name in alternating(("replog", "etcd"), rounds):
+            with tempfile.TemporaryDirectory(dir=where) as directory:
+                local = _local_cluster(directory)
+                local.command_prefixes = dict.fromkeys(local.nodes, slow_syncs.command_prefix(Path(where), sync_ms))
+                async with _replog(local) if name == "replog" else _etcd(etcd, Path(directory), local) as system:
+                    await _fill(system, work)
+                    for rate, by_system in runs.items():
+                        by_system[system.name].append(await _measure_apart(system, work, rate, sync_ms))
+        for rate, by_system in runs.items():
+            for name, figures in by_system.items():
+                throughputs, *percentiles = zip(*figures, strict=True)
+                cells = (f"{median(each):,.1f}" for each in percentiles)
+                yield row(f"{sync_ms} ms", _load_name(rate), name, with_range(throughputs), *cells)

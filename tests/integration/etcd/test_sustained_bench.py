@@ -16,11 +16,11 @@ async def test_every_request_of_the_schedule_is_measured_and_about_half_are_puts
 
     async with sustained._replog(local) as system, GrpcClient(system.addresses, system.tls) as client:
         await client.until_serving()
-        latencies = sustained._drive(system, work, 400)
+        puts, reads = sustained._drive(system, work, 400)
         found = await client.call("n1", "KV/Range", pb.RangeRequest(key=b"\0", range_end=b"\0"), pb.RangeResponse)
 
-        assert len(latencies) == 400
-        assert latencies[0] > 0
-        assert 140 < sum(each.version for each in found.kvs) < 260
+        assert len(puts + reads) == 400
+        assert min(puts + reads) > 0
+        assert 140 < sum(each.version for each in found.kvs) == len(puts) < 260
         assert len(found.kvs) > 40
         assert system.snapshots() == 0

@@ -87,7 +87,7 @@ def test_missing_tools_and_unknown_sections_are_named_before_anything_changes(tm
     run, before = prepare(tmp_path, *SECTIONS), contents(tmp_path)
     monkeypatch.setenv("PATH", str(tmp_path))
 
-    with pytest.raises(OperatorError, match=r"etcd was not found.*h2load.*needs cargo.*golang-go.*cc is not"):
+    with pytest.raises(OperatorError, match=r"etcd was not found.*cc is not.*h2load.*needs cargo.*golang-go"):
         run([], etcd="etcd", sections=SECTIONS)
     with pytest.raises(ConfigError, match="found 'speed'"):
         run(["speed"])
