@@ -77,5 +77,6 @@ class SwitchAudit:
             self._verification.confirmed()
         else:
             provisional.is_overruled |= is_overruled or (switch.is_accepted and self._verification.is_live)
+            provisional.was_compared_with_replay = switch.is_adopted
             provisional.mismatched(index, match)
         return True

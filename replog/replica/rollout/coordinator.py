@@ -483,6 +483,7 @@ class Rollout:
             term=term if term == self._core.term_at(last) else None,
             # A record that reaches the restored cluster's own entries shows that it has served.
             is_restored=self._applier.restored_at > max(first, self._trust.replay.last_index),
+            is_unconfirmed=provisional.differs and not provisional.was_compared_with_replay,
             has_agreed=provisional.compared_index >= provisional.record.since and not provisional.differs,
         )
 

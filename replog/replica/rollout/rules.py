@@ -93,6 +93,8 @@ class ProvisionalRange:
     """The term of all these commands; None if they have several."""
     is_restored: bool
     """The commands come from a backup, whose checksums do not cover them."""
+    is_unconfirmed: bool
+    """The state has failed a comparison with the exact one, although no difference is certain."""
     has_agreed: bool
     """This process has run beside the code in force, and has had the same checksums."""
 
@@ -107,7 +109,7 @@ def judge(
         return Adoption.CERTAIN
     if commands.is_restored:
         return Adoption.RESTORED
-    if own.needs_snapshot:
+    if commands.is_unconfirmed:
         return Adoption.UNCONFIRMED
     # Only the leader of a term returns its results. A later leader answers a retry only through a
     # command in its own term.

@@ -42,6 +42,12 @@ class ProvisionalState:
         """The last index at which a deciding peer had the same checksums."""
         self.last_command: Index = 0
         """The index of the last command that this process has applied provisionally."""
+        self.was_compared_with_replay = False
+        """The last switch that has not confirmed the state was itself the adoption of a replay.
+
+        A program that relies on its log passes that entry at every start. If the bytes of its
+        snapshots vary, it never matches, which must not keep it from starting.
+        """
         self.is_overruled = False
         """The cluster has adopted outcomes that contradict this node's, so its state is kept."""
         self.authored: tuple[Term, Index] | None = None
