@@ -40,6 +40,8 @@ def with_common_versions(reports: _Reports, record: CodeRecord) -> dict[NodeId, 
     """Give the nodes that run the same release one version, so that they can form a majority."""
     found, hosts, versions = dict(reports), record.hosts, dict[Hashable, str]()
     for node, each in sorted(reports.items()) if hosts.files else ():
+        if each.since > record.since:
+            continue  # it is past a later switch, which has named its version
         if each.fingerprint in hosts.fingerprints.values():
             found[node] = replace(each, version=record.version)
         elif each.files and each.version != record.version:
