@@ -11,7 +11,7 @@ from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory, mkdtemp
 
-from replog.errors import NodeStopped, Unavailable, UpgradePending
+from replog.errors import NodeStopped, OutcomeUnknown, Unavailable, UpgradePending
 from replog.testing.shell import VirtualCluster
 from replog.testing.shell.hosts import HOST
 from tests.simulation.disks.support import FAST, until
@@ -107,8 +107,18 @@ class Service(VirtualCluster):
         }
         assert not changed, f"acknowledged values have changed in {where}: {changed}"
 
-    async def call(self, method, *arguments):
-        before, after = await self.caller.call(method, *arguments)
+    async def call(self, method, number, *arguments):
+        try:
+            before, after = await self.caller.call(method, number, *arguments)
+        except OutcomeUnknown as error:
+            if "its result is not kept" not in str(error):
+                raise
+            # New code has replayed the call (`CodeSwitch.drops_results`). Other orders stay.
+            known = self.acknowledged.items()
+            self.acknowledged = {
+                name: each for name, each in known if name.partition(" of ")[2] not in ("", str(number))
+            }
+            return
         self._compare(before, "a command")
         self.acknowledged = json.loads(after)
 
