@@ -75,7 +75,7 @@ class Append(Struct):
     """Write entries after those of earlier appends. The turn need not wait. An error is fatal."""
 
     write: LogWrite
-    """It has only entries."""
+    """The write contains only entries."""
     last_index: Index
     is_durable: bool = False
     """The driver sets this after the sync. If it has resumed the turn by then, it runs another."""

@@ -90,7 +90,7 @@ class Announcement(msgspec.Struct, omit_defaults=True):
     cluster_version: int = 0
     """The cluster version, which the first announcement under each version from 5 on states."""
     switch: SchemaSwitch | None = None
-    """It is None where nodes exchange no code versions, and before cluster version 14.
+    """The switch is None where nodes exchange no code versions, and before cluster version 14.
 
     A recorded state then changes when all members agree on another one.
     """

@@ -55,7 +55,7 @@ class UnsyncedAppends(deque[Append]):
     def release(self, durable_index: Index, *, wants_commit: bool) -> list[CoreMessage]:
         """Remove and return the messages that may be sent now. One sync needs one acknowledgement.
 
-        `wants_commit` is whether the node has waiters now. The leader believes the latest reply,
+        `wants_commit` is whether the node has waiters now. The leader uses the latest reply,
         and one that says so may have overtaken these.
         """
         due = [message for needed, message in self._held if needed <= durable_index]
