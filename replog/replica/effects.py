@@ -86,12 +86,14 @@ class AwaitAppends(Struct, frozen=True):
 
 
 class Persist(Struct, frozen=True):
-    """Make `change` durable before resuming the turn. An error is fatal to the node.
-
-    An `AppliedMark` is only a hint, so the driver may store it later.
-    """
+    """Make `change` durable before resuming the turn. An error is fatal to the node."""
 
     change: Change
+    is_hint: bool = False
+    """No message or result depends on the change, so the driver may resume the turn first.
+
+    It must store the change before the next barrier, unless a later hint of its type replaces it.
+    """
 
 
 def repair_step(method: Callable[_P, None], *args: _P.args, **kwargs: _P.kwargs) -> Persist:

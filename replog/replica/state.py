@@ -241,4 +241,4 @@ class ReplicatedState:
             floor.confirm(applied_index, self.fresh_tick)
             floor.tick(now_ticks)
         if (mark := floor.mark_due(applied_index, now_ticks, is_refusing=is_refusing)) is not None:
-            yield Persist(mark)
+            yield Persist(mark, is_hint=True)

@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from replog.node.driver.persist_thread import Persister
 from replog.replica.effects import Append
-from replog.storage.changes import AppliedMark, LogWrite
+from replog.storage.changes import Change, LogWrite
 
 
 class LogWriter:
@@ -30,7 +30,7 @@ class LogWriter:
         self._on_ended = on_ended
         self._queued: list[Append] = []
         self._writing: list[Append] = []
-        self._mark: AppliedMark | None = None
+        self._hints: dict[type[Change], Change] = {}
         self._job: asyncio.Future[float] | None = None
 
     def add(self, append: Append) -> None:
@@ -39,22 +39,22 @@ class LogWriter:
         self.is_busy = True
         self.start()
 
-    def add_mark(self, mark: AppliedMark) -> None:
-        """Store `mark` with the next write. It is only a hint, so it is not worth a barrier."""
-        assert self.is_busy
-        self._mark = mark
+    def add_hint(self, hint: Change) -> None:
+        """Store `hint` with the next write, in place of any queued hint of the same type."""
+        self._hints[type(hint)] = hint
+        self.is_busy = True
 
     def start(self) -> None:
         """Begin to write all that is queued, unless a write is running or has failed."""
         if self.write is not None or not self.is_busy:
             return
         self._writing, self._queued, self.queued_bytes = self._queued, [], 0
-        mark, self._mark = self._mark, None
+        hints, self._hints = self._hints, {}
         self.write = LogWrite(
             frames=[frames for append in self._writing for frames in append.write.frames],
             will_be_read=any(append.write.will_be_read for append in self._writing),
         )
-        self._job = self._persister.start_append(self.write, mark)
+        self._job = self._persister.start_append(self.write, hints.values())
         self._job.add_done_callback(self._on_job_done)
 
     def _on_job_done(self, job: asyncio.Future[float]) -> None:
@@ -71,7 +71,7 @@ class LogWriter:
         for append in self._writing:
             append.is_durable = True
         self._writing, self.write, self.error = [], None, None
-        self.is_busy = bool(self._queued) or self._mark is not None
+        self.is_busy = bool(self._queued or self._hints)
 
     async def wait(self) -> None:
         """Wait until no write is running."""

@@ -53,7 +53,6 @@ from replog.replica.inputs import Inputs
 from replog.replica.messages import Message
 from replog.replica.pending import Interrupted
 from replog.replica.replica import Replica
-from replog.storage.changes import AppliedMark
 from replog.storage.data_directory import allows_turns_during_appends
 from replog.text.loggers import named_logger
 from replog.transport.interface import PeerSender
@@ -258,6 +257,8 @@ class Owner:
                 await self.disk.run()
                 self._slow = self._begin_turn(Inputs())
                 await self._finish_turn()
+            if self.failure is None and self.writer.is_busy:
+                await self.disk.run()  # store the hints that are still queued
         except Exception as error:  # noqa: BLE001 - fail-stop: the node's promises are in doubt
             self.failure = error
         finally:
@@ -354,8 +355,9 @@ class Owner:
     def _carry_out_inline(self, effect: SlowEffect) -> bool:
         """Carry out `effect` if that needs no waiting. Returns whether it did."""
         match effect:
-            case Persist(AppliedMark() as mark) if self.writer.is_busy:
-                self.writer.add_mark(mark)
+            case Persist(hint, is_hint=True) if allows_turns_during_appends(self.replica.storage):
+                if self.writer.is_busy or not self.persister.persist_inline(hint):
+                    self.writer.add_hint(hint)
                 return True
             case _ if self.writer.is_busy:
                 return False

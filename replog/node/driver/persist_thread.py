@@ -17,7 +17,7 @@ import asyncio
 import math
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from concurrent.futures import Executor
 from queue import SimpleQueue
 from typing import Any, TypeVar
@@ -101,14 +101,14 @@ class Persister:
             return False  # the thread gets the same error, and its caller can wait for space
         return True
 
-    def start_append(self, write: LogWrite, mark: AppliedMark | None) -> asyncio.Future[float]:
-        """Store `mark` and any entries in the thread. The result is for `measured`."""
+    def start_append(self, write: LogWrite, hints: Iterable[Change]) -> asyncio.Future[float]:
+        """Store `hints` and any entries in the thread. The result is for `measured`."""
         self.persists += bool(write.frames)
-        return self._loop.run_in_executor(self._thread, self._append, write, mark)
+        return self._loop.run_in_executor(self._thread, self._append, write, hints)
 
-    def _append(self, write: LogWrite, mark: AppliedMark | None) -> float:
-        if mark is not None:
-            persist_change(self._storage, mark)
+    def _append(self, write: LogWrite, hints: Iterable[Change]) -> float:
+        for hint in hints:
+            persist_change(self._storage, hint)
         return self._timed(write) if write.frames else 0.0
 
     @property

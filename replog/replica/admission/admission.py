@@ -655,10 +655,20 @@ class Admission:
             if committed is not None and committed.epoch == self.epoch:
                 self._bound = self._followed = committed
                 self.is_due = True
-        if now_ticks >= self._note_tick and core.persisted_index > self._noted_end:
-            self._note_tick = now_ticks + _NOTE_MS // cluster.tick_ms
-            self._noted_end = core.persisted_index
-            self._is_end_due = self.has_notes = True
+
+    def record_progress(self) -> Iterator[Persist]:
+        """Periodically record the end of a growing log, and the last committed entry."""
+        if self._now_ticks < self._note_tick or self._core.persisted_index <= self._noted_end:
+            return
+        self._note_tick = self._now_ticks + _NOTE_MS // self._cluster.tick_ms
+        self._noted_end, self._is_end_due = self._core.persisted_index, True
+        saved = self._saved
+        if self.directories.unsaved_runs or replace(self._record(), committed=saved.committed) != saved:
+            self.has_notes = True
+        elif not self.has_notes:
+            notes = self.take_notes()
+            self._saved = saved  # a hint may still be in flight when `settle` needs a durable record
+            yield Persist(notes, is_hint=True)
 
     def settle(self) -> Iterator[Effect]:
         """Tell the core and the disk what the peers' claims have shown since the last turn.

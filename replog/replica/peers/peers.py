@@ -82,6 +82,7 @@ class Peers:
         application = self._state.application
         self.members.tick()
         self.admission.tick(now_ticks, application.cluster_version, application.sessions.time)
+        yield from self.admission.record_progress()
         yield from self.members.announce()
         if (readmitted := self.admission.readmission.tick(now_ticks)) is not None:
             text = f"{readmitted} has returned with a new or restored data directory; readmitted it as a learner."

@@ -136,6 +136,8 @@ class _ObservedStorage:
             self.writing = [each for each in self.writing if not _is_append(each) or each.frames[-1].last_index > end]
         elif write.applied is not None:  # it supersedes the marks that were still queued
             self.writing = [each for each in self.writing if each.applied is None]
+        elif write.record_durable_index:  # as a hint, it may overtake queued appends
+            self.writing = [each for each in self.writing if not each.record_durable_index]
         else:
             self.writing = []
         world.ledger.end_write(node.record, write)

@@ -31,6 +31,33 @@ async def test_reads_on_every_node_finish_during_the_sync_of_a_write():
         await write
 
 
+@pytest.mark.parametrize("pause_seconds", [0, 3], ids=["between appends", "alone"])
+@virtual
+async def test_reads_continue_while_the_hard_state_records_the_end_of_the_log(pause_seconds):
+    async def write(node):
+        while True:
+            await node.propose(b"key=value")
+            await asyncio.sleep(pause_seconds)
+
+    async with running(1) as (cluster, syncs):
+        node = cluster.nodes["n1"]
+        await asyncio.sleep(1)
+        file = node._group.owner.replica.storage._kept
+        before = file.state
+        syncs.set(SYNC_SECONDS)
+        writer = asyncio.create_task(write(node))
+
+        for _ in range(110):
+            await asyncio.sleep(0.1)
+            async with asyncio.timeout(SYNC_SECONDS / 4):
+                await node.read_barrier()
+
+        writer.cancel()
+        assert file.state.durable_index > before.durable_index
+        assert file.state.history.committed > before.history.committed
+        assert file.state.led_term == node.term
+
+
 @virtual
 async def test_a_write_waits_only_for_the_running_sync_and_its_own():
     async def write(node, after):
