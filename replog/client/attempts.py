@@ -1,8 +1,8 @@
 """Sending and retrying calls.
 
 The first attempt goes straight to an open connection, without a task. Only a call that must wait or
-has failed gets a task, which retries until the deadline as `replog.client.retry` allows. A node
-that has redirected a call announces the next leader, which ends the backoff.
+has failed gets a task, which retries until the deadline as `replog.client.retry` allows. The
+connected nodes announce the next leader, which ends the backoff.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ class Attempts:
             if not call.renew_session():
                 call.end(error)
                 return
-        call.last_error = error
+        call.last_error, call.delay = error, ""
         call.leader_announced = self._connections.leader_announced
         if isinstance(error, NotLeader):
             call.hinted = self._tracker.hinted(error.leader, error.address, by=call.sent_to)

@@ -32,6 +32,8 @@ class Call:
     what = "request"
     is_read = False
     """A read changes nothing, so its outcome is never in doubt."""
+    may_block_node = False
+    """The request runs a query, which may be the one that keeps its node busy."""
     is_traced = True
     """Whether requests of this type get a span while tracing is on."""
 
@@ -49,6 +51,8 @@ class Call:
     last_error: ReplogError | None = None
     sent_to = ""
     """The address of the latest attempt."""
+    delay = ""
+    """What the node of the latest attempt is busy with, according to its peers."""
     hinted = False
     """The last response gave a remedy: another leader, or a new session."""
     needs_forwarding = False
@@ -160,7 +164,10 @@ class Call:
         tracer.end(span, error)
 
     def time_is_up(self) -> None:
-        self.give_up(f"no answer within {self.timeout:.3f} s", DeadlineExceeded)
+        reason = f"no answer within {self.timeout:.3f} s"
+        if self.delay:
+            reason, self.last_error = f"{reason}; {self.delay}", None
+        self.give_up(reason, DeadlineExceeded)
 
     def client_closed(self) -> None:
         reason = "this client was closed"

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+import weakref
 from collections.abc import Callable, Sequence
 from contextvars import Context
 from types import TracebackType
@@ -116,6 +117,7 @@ class ReplogClient(ObjectAccess):
         self._leader_tracker = LeaderTracker(addresses, lambda: asyncio.get_running_loop().time())
         certificates = Certificates(self._tls, listens=False) if self._tls is not None else None
         self._connections = Connections(cluster_id, self._leader_tracker, follow_leader, certificates)
+        self._connections.is_wanted = weakref.ref(self)
         self._sessions = SessionSource(time.monotonic)
         self._attempts = Attempts(
             self._leader_tracker, self._connections, self._sessions, through_others=through_others

@@ -10,14 +10,15 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import Final
+from typing import Final, Protocol
 
 from google.protobuf.message import DecodeError
 
 from replog.client.call import Call
 from replog.client.retry import NotSent
+from replog.client.silence import SilenceTimer
 from replog.config import MIB
-from replog.errors import PeerRefused
+from replog.errors import PeerRefused, Unavailable
 from replog.net import streams
 from replog.net.certificates import Certificates
 from replog.net.dial import CertificateRejected, ConnectFailed, dial
@@ -32,7 +33,7 @@ REQUESTS_BYTES_TARGET: Final = 2 * MIB
 REQUEST_OVERHEAD_BYTES: Final = 32
 """Upper bound on the size of a request without its items."""
 SILENCE_SECONDS_MIN: Final = 1.0
-"""Floor of the keepalive timeout. Clients are usually farther from a node than its peers are."""
+"""Floor of the election timeout that a client assumes, being farther from a node than its peers."""
 SILENCE_SECONDS_MAX: Final = 60.0
 _SILENCE_SECONDS_UNKNOWN: Final = 2.0
 """Used if the node does not announce its election timeout; equals the default one."""
@@ -43,6 +44,19 @@ class TooLate(NotSent):
     """The handshake timed out; the node may be up."""
 
 
+class Pool(Protocol):
+    """The owner of a connection."""
+
+    def on_welcome(self, connection: NodeConnection) -> None:
+        """The node has repeated its welcome."""
+
+    def on_check(self, connection: NodeConnection) -> None:
+        """Called periodically while the connection waits for the node, and once afterwards."""
+
+    def on_broken(self, connection: NodeConnection) -> None:
+        """The connection has ended, and its calls have failed."""
+
+
 class NodeConnection:
     """Usable after `open`. Once it is `broken`, all its calls have failed."""
 
@@ -50,28 +64,21 @@ class NodeConnection:
         self,
         address: str,
         cluster_id: str,
+        pool: Pool,
         *,
-        on_broken: Callable[[NodeConnection], None],
-        may_leave: Callable[[], bool],
-        on_leader: Callable[[pb.Welcome], None] | None,
         certificates: Certificates | None,
         forwards_for: Callable[[], str] | None,
     ) -> None:
-        """`may_leave` tells whether there is another node to try if this one stops responding.
-
-        `on_leader` gets the welcome with which the node announces a new leader. If a node
-        forwards proposals on this connection, `forwards_for` returns the id of its history.
-        """
+        """If a node forwards proposals on this connection, `forwards_for` returns its history."""
         self.address = address
         self.broken = False
-        self.timed_out = False
-        """It broke because of a keepalive timeout."""
         self.has_shared_name = False
         """The host name stands for several machines, so a new connection may reach another node."""
         self.welcome = pb.Welcome()
-        self._on_broken = on_broken
-        self._may_leave = may_leave
-        self._on_leader = on_leader
+        """The latest one."""
+        self._pool = pool
+        self._is_asked = False
+        self._has_named_leader = False
         self._cluster_id = cluster_id
         self._certificates = certificates
         self._forwards_for = forwards_for
@@ -82,13 +89,15 @@ class NodeConnection:
         self._is_writing_later = False
         self._frames = FramedConnection(
             payload_bytes_max=MESSAGE_BYTES_MAX,
-            silence_seconds_max=_SILENCE_SECONDS_UNKNOWN,
+            silence_seconds_max=0,
             deliver=self._deliver,
             ended=self._end,
             writable=self._write,
-            is_waiting=lambda: bool(self._awaited or self._queue),
-            gives_up=self._gives_up,
         )
+        self._timer = SilenceTimer(
+            self._frames, lambda: bool(self._awaited or self._queue or self._is_asked), lambda: pool.on_check(self)
+        )
+        self.silence, self.watch = self._timer.silence, self._timer.watch
 
     async def open(self, seconds: float) -> None:
         """Connect and handshake. On failure, the connection is closed.
@@ -106,7 +115,7 @@ class NodeConnection:
             self.close()
             raise
         announced = self.welcome.election_timeout_ms / 1000 or _SILENCE_SECONDS_UNKNOWN
-        self._frames.silence_seconds_max = min(max(announced, SILENCE_SECONDS_MIN), SILENCE_SECONDS_MAX)
+        self._timer.election_seconds = min(max(announced, SILENCE_SECONDS_MIN), SILENCE_SECONDS_MAX)
 
     def _on_shared_name(self) -> None:
         self.has_shared_name = True
@@ -126,29 +135,38 @@ class NodeConnection:
             raise PeerRefused(str(error)) from None
         except ConnectFailed as error:
             raise NotSent(str(error)) from None
-        versions = pb.Hello(version=PROTOCOL_VERSION, oldest_version=OLDEST_VERSION, cluster_id=self._cluster_id)
-        versions.wants_leader = self._on_leader is not None
-        hello = pb.Request(id=_HELLO_ID, hello=versions)
-        self._frames.write((pb.Requests(requests=[hello]).SerializeToString(),))
+        clock = asyncio.get_running_loop().time
+        sent_at = clock()
+        self._send_hello()
         try:
             replies = pb.Replies.FromString(await self._hello_reply).replies
         except DecodeError:
             raise PeerRefused(f"{self.address}: the response is not a replog reply") from None
         if len(replies) != 1 or replies[0].WhichOneof("content") != "welcome":
             raise PeerRefused(f"{self.address} did not answer the hello with a welcome")
-        self.welcome = replies[0].welcome
+        if self.broken:
+            raise NotSent(f"{self.address}: the node ended the session")
+        if not self.welcome.node:  # a newer one may have arrived in the same read
+            self.welcome = replies[0].welcome
+        self._timer.round_trip_seconds = clock() - sent_at
 
-    def _gives_up(self) -> bool:
-        """Whether to abandon an unresponsive node.
+    def _send_hello(self) -> None:
+        hello = pb.Hello(version=PROTOCOL_VERSION, oldest_version=OLDEST_VERSION, cluster_id=self._cluster_id)
+        hello.wants_leader = hello.wants_changes = True
+        self._frames.write((pb.Requests(requests=[pb.Request(id=_HELLO_ID, hello=hello)]).SerializeToString(),))
 
-        The only known node may just be busy. But once a call has timed out, the connection may be
-        dead, and later calls would time out too.
-        """
-        return self._may_leave() or any(call.over or call.is_overdue for call in self._awaited.values())
+    def ask(self) -> None:
+        """Ask the node for a new welcome, unless it owes one or is of an earlier release."""
+        if self.welcome.tells_changes and not self._is_asked:
+            self._is_asked = True
+            self._send_hello()
+            if self._timer.handle is None:
+                self._timer.start()
 
     def take_leader(self) -> tuple[str, str]:
-        """The leader's id and address from the handshake. Returned only once, as it goes stale."""
-        leader, self.welcome.leader = self.welcome.leader, ""
+        """The leader's id and address. Returned only once, as it may be unreachable from here."""
+        leader = "" if self._has_named_leader else self.welcome.leader
+        self._has_named_leader = True
         return leader, self.welcome.leader_address
 
     def submit(self, call: Call) -> None:
@@ -166,6 +184,37 @@ class NodeConnection:
     def is_idle(self) -> bool:
         return not self._queue and all(call.over for call in self._awaited.values())
 
+    @property
+    def is_awaited(self) -> bool:
+        """Whether there are calls, and none of them has timed out."""
+        calls = [*self._awaited.values(), *self._queue]
+        now = asyncio.get_running_loop().time()
+        return not self.is_idle and not any(call.is_overdue or call.deadline <= now for call in calls)
+
+    def explain_delay(self, delay: str) -> None:
+        """Add `delay` to the error of each call in flight, should it time out."""
+        for call in self._awaited.values():
+            call.delay = delay
+
+    def abandon(self) -> None:
+        """Fail the calls, so that they are retried, and close unless queries have to stay."""
+        staying = self._take_blocking_calls()
+        reason = "the node has stopped responding"
+        if staying:
+            self._fail_calls(reason)
+            self._awaited.update(staying)
+        else:
+            self._frames.abort(TimeoutError(reason))  # flushing would deliver the calls a second time
+            self._break(reason)
+
+    def _take_blocking_calls(self) -> dict[int, Call]:
+        """Remove and return the queries if the node is stuck in one, as the next would be."""
+        silence = self.silence()
+        if silence is None or silence.busy is None or not silence.busy.runs_query:
+            return {}
+        numbers = [number for number, call in self._awaited.items() if call.may_block_node and not call.over]
+        return {number: self._awaited.pop(number) for number in numbers}
+
     def close(self) -> None:
         """Close the connection, failing the calls in flight."""
         self._break("closed by this client")
@@ -175,6 +224,8 @@ class NodeConnection:
     def _write(self) -> None:
         self._is_writing_later = False
         frames, queue = self._frames, self._queue
+        if self._timer.handle is None and queue:
+            self._timer.start()
         while queue and frames.is_open and not frames.is_blocked:
             try:
                 data = self._take()
@@ -219,13 +270,14 @@ class NodeConnection:
             for reply in replies:
                 call = awaited.get(reply.id)
                 if call is None:
-                    if reply.welcome.leader and self._on_leader is not None:
-                        self._on_leader(reply.welcome)
+                    if reply.HasField("welcome"):
+                        self.welcome, self._is_asked = pb.Welcome(), False
+                        self.welcome.CopyFrom(reply.welcome)  # it would keep the whole message in memory
+                        self._pool.on_welcome(self)
                 elif call.answered(reply):
                     awaited.pop(reply.id, None)
 
     def _end(self, error: Exception | None) -> None:
-        self.timed_out = isinstance(error, TimeoutError)
         reason = str(error) if error is not None else "the node ended the session"
         if not self._hello_reply.done():
             if isinstance(error, Refused) and error.status == streams.INVALID_ARGUMENT:
@@ -241,10 +293,16 @@ class NodeConnection:
             return
         self.broken = True
         self._hello_reply.cancel()  # no effect if the handshake is complete
+        self._timer.stop()
+        for call in self._take_blocking_calls().values():
+            call.end(Unavailable(f"{call.what}: {reason}; it is not repeated, because {call.delay}"))
+        self._fail_calls(reason)
+        self._pool.on_broken(self)
+
+    def _fail_calls(self, reason: str) -> None:
         error = NotSent(f"the session with {self.address} broke: {reason}")
         calls = [*self._awaited.values(), *self._queue]
         self._awaited.clear()
         self._queue.clear()
         for call in calls:
             call.failed(error)
-        self._on_broken(self)

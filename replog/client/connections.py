@@ -1,20 +1,26 @@
-"""The client's connection pool: at most one connection per node, shared by all calls."""
+"""The client's connection pool: at most one connection per node, shared by all calls.
+
+It also carries out the rule for silent nodes, which `replog.client.silence` states.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import Context
 from typing import Final
 
 from replog.client.connection import NodeConnection, TooLate
 from replog.client.futures import ignore_error
 from replog.client.leader_tracker import MET_ADDRESSES_MAX, LeaderTracker
+from replog.client.refresh import Refresh
 from replog.client.retry import NotSent
 from replog.errors import PeerRefused
 from replog.net.certificates import Certificates
 from replog.net.scheduling import ConnectPermit, cancel_and_wait
 from replog.rpc import client_pb2 as pb
+from replog.system import random
 
 CONNECT_PATIENCE_SECONDS: Final = 1.0
 """A request waits this long for a connection and then tries another node. The attempt to connect
@@ -49,6 +55,10 @@ class Connections:
         """As in `NodeConnection`."""
         self.objection: Callable[[str], str] = lambda _node: ""
         """Why no request may go to a node that has answered; empty if it may."""
+        self.own_welcome: Callable[[], pb.Welcome] | None = None
+        """A node that forwards asks itself about a silent node, and needs no other."""
+        self.is_wanted: Callable[[], object] = lambda: True
+        """False once the program has dropped the client without closing it."""
         self.leader_announced = asyncio.Event()
         """Set, and replaced, when a node announces a new leader."""
         self._handshake_seconds = GREETING_SECONDS_MIN
@@ -58,6 +68,15 @@ class Connections:
         """The configured addresses that refused this client."""
         self._silent: list[str] = []
         """The addresses that were silent and have not answered since, the most recent last."""
+        self._abandoned: list[NodeConnection] = []
+        """Connections that take no more calls, but still wait for queries."""
+        self._second: NodeConnection | None = None
+        """Another connection to a silent address. A load balancer may lead it to another node."""
+        self._opening_second: asyncio.Task[None] | None = None
+        self._is_searching = False
+        """A call has failed since the last announcement of a leader."""
+        self._is_closed = False
+        self._refresh = Refresh(self._stay_in_touch)
 
     def get(self, address: str) -> NodeConnection | None:
         connection = self._open.get(address)
@@ -68,16 +87,16 @@ class Connections:
 
     async def to_leader(self) -> NodeConnection:
         """A connection to the presumed leader. Raises `NotSent` or `PeerRefused`."""
-        address = self._tracker.current
-        connection = await self._to(address)
+        connection = await self._to_current()
         leader, leader_address = connection.take_leader()
         if self._follow_leader and leader not in ("", connection.welcome.node):
-            self._tracker.hinted(leader, leader_address, by=address)
-            connection = await self._to(self._tracker.current)
+            self._tracker.hinted(leader, leader_address, by=connection.address)
+            connection = await self._to_current()
         return connection
 
     def leave(self, address: str) -> None:
         """The node at `address` cannot serve. Reconnect next time, if that may reach another."""
+        self._is_searching = True
         connection = self._open.get(address)
         if connection is not None and connection.has_shared_name:
             asyncio.get_running_loop().call_soon(self._close_if_idle, connection)  # it still holds the failed call
@@ -88,29 +107,48 @@ class Connections:
 
     async def close(self) -> None:
         """Close all connections, failing the calls in flight."""
-        await cancel_and_wait(*(task for _, task in self._opening.values()))
-        for connection in list(self._open.values()):
+        self._is_closed = True
+        self._refresh.stop()
+        await cancel_and_wait(self._opening_second, *(task for _, task in self._opening.values()))
+        self._close_second()
+        for connection in [*self._open.values(), *self._abandoned]:
             connection.close()
         await asyncio.sleep(0)  # the sockets close in the next loop iteration
 
-    async def _to(self, address: str) -> NodeConnection:
-        connection = self.get(address)
-        if connection is not None:
-            return connection
+    # -- connecting -------------------------------------------------------------------------------
+
+    async def _to_current(self) -> NodeConnection:
+        """Connect to the presumed leader, or to one that is announced meanwhile."""
+        clock, address, ends = asyncio.get_running_loop().time, "", 0.0
+        while (connection := self.get(self._tracker.current)) is None:
+            is_first, address = address != self._tracker.current, self._tracker.current
+            announced = self.leader_announced
+            granted, opening = self._begin_opening(address)
+            await granted.wait()
+            if is_first:
+                ends = clock() + (0 if address in self._silent and self._open else CONNECT_PATIENCE_SECONDS)
+            waiting = asyncio.ensure_future(announced.wait())
+            try:
+                await asyncio.wait([opening, waiting], timeout=ends - clock(), return_when=asyncio.FIRST_COMPLETED)
+            finally:
+                waiting.cancel()
+            if announced.is_set() and self._tracker.current != address:
+                continue
+            if opening.done():
+                return opening.result()
+            if not announced.is_set():
+                self._tracker.failed(address)
+                raise NotSent(f"no answer from {address} within {CONNECT_PATIENCE_SECONDS} s")
+        return connection
+
+    def _begin_opening(self, address: str) -> tuple[asyncio.Event, asyncio.Task[NodeConnection]]:
         if address not in self._opening:
             permit = ConnectPermit()
             task = asyncio.get_running_loop().create_task(self._connect(address, permit), context=self.context)
             task.add_done_callback(lambda _: permit.end())
             task.add_done_callback(ignore_error)
             self._opening[address] = permit.granted, task
-        granted, opening = self._opening[address]
-        await granted.wait()
-        patience = 0 if address in self._silent and self._open else CONNECT_PATIENCE_SECONDS
-        done, _ = await asyncio.wait([opening], timeout=patience)
-        if done:
-            return opening.result()
-        self._tracker.failed(address)
-        raise NotSent(f"no answer from {address} within {CONNECT_PATIENCE_SECONDS} s")
+        return self._opening[address]
 
     async def _connect(self, address: str, permit: ConnectPermit) -> NodeConnection:
         try:
@@ -119,19 +157,15 @@ class Connections:
         finally:
             self._opening.pop(address, None)
 
-    async def _connect_now(self, address: str) -> NodeConnection:
-        connection = NodeConnection(
-            address,
-            self._cluster_id,
-            on_broken=self._on_broken,
-            may_leave=lambda: self._tracker.knows_others,
-            on_leader=self._on_leader if self._follow_leader else None,
-            certificates=self._certificates,
-            forwards_for=self.forwards_for,
+    def _new_connection(self, address: str) -> NodeConnection:
+        return NodeConnection(
+            address, self._cluster_id, self, certificates=self._certificates, forwards_for=self.forwards_for
         )
 
+    async def _connect_now(self, address: str) -> NodeConnection:
+        connection = self._new_connection(address)
         # Even if all callers time out earlier, the next one should start at another node.
-        late = asyncio.get_running_loop().call_later(CONNECT_PATIENCE_SECONDS, self._on_silence, address)
+        late = asyncio.get_running_loop().call_later(CONNECT_PATIENCE_SECONDS, self._on_late, address)
         try:
             await connection.open(self._handshake_seconds)
             self._check_node(connection)
@@ -147,35 +181,177 @@ class Connections:
         finally:
             late.cancel()
         self._handshake_seconds = GREETING_SECONDS_MIN
+        self._add(connection)
+        self._take_welcome(connection.welcome)
+        return connection
+
+    def _add(self, connection: NodeConnection) -> None:
+        address = connection.address
         self._refusing.discard(address)
         self._silent = [other for other in self._silent if other != address]
         self._tracker.met(connection.welcome.node, address)
-        if self._follow_leader:
-            self._tracker.learned(connection.welcome.other_addresses)
         self._open[address] = connection
-        return connection
 
-    def _on_silence(self, address: str) -> None:
+    def _on_late(self, address: str) -> None:
         self._tracker.failed(address)
         self._silent = [*(other for other in self._silent if other != address), address][-MET_ADDRESSES_MAX:]
 
     def _check_node(self, connection: NodeConnection) -> None:
-        if objection := self.objection(connection.welcome.node):
+        """Close the connection and raise `NotSent` if no request may go to its node."""
+        objection = self.objection(connection.welcome.node)
+        if not objection and self.own_welcome is None and not self._tracker.is_ours(connection.welcome):
+            if self._tracker.may_change_cluster(connection.address):
+                self._tracker.forget_cluster()
+                for other in [other for other in self._open.values() if other is not connection]:
+                    self._open.pop(other.address).close()
+            else:
+                objection = f"{connection.address} belongs to another cluster than the one that this client has used"
+        if objection:
             connection.close()
             raise NotSent(objection)
 
-    def _on_leader(self, welcome: pb.Welcome) -> None:
-        self._tracker.learned(welcome.other_addresses)
-        self._tracker.announced(welcome.leader, welcome.leader_address)
-        self.leader_announced.set()
-        self.leader_announced = asyncio.Event()
-
-    def _on_broken(self, connection: NodeConnection) -> None:
+    def on_broken(self, connection: NodeConnection) -> None:
         """Drop a broken connection. Its calls have already failed."""
         if self._open.get(connection.address) is connection:
             del self._open[connection.address]
             self._tracker.failed(connection.address)
-        if connection.timed_out:
-            # The same outage may have killed the others, and each would cost a caller a timeout.
-            for other in [other for other in self._open.values() if other.is_idle]:
-                self._open.pop(other.address).close()
+            self._refresh.soon()
+        elif connection in self._abandoned:
+            self._abandoned.remove(connection)
+        if self._second is not None and self._second.address == connection.address:
+            self._close_second()
+
+    # -- following the leader and the membership --------------------------------------------------
+
+    def on_welcome(self, connection: NodeConnection) -> None:
+        if connection is self._second or self._open.get(connection.address) is connection:
+            with suppress(NotSent):
+                self._check_node(connection)  # an empty node may have joined another cluster
+                self._take_welcome(connection.welcome)
+                # Stale reads stay with a node that serves them, since it may hold their cursors.
+                if self._is_searching or self._tracker.current not in self._open:
+                    self._move_to_leader(connection.welcome)
+
+    def follow_own_node(self) -> None:
+        """Take the leader and the membership from the node that forwards through this client."""
+        assert self.own_welcome is not None
+        welcome = self.own_welcome()
+        self._tracker.observe(welcome)
+        self._tell_of_silent_nodes(welcome)
+        self._move_to_leader(welcome)
+
+    def _take_welcome(self, welcome: pb.Welcome) -> None:
+        if self.own_welcome is not None:
+            return
+        if self._follow_leader:
+            members = self._tracker.members
+            self._tracker.observe(welcome)
+            if members != self._tracker.members:
+                self._refresh.reset_backoff()
+            if not (members and welcome.members):
+                self._refresh.soon()
+        self._tell_of_silent_nodes(welcome)
+
+    def _move_to_leader(self, welcome: pb.Welcome) -> None:
+        is_outdated = welcome.tells_changes and welcome.term < self._tracker.term
+        if self._follow_leader and welcome.leader and not is_outdated:
+            self._is_searching &= not self._tracker.announced(welcome.leader, welcome.leader_address)
+            self.leader_announced.set()
+            self.leader_announced = asyncio.Event()
+
+    def _stay_in_touch(self) -> bool:
+        """Return whether the client will hear of new members. If not, connect to another node."""
+        if self.own_welcome is not None or not self._follow_leader or not self.is_wanted():
+            self._refresh.stop()
+            return True
+        for connection in self._open.values():
+            if connection.welcome.members or not connection.welcome.tells_changes:
+                connection.ask()  # its machine may have vanished
+                return True
+        others = [each for each in self._tracker.candidates() if each not in self._open and each not in self._opening]
+        random.shuffle(others)
+        if others:
+            self._begin_opening(others[0])
+        return False
+
+    # -- silent nodes -----------------------------------------------------------------------------
+
+    def on_check(self, connection: NodeConnection) -> None:
+        if self._is_closed:
+            return
+        silence = connection.silence()
+        if self._open.get(connection.address) is not connection:
+            if connection.is_idle and (silence is not None or connection is not self._second):
+                connection.close()
+        elif silence is None:
+            if self._second is not None and self._second.address == connection.address:
+                self._close_second()
+        else:
+            has_no_answer = silence.checks > 0 and not silence.has_answer
+            if silence.check(is_awaited=connection.is_awaited):
+                self._abandon(connection)
+            elif self.own_welcome is not None:
+                self._tell_of_silent_nodes(self.own_welcome())
+            elif not connection.is_idle or connection.address == self._tracker.current:
+                silence.has_answer = self._ask_others(connection)
+                if has_no_answer and self._second is None and self._opening_second is None:
+                    self._opening_second = asyncio.create_task(self._open_second(connection), context=self.context)
+
+    def _ask_others(self, silent: NodeConnection) -> bool:
+        """Ask all other nodes, one of which will be the next leader.
+
+        Returns whether a node of an earlier release is connected, which counts as an answer.
+        """
+        for address in self._tracker.candidates():
+            if address not in self._open:
+                self._begin_opening(address)
+        others = [each for each in (*self._open.values(), self._second) if each is not None and each is not silent]
+        for other in others:
+            other.ask()
+        return not all(other.welcome.tells_changes for other in others)
+
+    async def _open_second(self, silent: NodeConnection) -> None:
+        second = self._new_connection(silent.address)
+        try:
+            await second.open(CONNECT_PATIENCE_SECONDS)
+            self._check_node(second)
+        except (NotSent, PeerRefused):
+            return
+        finally:
+            self._opening_second = None
+        if self._open.get(silent.address) is silent and silent.silence() is not None:
+            self._second = second
+            self._take_welcome(second.welcome)
+        else:
+            second.close()
+
+    def _close_second(self) -> None:
+        second, self._second = self._second, None
+        if second is not None:
+            second.close()
+
+    def _tell_of_silent_nodes(self, welcome: pb.Welcome) -> None:
+        """Apply what another node reports to each connection that is silent."""
+        for connection in [*self._open.values()]:
+            if (silence := connection.silence()) is None:
+                continue
+            silence.hear(connection.welcome, welcome)
+            if (busy := silence.busy) is not None:
+                connection.explain_delay(f"{busy.node} is busy: {busy.activity}".removesuffix(": "))
+            if silence.is_superseded:
+                was_in_use = connection.address == self._tracker.current or not connection.is_idle
+                self._abandon(connection)
+                if was_in_use:
+                    self._move_to_leader(welcome)
+
+    def _abandon(self, connection: NodeConnection) -> None:
+        address = connection.address
+        del self._open[address]
+        self._abandoned.append(connection)
+        if (second := self._second) is not None and second.address == address:
+            self._second = None
+            self._add(second)
+        else:
+            self._on_late(address)
+        connection.abandon()
+        self._refresh.soon()

@@ -118,7 +118,7 @@ async def _poll(
     attempts: Attempts, request: bytes, seconds: float, max_age: float | None = None, *, waits: bool = True
 ) -> bytes:
     call = QueryCall(timeout=seconds, on_failure=attempts.on_failure)
-    call.waits = waits
+    call.waits, call.may_block_node = waits, False  # watches and locks must move on from a stuck node
     if max_age is not None:
         call.consistency, call.staleness_max_ms = "stale", round(max_age * 1000)
     future = call.add(request)

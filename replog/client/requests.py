@@ -210,6 +210,7 @@ class ProposeCall(BatchCall):
 class QueryCall(BatchCall):
     what = "query"
     is_read = True
+    may_block_node = True
     resolved_together_max = 512
     consistency: Consistency = "linearizable"
     staleness_max_ms = 0

@@ -42,6 +42,7 @@ _CONTROLS_PER_READ_MAX: Final = 1_000
 """More pings and pongs in one read are a flood, unless they piled up under backpressure."""
 _PONG_SECONDS: Final = 0.1
 """While a large frame is arriving, an unsolicited pong is sent at this interval."""
+_PAUSED_PING_SECONDS: Final = 0.25
 _CLOSE_SECONDS_MAX: Final = 5.0
 """Time without progress allowed for flushing on close."""
 _CHECKS: Final = 4
@@ -61,6 +62,7 @@ class FramedConnection(asyncio.Protocol):
 
     After a write, and for as long as `is_waiting` is true, the other end must show activity within
     `silence_seconds_max`. Otherwise the connection is aborted, if `gives_up` agrees.
+    With a limit of 0, the owner checks for itself, with `ping` and `poll_activity`.
 
     Partial frames are charged to `slot`.
     """
@@ -129,7 +131,7 @@ class FramedConnection(asyncio.Protocol):
         else:
             transport.writelines([LENGTH.pack(sum(map(len, pieces))), *pieces])
         self._is_owed = True
-        if self._watch is None:
+        if self._watch is None and self.silence_seconds_max:
             self._schedule_check()
         return not self.is_blocked
 
@@ -322,6 +324,16 @@ class FramedConnection(asyncio.Protocol):
 
     # -- keepalive --------------------------------------------------------------------------------
 
+    def ping(self) -> None:
+        """Ask the other end to show activity."""
+        if self._transport is not None and not self._transport.is_closing():
+            self._transport.write(_PING)
+
+    def poll_activity(self) -> bool:
+        """Whether data has arrived, or unsent data has advanced, since the last call."""
+        has_received, self._has_received = self._has_received, False
+        return (self._transport is not None and self._progress.check(self._transport)) or has_received
+
     def _schedule_check(self) -> None:
         self._watch = asyncio.get_running_loop().call_later(self.silence_seconds_max / _CHECKS, self._check_activity)
 
@@ -398,6 +410,7 @@ class FrameStream:
         self._counted_bytes = 0
         """Charged to the slot: the size of the queue when it became full."""
         self._is_paused = False
+        self._keepalive: asyncio.TimerHandle | None = None
         self._reader: asyncio.Future[None] | None = None
         self._writer: asyncio.Future[None] | None = None
         self._is_over = False
@@ -467,7 +480,17 @@ class FrameStream:
             self._is_paused = True
             self.frames.pause_reading()
             self._count(self._queued_bytes)
+            if self._keepalive is None:
+                self._keep_alive()
         wake(self._reader)
+
+    def _keep_alive(self) -> None:
+        """Show activity under backpressure, during which the client's pings are not read."""
+        if self._keepalive is not None and self._is_paused and self.is_free:
+            self.frames.ping()
+        self._keepalive = None
+        if self._is_paused and not self._is_over:
+            self._keepalive = asyncio.get_running_loop().call_later(_PAUSED_PING_SECONDS, self._keep_alive)
 
     def _count(self, size: int) -> None:
         """Set the bytes charged to the slot. Over the quota, close the connection."""

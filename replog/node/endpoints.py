@@ -39,7 +39,7 @@ from replog.node.services.roles import Roles
 from replog.node.status import NodeStatus, machine_name
 from replog.node.status_page.view import StatusPage
 from replog.object_names import are_alike
-from replog.raft.events import LeaderChanged
+from replog.raft.events import LeaderChanged, MembershipChanged
 from replog.replica.effects import MessageRejected, Observe
 from replog.replica.memory import Memory
 from replog.replica.replica import Replica
@@ -182,15 +182,15 @@ class Endpoints:
         """`host:port` after `start`, with the actual port if port 0 was requested."""
 
     def observe(self, observed: Observe) -> None:
-        """Record rejected peer messages in the audit log, and tell clients of a new leader."""
+        """Record rejected peer messages in the audit log, and tell clients of changes."""
         self._events.observe(observed)
         for event in observed.events:
             if isinstance(event, MessageRejected):
                 member = self._replica.core.membership.members.get(event.source)
                 address = member.address if member is not None else ""
                 self._audit.refused(address, ANONYMOUS, PEER_PROTOCOL, f"{event.source}: {event.reason}")
-            elif isinstance(event, LeaderChanged) and event.leader is not None:
-                self._client_service.announce_leader()
+            elif isinstance(event, LeaderChanged | MembershipChanged):
+                self._client_service.announce()
 
     async def start(self, owner: Owner) -> None:
         """Bind the listeners, then start serving. Raises `PortTaken`."""

@@ -57,6 +57,7 @@ from replog.node.machine_kind.check import KindCheck
 from replog.node.older_changes import OlderChanges
 from replog.node.scrubber import Scrubber
 from replog.node.status import machine_name
+from replog.node.welcome import cluster_view
 from replog.object_names import no_object
 from replog.raft.events import LeaderChanged, MembershipChanged
 from replog.replica.application import Application
@@ -71,6 +72,7 @@ from replog.replica.replica import Replica, ReplicaConfig
 from replog.replica.sessions.table import SESSION_MS_MAX
 from replog.replica.start import restore_state
 from replog.replica.unversioned_log import check_unversioned_log
+from replog.rpc import client_pb2 as pb
 from replog.statemachine import MachineKind, StateMachine, VersionedStateMachine
 from replog.storage import old_interface
 from replog.storage.data_directory import DiskStorage, persist_change
@@ -240,7 +242,7 @@ class Group:
             ticker,
             persister,
             inbox,
-            (*own, self._follow_addresses, *(guarded(each, self._failures) for each in observers)),
+            (*own, self._redirect_forwarder, *(guarded(each, self._failures) for each in observers)),
             self._threads,
         )
         self.long_polls = LongPollConditions(self.state_machine, self.owner)
@@ -555,13 +557,22 @@ class Group:
                     await asyncio.sleep(self.cluster.tick_ms / 1000)
                 return None
             self._client = self._peer_client(addresses, follow_leader=True)
+            self._client._connections.follow_own_node()
         return self._client
 
-    def _follow_addresses(self, observed: Observe) -> None:
-        """Keep the forwarder's addresses current, since all that it began with may be given up."""
+    def _redirect_forwarder(self, observed: Observe) -> None:
+        """Tell the forwarder of a new leader at once, since the former one may be silent."""
         has_changed = any(isinstance(event, MembershipChanged | LeaderChanged) for event in observed.events)
-        if has_changed and self._client is not None and (addresses := self.peer_addresses()):
-            self._client._leader_tracker.reconfigure(addresses)
+        if has_changed and self._client is not None:
+            asyncio.get_running_loop().call_soon(self._client._connections.follow_own_node)
+
+    def reaches_leader(self) -> bool:
+        """Whether a proposal here can expect an outcome, however slow the leader or its link is."""
+        view, client = self.cluster_view(), self._client
+        if view.leader == self.config.node_id or any(each.node == view.leader for each in view.busy):
+            return True
+        connection = client._connections.get(client.leader_address) if client is not None else None
+        return connection is not None and connection.welcome.node == view.leader
 
     def _peer_client(self, addresses: list[str], *, follow_leader: bool) -> ReplogClient:
         client = ReplogClient(
@@ -574,6 +585,7 @@ class Group:
         )
         client.connect_in(self._context)
         client._forward_for(self.history_id, self._conflict_with)
+        client._connections.own_welcome = self.cluster_view
         return client
 
     def _conflict_with(self, node: str) -> str:
@@ -748,6 +760,9 @@ class Group:
         if replica.core.membership.all_voters == {self.config.node_id}:  # its copy leads too
             return [at for node, at in routes.others().items() if replica.peers.announcer.is_connected(node)]
         return self.peer_addresses() if routes.is_admitted() else []
+
+    def cluster_view(self) -> pb.Welcome:
+        return cluster_view(self.started(), self.other_addresses())
 
     def history_id(self) -> str:
         """The id of this node's history; empty if it has none yet."""

@@ -49,16 +49,18 @@ class Request(_message.Message):
     def __init__(self, id: _Optional[int] = ..., hello: _Optional[_Union[Hello, _Mapping]] = ..., propose: _Optional[_Union[Propose, _Mapping]] = ..., query: _Optional[_Union[Query, _Mapping]] = ..., barrier: _Optional[_Union[Barrier, _Mapping]] = ..., follow: _Optional[_Union[Follow, _Mapping]] = ..., traceparent: _Optional[str] = ...) -> None: ...
 
 class Hello(_message.Message):
-    __slots__ = ("version", "cluster_id", "oldest_version", "wants_leader")
+    __slots__ = ("version", "cluster_id", "oldest_version", "wants_leader", "wants_changes")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     OLDEST_VERSION_FIELD_NUMBER: _ClassVar[int]
     WANTS_LEADER_FIELD_NUMBER: _ClassVar[int]
+    WANTS_CHANGES_FIELD_NUMBER: _ClassVar[int]
     version: int
     cluster_id: str
     oldest_version: int
     wants_leader: bool
-    def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., oldest_version: _Optional[int] = ..., wants_leader: bool = ...) -> None: ...
+    wants_changes: bool
+    def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., oldest_version: _Optional[int] = ..., wants_leader: bool = ..., wants_changes: bool = ...) -> None: ...
 
 class Propose(_message.Message):
     __slots__ = ("commands", "together", "hand_on", "session", "first_number", "opens", "settled", "drawn", "history")
@@ -135,7 +137,14 @@ class Reply(_message.Message):
     def __init__(self, id: _Optional[int] = ..., welcome: _Optional[_Union[Welcome, _Mapping]] = ..., results: _Optional[_Union[Results, _Mapping]] = ..., barrier: _Optional[_Union[BarrierReached, _Mapping]] = ..., failure: _Optional[_Union[Failure, _Mapping]] = ..., applied: _Optional[_Union[Applied, _Mapping]] = ...) -> None: ...
 
 class Welcome(_message.Message):
-    __slots__ = ("version", "cluster_id", "node", "leader", "leader_address", "entry_bytes_max", "query_bytes_max", "election_timeout_ms", "other_addresses", "time")
+    __slots__ = ("version", "cluster_id", "node", "leader", "leader_address", "entry_bytes_max", "query_bytes_max", "election_timeout_ms", "other_addresses", "time", "tells_changes", "term", "members", "history", "parent_history", "origin", "busy")
+    class MembersEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
@@ -146,6 +155,13 @@ class Welcome(_message.Message):
     ELECTION_TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     OTHER_ADDRESSES_FIELD_NUMBER: _ClassVar[int]
     TIME_FIELD_NUMBER: _ClassVar[int]
+    TELLS_CHANGES_FIELD_NUMBER: _ClassVar[int]
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_FIELD_NUMBER: _ClassVar[int]
+    PARENT_HISTORY_FIELD_NUMBER: _ClassVar[int]
+    ORIGIN_FIELD_NUMBER: _ClassVar[int]
+    BUSY_FIELD_NUMBER: _ClassVar[int]
     version: int
     cluster_id: str
     node: str
@@ -156,7 +172,24 @@ class Welcome(_message.Message):
     election_timeout_ms: int
     other_addresses: _containers.RepeatedScalarFieldContainer[str]
     time: int
-    def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., node: _Optional[str] = ..., leader: _Optional[str] = ..., leader_address: _Optional[str] = ..., entry_bytes_max: _Optional[int] = ..., query_bytes_max: _Optional[int] = ..., election_timeout_ms: _Optional[int] = ..., other_addresses: _Optional[_Iterable[str]] = ..., time: _Optional[int] = ...) -> None: ...
+    tells_changes: bool
+    term: int
+    members: _containers.ScalarMap[str, str]
+    history: str
+    parent_history: str
+    origin: str
+    busy: _containers.RepeatedCompositeFieldContainer[BusyNode]
+    def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., node: _Optional[str] = ..., leader: _Optional[str] = ..., leader_address: _Optional[str] = ..., entry_bytes_max: _Optional[int] = ..., query_bytes_max: _Optional[int] = ..., election_timeout_ms: _Optional[int] = ..., other_addresses: _Optional[_Iterable[str]] = ..., time: _Optional[int] = ..., tells_changes: bool = ..., term: _Optional[int] = ..., members: _Optional[_Mapping[str, str]] = ..., history: _Optional[str] = ..., parent_history: _Optional[str] = ..., origin: _Optional[str] = ..., busy: _Optional[_Iterable[_Union[BusyNode, _Mapping]]] = ...) -> None: ...
+
+class BusyNode(_message.Message):
+    __slots__ = ("node", "activity", "runs_query")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    ACTIVITY_FIELD_NUMBER: _ClassVar[int]
+    RUNS_QUERY_FIELD_NUMBER: _ClassVar[int]
+    node: str
+    activity: str
+    runs_query: bool
+    def __init__(self, node: _Optional[str] = ..., activity: _Optional[str] = ..., runs_query: bool = ...) -> None: ...
 
 class Results(_message.Message):
     __slots__ = ("results", "errors", "more", "index")

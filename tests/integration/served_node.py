@@ -13,6 +13,7 @@ from replog.net.bursts import BurstGuard
 from replog.node.forwarded_reads import ForwardedReads
 from replog.node.services.log import ClientService
 from replog.replica.effects import Waiter
+from replog.rpc import client_pb2 as pb
 from replog.rpc.methods import CLIENT_PROTOCOL, SESSION
 from replog.server.local_files import free_ports
 from replog.types import CommandError, Index, Numbers, Page
@@ -149,6 +150,12 @@ class ServedNode:
 
     def leader_hint(self) -> tuple[str | None, str | None]:
         return (self.name, self.address) if self.leads else self.hint
+
+    def cluster_view(self) -> pb.Welcome:
+        return pb.Welcome(tells_changes=True)
+
+    def reaches_leader(self) -> bool:
+        return self.leads
 
     def other_addresses(self) -> Sequence[str]:
         return self.others

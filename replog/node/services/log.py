@@ -34,6 +34,7 @@ SESSIONS_MAX: Final = 10_000
 """Beyond this, the oldest idle session is ended."""
 SILENCE_SECONDS_MAX: Final = 60.0
 """The keepalive timeout of client connections."""
+_ANNOUNCEMENTS_PER_STEP: Final = 64
 
 
 class ClientService:
@@ -50,6 +51,7 @@ class ClientService:
         self.shared = Shared(group, roles if roles is not None else Roles())
         self._sessions: dict[ServedStream, None] = {}
         """The oldest first."""
+        self._unannounced: list[ServedStream] = []
         self._tasks = Tasks()
         self._closing = False
 
@@ -68,10 +70,18 @@ class ClientService:
         for session in self._sessions:
             session.stop_reading()
 
-    def announce_leader(self) -> None:
-        """Tell the clients that this node has redirected of the new leader."""
-        for session in self._sessions:
-            session.announce_leader()
+    def announce(self) -> None:
+        """Tell the clients that the leader or the membership has changed."""
+        if self._sessions and not self._unannounced:
+            asyncio.get_running_loop().call_soon(self._announce_some)
+        self._unannounced = [*self._sessions]
+
+    def _announce_some(self) -> None:
+        """The newest sessions come first, since their clients may be looking for the leader."""
+        for _ in range(min(len(self._unannounced), _ANNOUNCEMENTS_PER_STEP)):
+            self._unannounced.pop().announce()
+        if self._unannounced:
+            asyncio.get_running_loop().call_soon(self._announce_some)
 
     def upgrade(self, request: HttpRequest) -> asyncio.Protocol | Response:
         """Take over a connection that requests the client protocol."""

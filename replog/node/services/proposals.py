@@ -13,6 +13,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from replog.client.futures import ignore_error
 from replog.errors import (
     Busy,
     CommandFailed,
@@ -27,7 +28,7 @@ from replog.errors import (
 from replog.net.quotas import Quota
 from replog.net.scheduling import Tasks
 from replog.net.streams import Stream
-from replog.node.deadlines import within
+from replog.node.deadlines import too_late
 from replog.node.group import Group
 from replog.node.services.replies import ReplyWriter, Results
 from replog.node.services.roles import Roles, in_session
@@ -41,7 +42,7 @@ from replog.types import INDEX_MAX, NO_NUMBERS, CommandError, Numbers, Refusal
 logger = named_logger("replog.client_service")
 
 FORWARD_SECONDS_MAX: Final = 5.0
-"""Timeout of a proposal that is forwarded to the leader."""
+"""At this interval, a forwarded proposal fails if the node does not reach a leader."""
 _ERRORS_PER_STEP_MAX: Final = 512
 """If a request's results include errors, this many are encoded per loop iteration."""
 _KEEPING_BYTES: Final = 64
@@ -120,8 +121,20 @@ class SessionProposals:
 
     def _forward(self, commands: list[bytes], numbers: Numbers, waiter: _Waiter) -> None:
         """Propose on behalf of a client that cannot reach the leader."""
-        work = within(FORWARD_SECONDS_MAX, self._group.propose_numbered(commands, numbers))
+        work = self._while_leader_is_reached(commands, numbers)
         self.tasks.start(work, "replog-hand-on").add_done_callback(partial(self._forwarded, waiter))
+
+    async def _while_leader_is_reached(self, commands: list[bytes], numbers: Numbers) -> list[bytes | CommandError]:
+        """A fixed timeout would make the client resend a command that is merely slow."""
+        proposing = self.tasks.start(self._group.propose_numbered(commands, numbers))
+        proposing.add_done_callback(ignore_error)
+        try:
+            while not (await asyncio.wait([proposing], timeout=FORWARD_SECONDS_MAX))[0]:
+                if self._replies.ended or not self._group.reaches_leader():
+                    raise too_late(FORWARD_SECONDS_MAX, reads=False)
+            return proposing.result()
+        finally:
+            proposing.cancel()
 
     def _forwarded(self, waiter: _Waiter, task: asyncio.Task[list[bytes | CommandError]]) -> None:
         if task.cancelled():

@@ -136,6 +136,7 @@ class ServedStream:
         self._is_greeted = False
         self._announces_to: int | None = None
         """The id of the hello, if it has asked for announcements of new leaders."""
+        self._wants_changes = False
         self._may_be_of_format_1 = False
         self._begun = 0
         self._reading: asyncio.Task[None] | None = None
@@ -263,14 +264,17 @@ class ServedStream:
             raise MalformedMessage(
                 f"hello.cluster_id: found {hello.cluster_id[:64]!r}, this node belongs to cluster {cluster_id!r}"
             )
+        self._wants_changes = hello.wants_changes
         self._welcome(first.id)
         self._is_greeted = True
         self._may_be_of_format_1 = hello.version == 1
-        self._announces_to = first.id if hello.wants_leader else None
+        self._announces_to = first.id if hello.wants_leader or hello.wants_changes else None
 
-    def announce_leader(self) -> None:
-        """Repeat the welcome, which names the leader, if the client was redirected."""
-        if self._proposals.has_redirected and self._announces_to is not None and not self._replies.ended:
+    def announce(self) -> None:
+        """Repeat the welcome. Clients of earlier releases expect it only after a redirect."""
+        if self._announces_to is None or self._replies.ended or self._replies.requests_open > SESSION_REQUESTS_MAX:
+            return
+        if self._wants_changes or (self._proposals.has_redirected and self._group.leader_hint()[0] is not None):
             self._proposals.has_redirected = False
             self._welcome(self._announces_to)
 
@@ -289,6 +293,8 @@ class ServedStream:
             other_addresses=self._group.other_addresses(),
             time=self._group.cluster_time(),
         )
+        if self._wants_changes:
+            welcome.MergeFrom(self._group.cluster_view())
         self._replies.open(0)
         self._replies.reply({"id": request_id, "welcome": welcome})
 
@@ -304,6 +310,9 @@ class ServedStream:
     def _begin(self, request: pb.Request, size: int = 0) -> None:
         """Start one request of about `size` bytes; nothing here waits."""
         content, caller = request.WhichOneof("content"), self._stream.caller
+        if content == "hello" and self._wants_changes:
+            self._welcome(request.id)
+            return
         span = self._requests.begin(request, content) if content is not None and content != "hello" else None
         if content is not None and content not in self._always_allowed:
             if content == "propose":

@@ -3,7 +3,7 @@
 A new leader holds writes back for the connections that have recently used transactions, since one
 of them may have had the write lock (`service.handover`). Most of them are idle in a pool, and would
 send nothing. So the client watches its own socket, and sends an `Unlock` for each idle connection
-when it has lost that socket or has moved to another node. Until then, this costs no request.
+when it has lost that socket or has moved to another node. Until then, this costs only pings.
 """
 
 from __future__ import annotations
@@ -64,7 +64,9 @@ class IdleConnections:
     def _current_socket(self) -> object:
         if (client := self._client()) is None:
             return None
-        return client._inner._connections.get(client._inner._leader_tracker.current)
+        if (connection := client._inner._connections.get(client._inner.leader_address)) is not None:
+            connection.watch()  # a leader that falls silent does not close it
+        return connection
 
     async def _begin_watching(self) -> None:
         self._socket = self._current_socket()

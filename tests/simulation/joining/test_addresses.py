@@ -234,6 +234,25 @@ def test_the_former_address_of_a_sole_voter_is_not_dialled():
     run(a_node_joins_a_sole_voter_that_has_moved(), seed=1)
 
 
+async def a_forwarder_outlasts_all_of_its_addresses():
+    async with Moving() as cluster:
+        await cluster.nodes[await cluster.leader()].transfer_leadership("n1")
+        await asyncio.sleep(1)
+        await cluster.nodes["n3"].propose(b"k=early")
+        for name in ("n1", "n2"):
+            cluster.kill(name)  # a leader that stops cleanly names its successor
+            cluster.addresses[name] = f"{name}:8000"
+        await cluster.start("n1", "n2")
+        await asyncio.sleep(15)
+        await cluster.nodes[await cluster.leader()].transfer_leadership("n1")
+        await asyncio.sleep(1)
+        await has_moved(cluster)
+
+
+def test_a_follower_forwards_to_a_leader_at_a_new_address():
+    run(a_forwarder_outlasts_all_of_its_addresses(), seed=1)
+
+
 @virtual
 async def test_a_member_moves_while_another_is_down_and_that_one_returns_elsewhere_too():
     async with Moving() as cluster:

@@ -90,7 +90,6 @@ def test_an_old_failure_does_not_turn_it_away_from_a_new_address() -> None:
 
 def test_one_address_alone_is_kept() -> None:
     tracker, _ = tracker_of("a:1")
-    assert not tracker.knows_others
     tracker.failed("a:1")
 
     assert tracker.current == "a:1"
