@@ -699,6 +699,13 @@ class VersionedStateMachine(BuiltInStateMachine):
         force. Code that would discard stored data must be refused before it replaces a majority.
         """
 
+    @abstractmethod
+    def _replog_restore_view(self, source: BinaryIO, node: NodeId) -> bool | None:
+        """After `restore` has raised `IncompatibleSchema`: load what this code can read of it.
+
+        Returns whether the objects now show that state, or None if `node` must not be suspended.
+        """
+
     def _replog_mistyped_attributes(self) -> tuple[str, ...]:
         """Name the attributes that are known to hold a value that contradicts its annotation."""
         return ()

@@ -26,6 +26,7 @@ from contextlib import asynccontextmanager, contextmanager
 from typing import Protocol
 
 from replog.errors import NodeStopped, ReplogError, Unavailable
+from replog.replica.audit.trust import Use
 from replog.replica.replica import Replica
 from replog.types import Index
 
@@ -131,6 +132,11 @@ class Gate:
         replica, clock = self._replica, asyncio.get_running_loop().time
         ends = clock() + self._election_seconds
         while self._is_behind() and clock() < ends:
+            if replica.application.view is not None and replica.state.snapshots.restoring is None:
+                if replica.state.trust.has_unreadable_view:
+                    break
+                if replica.state.trust.allows(Use.READ):
+                    return  # a suspended node comes no further than this
             if replica.core.leader is not None or replica.has_work or replica.state.snapshots.restoring is not None:
                 ends = clock() + self._election_seconds
             await self._polled.wait()

@@ -165,6 +165,7 @@ class Group:
             self.state_machine, self.config.code_version, self.served_modules, self.config.cluster_version_max
         )
         application.is_read_directly = self.objects is not None and not self.served_modules
+        application.suspendable_as = self.config.node_id if self.cluster.state_digest_entries else ""
         meter = MemoryMeter(self.config.memory_limit_bytes, reads_cgroups=self.config.memory_limit_from_cgroup)
         if application.disk_machine is not None:  # it may be a frozen dataclass
             object.__setattr__(application.disk_machine, "_replog_meter", meter)

@@ -34,6 +34,7 @@ from replog.objects.encoding.values import describe
 from replog.objects.evolution.announcements import Announcements, advertisement
 from replog.objects.evolution.compatibility import Code, decode_call
 from replog.objects.evolution.lineage import ObjectLineage
+from replog.objects.evolution.older_view import install_view, versions_of_view
 from replog.objects.evolution.switches import SchemaSwitches
 from replog.objects.evolution.versions import (
     VERSIONS_QUERY,
@@ -121,7 +122,7 @@ class ObjectMachine(VersionedStateMachine):
         self._checked: dict[str, int] = {}
         """How many calls of each command have been checked. Part of the replicated state."""
         self.__digests = Digests(self.code)
-        self.__skipped = False
+        self.__skipped = self.__holds_view = False
         self._steps_bytes = 0
         self._time: Time = 0
         self.__position = Position(self.__target_of)
@@ -417,9 +418,9 @@ class ObjectMachine(VersionedStateMachine):
         last = self.versions.copy()
         for _, news in announcements:
             last.announce(msgspec.msgpack.decode(news, type=Announcement))
-        if last.cluster_version < VERSION_14 or len(last.members) < 2:
+        if not _allows_suspension(last):
             return False
-        if self.code.refusals(last):
+        if self.__holds_view or self.code.refusals(last):
             return last.schemas.get(node) == self.code.schema
         try:
             self.code.preview(self.versions, announcements, lambda _first, _end: ())
@@ -607,6 +608,7 @@ class ObjectMachine(VersionedStateMachine):
 
     def snapshot(self) -> SnapshotWriter:
         """Raises `TypeError`, which names the attribute that cannot be encoded."""
+        assert not self.__holds_view, "a view lacks part of the state"
         return Writer(self.code, self.versions, self._checked, self.__position.clock)
 
     def _replog_digest(self, sweep: int) -> Generator[None, None, Digest]:  # noqa: ARG002 - it covers the whole state
@@ -631,7 +633,24 @@ class ObjectMachine(VersionedStateMachine):
             install()
         self.versions, self.__position.clock = found.versions, found.clock
         self._checked = {self.code.command_name(name): count for name, count in found.checked.items()}
+        self.__holds_view = False
         self._admit()
+
+    def _replog_restore_view(self, source: BinaryIO, node: NodeId) -> bool | None:
+        found = decode_snapshot(source.read())
+        if not _allows_suspension(found.versions) or found.versions.schemas.get(node) != self.code.schema:
+            return None
+        if not self.code.refusals(found.versions):  # the schema fits, so no upgrade would help
+            return None
+        self.__holds_view = True
+        is_readable = install_view(self.code, found.versions, dict(found.objects))
+        self.versions = versions_of_view(self.code, found.versions)
+        self._admit()
+        return is_readable
+
+
+def _allows_suspension(versions: Versions) -> bool:
+    return versions.cluster_version >= VERSION_14 and len(versions.members) > 1
 
 
 def _refuse(name: str, *_: object) -> None:

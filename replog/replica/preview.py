@@ -34,6 +34,8 @@ def check_start(application: Application, node: NodeId, log: EntrySource, first:
     machine = application.versioned
     assert machine is not None
     try:
+        if application.view is not None:
+            raise application.view.refusal
         preview_log(machine, log, first, last)
     except IncompatibleSchema:
         in_force = {application.sessions.code.version}

@@ -130,8 +130,8 @@ class ReplicatedState:
         has_state = quarantine.restore_error is None and not quarantine.state_ahead
         yield from self.auditor.tick(now_ticks, snapshots.index, has_state=has_state, fresh_tick=self.fresh_tick)
         yield from quarantine.stop_reads()
-        if self.trust.is_blocked and (suspension := self.trust.suspension):
-            yield from self.reads.fail_reads(Unavailable(f"{self._config.node_id} {suspension}"))
+        if self.trust.has_unreadable_view:
+            yield from self.reads.fail_reads(Unavailable(f"{self._config.node_id} {self.trust.suspension}"))
         quarantine.hand_over(now_ticks)
         yield from self.requester.tick(now_ticks, snapshots.index)
         if quarantine.is_restore_due(now_ticks) and (meta := snapshots.meta) and not meta.is_checkpoint:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Sequence
 from contextlib import suppress
 from io import SEEK_SET, BufferedIOBase, BufferedReader, BufferedWriter, BytesIO, RawIOBase
-from typing import Any, BinaryIO, Final, cast
+from typing import Any, BinaryIO, Final, NamedTuple, cast
 from zlib import crc32
 
 from replog.cluster_version import VERSION_2, VERSION_6, VERSION_9
@@ -48,7 +48,7 @@ from replog.statemachine import (
 from replog.storage import format_1
 from replog.system.interrupts import reraise_if_interrupt
 from replog.text.escaping import readable
-from replog.types import Declined, Index, SnapshotWriter, Term, Time
+from replog.types import Declined, Index, NodeId, SnapshotWriter, Term, Time
 
 APPLY_BATCH_MAX: Final = 512
 """The maximum batch for one `apply_batch`, which blocks the node and cannot be preempted."""
@@ -74,6 +74,13 @@ def _comes_from_replog(error: BaseException) -> bool:
     while frame is not None and frame.tb_next is not None:
         frame = frame.tb_next
     return frame is not None and str(frame.tb_frame.f_globals.get("__name__", "")).startswith("replog.")
+
+
+class View(NamedTuple):
+    """What a suspended node has loaded of a newer release's snapshot."""
+
+    refusal: IncompatibleSchema
+    is_readable: bool
 
 
 class Application:
@@ -118,6 +125,10 @@ class Application:
         """The program holds the objects, and may read them without asking the node."""
         self.is_switch_due = False
         """The recorded schema is not this code's, so a command's values could be reset later."""
+        self.suspendable_as: NodeId = ""
+        """This node's id, if it may be suspended at a snapshot that its code cannot hold."""
+        self.view: View | None = None
+        """Describes the state for as long as it is only a view of such a snapshot."""
         self.compares_results = self.hooks._replog_compares_results
         self.start_problem = ""
         """Why the start could not use the state machine's files (`replog.replica.disk_state`)."""
@@ -500,10 +511,19 @@ class Application:
             return
         self.set_cluster_version(cluster_version, index)
         state = cast("BinaryIO", BufferedReader(_Remainder(source, self._note_restored), _READ_BUFFER_BYTES))
-        self._call("restore", index, lambda: self.state_machine.restore(state), reads_or_writes=True)
+        try:
+            self._call("restore", index, lambda: self.state_machine.restore(state), reads_or_writes=True)
+            self.view = None
+        except IncompatibleSchema as refusal:
+            if self.versioned is None or not self.suspendable_as or index == self.backup_index:
+                raise
+            state.seek(0)
+            if (is_readable := self.versioned._replog_restore_view(state, self.suspendable_as)) is None:
+                raise
+            self.view = View(refusal.with_traceback(None), is_readable)
         self.review_schema()
         self.snapshot_mismatch = ""
-        if self.sessions.snapshot_digest and self.checks_code:
+        if self.sessions.snapshot_digest and self.checks_code and self.view is None:
             self._compare_restored(index, SnapshotDigest.unpack(self.sessions.snapshot_digest))
 
     def _compare_restored(self, index: Index, stored: SnapshotDigest) -> None:

@@ -166,15 +166,7 @@ class Auditor(Audit):
             and self._application.cluster_version >= VERSION_14
             and (self._verification.is_live or not self._trust.decides)
         ):
-            self._trust.is_blocked, self._trust.suspension = (
-                True,
-                (
-                    f"cannot apply the log entry {index}. During a deployment that is expected, and ends when this node"
-                    f" runs the code in force. The cause: {error}"
-                ),
-            )
-            text = "%s: keeps voting and forwards its reads, but %s"
-            logger.warning(text, self._node_id, self._trust.suspension)
+            self._trust.suspend(error)
             self._plan()
         return self._trust.is_blocked
 

@@ -154,7 +154,11 @@ class OwnPoints:
         index, tally = self._applier.applied_index, self._applier.sessions.tally
         if not (self._trust.is_enabled and index) or self._trust.is_replaying or self._repair.wrong_since is not None:
             return
-        if self._provisional.record.differs_at or self._provisional.whole_digest.is_busy:
+        if (
+            self._provisional.record.differs_at
+            or self._provisional.whole_digest.is_busy
+            or self._trust.application.view
+        ):
             return
         decides = self._trust.decides
         results = {f"results after {tally.window_since}": tally.window}

@@ -43,7 +43,7 @@ class ReplacementGuard:
         A state is kept if it may be the last one with the outcomes that clients have seen.
         """
         verification = self._verification
-        if not self._trust.is_enabled:
+        if not self._trust.is_enabled or self._trust.application.view is not None:
             return None
         if self._provisional.is_overruled:
             return Reason.DIVERGED

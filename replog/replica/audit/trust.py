@@ -10,6 +10,7 @@ from collections.abc import Callable
 from enum import IntFlag, auto
 from typing import Final, NamedTuple
 
+from replog.errors import IncompatibleSchema
 from replog.replica.application import Application
 from replog.replica.apply import Applier
 from replog.replica.audit.mixed.provisional import ProvisionalState
@@ -96,10 +97,12 @@ CONDITIONS: Final = (
     Condition(
         "opaque", lambda it: it.has_only_results and it.provisional.whole_digest.is_opaque is not False, Use.READ
     ),
-    # This code cannot apply the next entry. The node only logs and votes, until it is restarted
-    # with other code, or its code is in force and it has fetched a snapshot. A node that
-    # `awaits_restart` is suspended by choice, for a limited time.
-    Condition("suspended", lambda it: it.suspension, _RESULTS | _READS | _CLAIMS),
+    # This code cannot apply the next entry. The node logs and votes, and only a peer's snapshot
+    # advances its state. A node that `awaits_restart` is suspended by choice, for a limited time.
+    Condition("suspended", lambda it: it.suspension, _RESULTS | Use.READ_LOCALLY | _CLAIMS),
+    # This code cannot hold that snapshot either, so the state lacks part of it, or all.
+    Condition("view", lambda it: it.application.view, _WRITES),
+    Condition("unreadable view", lambda it: it.has_unreadable_view, Use.READ),
     # A thread reads a snapshot for the digest of a switch, and no other may be taken meanwhile.
     Condition("being digested", lambda it: it.provisional.whole_digest.is_writing, _WRITES),
 )
@@ -122,6 +125,7 @@ class StateTrust:
         This also advances the core's commit index to the last entry with a recorded outcome, unless
         the log was salvaged. The node can thus replay that far without a leader.
         """
+        self._node_id = context.node_id
         self._core = context.core
         self._found = context.storage.recovered
         self._records = records
@@ -135,6 +139,7 @@ class StateTrust:
         """Whether the next entry cannot be applied, and waits for a snapshot that covers it."""
         self.suspension = ""
         """Why a node that keeps running cannot apply that entry; empty if it is not suspended."""
+        self._logged_cause = ""
         self.awaits_restart = False
         """This node's code was just replaced, and it leaves the next commands to its successor.
 
@@ -162,6 +167,7 @@ class StateTrust:
             stored_index,
             may_change=application.may_change,
         )
+        self._suspend_at_view()
 
     def _recall(self) -> list[Mark]:
         core, sessions, applied_index = self._core, self.application.sessions, self._applier.applied_index
@@ -202,6 +208,10 @@ class StateTrust:
     def needs_snapshot(self) -> bool:
         """Whether only a peer's snapshot can make this node exact again after a change of code."""
         return self.provisional.differs or bool(self.suspension)
+
+    @property
+    def has_unreadable_view(self) -> bool:
+        return self.application.view is not None and not self.application.view.is_readable
 
     @property
     def is_replaying(self) -> bool:
@@ -254,6 +264,20 @@ class StateTrust:
         self.is_accepted = False
         self._records.end_acceptance()
 
+    def suspend(self, cause: IncompatibleSchema) -> None:
+        self.is_blocked = True
+        self.suspension = (
+            f"cannot apply the log entry {self._applier.applied_index + 1}. During a deployment that is expected, and"
+            f" ends when this node runs the code in force. The cause: {cause}"
+        )
+        if self._logged_cause != str(cause):  # it recurs after each snapshot
+            self._logged_cause = str(cause)
+            logger.warning("%s: keeps voting and forwards its reads, but %s", self._node_id, self.suspension)
+
+    def _suspend_at_view(self) -> None:
+        if self.application.view is not None:
+            self.suspend(self.application.view.refusal)
+
     def end_wait_for_restart(self) -> None:
         self.awaits_restart, self.suspension = False, ""
 
@@ -266,6 +290,7 @@ class StateTrust:
         self.provisional.restored()
         self.verification.restored(index)
         self.verification.is_live |= not self.is_enabled
+        self._suspend_at_view()
 
     def _discard_marks(self, index: Index) -> None:
         self.replay = Replay(self.application, (), index)

@@ -14,6 +14,8 @@ _Reports = Mapping[NodeId, CodeReport]
 _REFRESH_MS: Final = 5_000
 _REFRESH_DURATIONS: Final = 20
 """A state that differs and is read directly is replaced after the longer of these two waits."""
+_COMPACTION_MS: Final = 600_000
+"""A suspended node cannot count the bytes that it applies, so it compacts its log this often."""
 _TURN_MS: Final = 10_000
 """How long a node that needs a snapshot waits for each node before it, which may be stuck."""
 
@@ -21,7 +23,9 @@ _TURN_MS: Final = 10_000
 class StateFetcher:
     def __init__(self, context: ReplicaContext, state: ReplicatedState) -> None:
         self._node_id = context.node_id
+        self._config = context.config
         self._cluster = context.cluster
+        self._compaction_ticks = _COMPACTION_MS // context.cluster.tick_ms
         self._core = context.core
         self._state = state
         self._application = state.application
@@ -40,23 +44,23 @@ class StateFetcher:
         if self._fetching_since and repair.wrong_since is None:  # local reads must not keep a peer busy
             self._fetch_ticks, self._fetching_since = now_ticks - self._fetching_since, 0
             self._next_fetch_tick, self._differs_since = now_ticks + self._fetch_ticks, now_ticks
-        if not provisional.differs:
+        if not self._trust.needs_snapshot:
             self._differs_since = now_ticks
         since, index = provisional.record.since, 0
         if self._trust.suspension:  # it cannot reach the entry that puts its code in force, so it asks the peers
             newest = max(exact.values(), key=lambda each: each.since, default=CodeReport())
             code = self._application.code
             is_in_force = code.matches(newest.in_force) or code.version in newest.fingerprints_in_force
-            if is_in_force and now_ticks >= self._next_fetch_tick:
-                since, index = newest.since, self._applier.applied_index + 1
+            if (is_in_force or self._needs_to_advance(now_ticks)) and now_ticks >= self._next_fetch_tick:
+                since, index = newest.since, max(self._applier.applied_index + 1, self._core.committed_index)
+                index = max(index, state.reads.highest_index)
         elif provisional.differs and (provisional.is_overruled or not self._application.has_other_code):
             index = since if self._is_next_to_fetch(now_ticks, peers, recent_index) else 0
         else:
             self._queued_since = None
             if self._trust.reads_need_snapshot and now_ticks >= self._next_fetch_tick:
                 index = state.reads.highest_index
-            refresh_ticks = max(_REFRESH_MS // self._cluster.tick_ms, _REFRESH_DURATIONS * self._fetch_ticks)
-            if self._application.is_read_directly and now_ticks - self._differs_since > refresh_ticks:
+            if self._is_refresh_due(now_ticks):
                 index = max(index, self._applier.applied_index)
         if self._core.is_leader and provisional.is_provisional and self._core.membership.all_voters.isdisjoint(exact):
             index = self._applier.applied_index  # a learner cannot take over
@@ -69,6 +73,21 @@ class StateFetcher:
             self._fetching_since = self._fetching_since or now_ticks
         else:
             repair.cancel()
+
+    def _is_refresh_due(self, now_ticks: int) -> bool:
+        refresh_ticks = max(_REFRESH_MS // self._cluster.tick_ms, _REFRESH_DURATIONS * self._fetch_ticks)
+        return self._application.is_read_directly and now_ticks - self._differs_since > refresh_ticks
+
+    def _needs_to_advance(self, now_ticks: int) -> bool:
+        """Whether a suspended node needs a snapshot for its readers, or to compact its log."""
+        config, unapplied = self._config, self._applier.unapplied_entries
+        if not (self._trust.is_blocked and unapplied):
+            return False
+        is_read = bool(self._state.reads.highest_index) or self._is_refresh_due(now_ticks)
+        is_log_long = (
+            0 < config.snapshot_entries <= unapplied or now_ticks - self._differs_since > self._compaction_ticks
+        )
+        return is_log_long or (is_read and not self._trust.has_unreadable_view)
 
     def _is_next_to_fetch(self, now_ticks: int, peers: _Reports, recent_index: Index) -> bool:
         """Nodes fetch in turn, since a node answers no heartbeat while it restores a snapshot.

@@ -260,7 +260,7 @@ class Snapshots:
             self._is_postponed |= not is_early
             return
         index = self._applier.applied_index
-        if self._quarantine.reason() is not None:
+        if self._quarantine.reason() is not None or self._application.view is not None:
             yield from self._answer_waiters(
                 Unavailable("cannot take a snapshot: the state is diverged or not restored; use another node")
             )

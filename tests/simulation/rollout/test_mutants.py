@@ -23,7 +23,7 @@ from tests.simulation.rollout.test_remedies import (
     the_previous_code_on_one_node_unblocks,
 )
 from tests.simulation.rollout.test_rollouts import Plan, rolling, the_followers_stop_directly_after_a_command
-from tests.simulation.rollout.test_schemas import a_migration_fails_its_rehearsal
+from tests.simulation.rollout.test_schemas import a_migration_fails_its_rehearsal, the_last_old_node_is_read_directly
 
 _PROVISIONAL, _RULES = "replog.replica.audit.mixed.provisional", "replog.replica.rollout.rules"
 _COORDINATOR = "replog.replica.rollout.coordinator"
@@ -118,6 +118,10 @@ MUTANTS = {
     "a migration is not rehearsed": (
         a_migration_fails_its_rehearsal,
         Edit("replog.objects.evolution.switches", "SchemaSwitches.rehearse", "switch.states.items()", "()"),
+    ),
+    "commands run on a view": (
+        the_last_old_node_is_read_directly,
+        Edit("replog.replica.audit.trust", "StateTrust._suspend_at_view", "self.application.view is not None", "False"),
     ),
     "an edit of a per-host file is ignored": (
         a_command_reads_the_settings,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import re
 
 import pytest
@@ -23,8 +24,6 @@ async def test_the_last_old_node_votes_forwards_and_hands_leadership_on():
         await service.roll(NEW, "n1", "n2")
         await service.order()
         await asyncio.sleep(0.5)
-        with pytest.raises(Unavailable, match=r"n3 cannot apply the log entry.*count1"):
-            await service.nodes["n3"].read_barrier()
         await service.stop("n1")
         await service.order()
         service.kill("n2")
@@ -33,6 +32,78 @@ async def test_the_last_old_node_votes_forwards_and_hands_leadership_on():
         await service.read("n3")
         assert "and is suspended" in service.nodes["n1"].status().rollout
         await service.roll(NEW, "n2", "n3")
+        await service.check()
+
+
+async def read_directly(service, name):
+    await asyncio.wait_for(service.nodes[name].read_barrier(), 5)
+    return json.loads(service.nodes[name].state_machine.own_objects[0].view())
+
+
+def renamed(source):
+    source = source.replace("self.orders", "self.sales").replace("return json", "del found['sales']; return json")
+    return source.replace("class Shop", "@replog.renamed_from(sales='orders')\nclass Shop")
+
+
+async def the_last_old_node_is_read_directly(new=NEW):
+    async with Service() as service:
+        await service.roll(new, "n1", "n2")
+        for restarts in (False, False, True):
+            if restarts:
+                await service.roll(OLD, "n3")
+            await service.call(service.shop.order, 100 + len(service.acknowledged), {"city": "A"})
+            seen = await read_directly(service, "n3")
+            assert seen == {name: each for name, each in service.acknowledged.items() if "1" not in name.split()[0]}
+            await asyncio.sleep(0.3)
+            assert not service.nodes["n3"].not_ready_reason()
+            assert "and is suspended" in service.nodes["n1"].status().rollout
+        with pytest.raises(Unavailable):
+            await service.nodes["n3"].take_snapshot()
+        # The disk of n3 has what its code has left out.
+        await service.stop(*service.names)
+        await service.deploy(new, "n3")
+        assert json.loads(service.nodes["n3"].state_machine.own_objects[0].view()) == service.acknowledged
+        await service.roll(new, "n1", "n2")
+        await service.check()
+
+
+@pytest.mark.parametrize(
+    "new", [NEW, changed(OLD, ["migration"]), renamed(OLD.source)], ids=["additions", "migration", "rename"]
+)
+def test_the_last_old_node_can_be_read_directly(new):
+    run(the_last_old_node_is_read_directly(new), seed=1)
+
+
+@pytest.mark.long
+@virtual
+async def test_a_suspended_node_compacts_its_log_and_catches_up_by_snapshot():
+    async with Service(snapshot_entries=20) as service:
+        await service.roll(NEW, "n1", "n2")
+        suspended_at = service.nodes["n1"].status().last_index
+        for _ in range(30):
+            await service.order()
+        await until(lambda: service.nodes["n3"].status().snapshot_index > suspended_at, seconds=2)
+        await service.roll(NEW.rolled_back_to(OLD), "n1", "n2", "n3")
+        await service.check()
+
+
+@pytest.mark.long
+@virtual
+async def test_an_old_node_that_requires_a_removed_field_refuses_only_direct_reads():
+    new = OLD.source.replace("self.orders: ", "self.notes: list[Note] = [Note()]\n        self.orders: ")
+    old = new.replace("Note()", "Note('a')").replace("@dataclass", "@dataclass\nclass Note:\n    text: str\n@dataclass")
+    new = new.replace("@dataclass", "@dataclass\n@replog.removed('text')\nclass Note: ...\n@dataclass")
+    async with Service() as service:
+        await service.deploy(old, *service.names)
+        await service.order()
+        del service.acknowledged["notes"]
+        await service.roll(new, "n1", "n2")
+        with pytest.raises(Unavailable, match=r"n3 cannot apply the log entry.*text"):
+            await read_directly(service, "n3")
+        await service.roll(old, "n3")
+        await service.order()
+        await service.read("n3")
+        await service.roll(new, "n3")
         await service.check()
 
 
@@ -151,3 +222,17 @@ async def test_a_failed_migration_that_changes_no_type_leaves_the_last_node_unre
             assert service.nodes["n2"].not_ready_reason()
             await asyncio.sleep(0.01)
         assert "failed its rehearsal" in service.nodes["n2"].not_ready_reason()
+
+
+@pytest.mark.long
+@virtual
+async def test_the_last_old_node_answers_a_query_that_the_release_has_dropped():
+    old = OLD.source + "    @replog.query\n    def size(self) -> int:\n        return len(self.orders)\n"
+    async with Service() as service:
+        await service.deploy(old, *service.names)
+        await service.roll(NEW, "n1", "n2")
+        node = service.nodes["n3"]
+        for number, consistency in enumerate(("linearizable", "lease", "stale"), 2):
+            await service.call(service.shop.order, 100 + number, {"city": "A"})
+            reader = node.with_options(consistency=consistency, timeout=5)
+            assert await reader.read(node.state_machine.own_objects[0].size) == number
