@@ -118,16 +118,18 @@ class Directories:
         if run.keys and run != self.last_run(peer.node, peer.incarnation):
             self._runs[peer.node] = self.unsaved_runs[peer.node] = PeerRun(peer.node, peer.incarnation, run)
 
-    def follow(self, membership: Membership) -> None:
-        """Follow a membership change.
+    def follow(self, membership: Membership) -> set[NodeId]:
+        """Follow a membership change, and return the new members whose incarnation is unknown.
 
-        Forget what new members presented before they were added, since they may have been wiped.
+        Forget what they presented before they were added, since they may have been wiped.
         """
-        for node, member in membership.members.items():
-            if node not in self._members and not member.incarnation and node != self._own:
-                self.seen.pop(node, None)
+        unknown = {node for node, each in membership.members.items() if not each.incarnation}
+        unknown -= {self._own, *self._members}
+        for node in unknown:
+            self.seen.pop(node, None)
         self._members = frozenset(membership.members)
         self._remember(membership)
+        return unknown
 
     def _remember(self, membership: Membership) -> None:
         if membership.epoch != self._epoch:

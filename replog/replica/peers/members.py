@@ -57,8 +57,12 @@ class Members:
     def on_events(self, events: Sequence[Event]) -> Iterator[Effect]:
         for event in events:
             if isinstance(event, MembershipChanged):
+                dialled = set(self.announced or ())
                 yield from self.announce()
-                self._directories.follow(event.membership)
+                # Only a handshake presents an incarnation, and the connection may be older.
+                if forgotten := self._directories.follow(event.membership) & dialled:
+                    self._routes.redial |= forgotten
+                    yield from self.announce()
                 self._was_member |= self._node_id in event.membership.nodes
                 self._is_removed_by_log = self._is_removed_by_log and _lacks(event.membership, self._node_id)
                 self.removed = self._is_removed_by_log

@@ -10,6 +10,7 @@ import pytest
 from replog import Node
 from replog.errors import HardStateDamaged
 from replog.raft.events import MembershipCommitted
+from replog.raft.rules.membership import AddLearner, RemoveNode
 from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import VirtualCluster, run
 from tests.simulation.disks.support import (
@@ -237,3 +238,12 @@ async def test_a_flipped_bit_in_every_hard_state_is_repaired_from_the_second_rec
             assert repairs(node) == {"hard_state_repaired": 1}
             assert node.status().membership == before
             assert await node.query(b"k") == b"1"
+
+
+@virtual
+async def test_a_member_that_is_removed_and_added_at_once_gets_its_incarnation_recorded():
+    async with cluster_of() as cluster:
+        leader, name, _ = await whole(cluster)
+        await cluster.nodes[leader].change_membership([RemoveNode(node=name)])
+        await cluster.nodes[leader].change_membership([AddLearner(node=name, address=cluster.addresses[name])])
+        await until(lambda: cluster.nodes[leader].status().membership.members[name].incarnation, seconds=5)
