@@ -23,7 +23,8 @@ import inspect
 import re
 from collections import ChainMap
 from collections.abc import Callable, Iterable, Sequence
-from functools import partial
+from contextlib import suppress
+from functools import cached_property, partial
 from hashlib import blake2b
 from typing import Any, Final, Union
 
@@ -44,7 +45,8 @@ from replog.objects.encoding.canonical import (
     with_sorted_sets,
 )
 from replog.objects.encoding.conversion import result_upgrader
-from replog.objects.encoding.converters import MAPPINGS, ORDERED, UNORDERED, Mismatch
+from replog.objects.encoding.converters import MAPPINGS, ORDERED, UNORDERED, Converter, Mismatch
+from replog.objects.encoding.mistyped import KnownClasses, has_mistyped, tolerant_converter
 from replog.objects.encoding.records import Variables
 from replog.objects.encoding.shapes import Command
 from replog.objects.encoding.values import ValueCodec, decode_extension, describe
@@ -168,6 +170,25 @@ class ObjectMethod:
             return None
         warn_about(function, f"Converting the result of {self.name}", describe(refusal))
         return data
+
+    @cached_property
+    def _tolerant_result(self) -> Converter:
+        annotated = {repr(each): each for each in self._result.model.classes}
+        return tolerant_converter(self._result, KnownClasses([annotated, self.scope]))
+
+    def encode_mistyped_result(self, value: Any) -> bytes | None:
+        """Encode a query's result whose items or fields contradict their annotations.
+
+        The state can hold such values, and one of them must not make a whole listing fail. Returns
+        None if the result as a whole has another type, or if a part has no encoding.
+        """
+        try:
+            tree = self._tolerant_result.encode(value)
+            data = tags.write(tree)
+        except _UNENCODABLE:
+            return None
+        is_whole = type(tree) is tags.Tagged and tree.name == tags.MISTYPED
+        return data if has_mistyped(data) and not is_whole else None
 
     def encode_exact(self, *args: Any, **kwargs: Any) -> bytes:
         """Encode an exact call. Raises `TypeError` if an argument cannot be sent or converted."""
@@ -320,9 +341,13 @@ class ObjectMethod:
 
     def decode_result(self, data: bytes) -> Any:
         """Raises `TypeError` if the result does not match the method's return annotation."""
+        data = data if self._upgrade_result is None else self._upgrade_result(data)
         try:
-            return self._result.decode(data if self._upgrade_result is None else self._upgrade_result(data))
+            return self._result.decode(data)
         except msgspec.DecodeError as error:
+            if has_mistyped(data):
+                with suppress(msgspec.DecodeError):
+                    return self._tolerant_result.decode(tags.parse(data))
             raise TypeError(
                 f"{self.name} was applied, but its result does not match its annotation: {error}"
             ) from error

@@ -552,12 +552,15 @@ class ObjectMachine(VersionedStateMachine):
         call = self._query_call(request)
         hosted, method = self._methods[type(call)]
         try:
-            return method.result_encoder(type(call), self.cluster_version)(hosted.query(method, _as_tuple(call)))
+            result = hosted.query(method, _as_tuple(call))
+            return method.result_encoder(type(call), self.cluster_version)(result)
         except Exception as error:
             if type(call) is method.arguments or isinstance(error, ReplogError):
                 raise
             raised = error
             if is_of_result(error):
+                if self.cluster_version >= VERSION_14 and (data := method.encode_mistyped_result(result)):
+                    return data
                 raised = TypeError(f"the result of {method.name} cannot be encoded: {describe(error)}")
             raise QueryFailed(
                 type(raised).__name__, with_details(raised, method.scope, self.cluster_version)

@@ -114,7 +114,12 @@ class AttributeCodec(ValueCodec):
 
     @cached_property
     def _tolerant(self) -> Converter:
-        return _Tolerant(self.model.root, _ByRuntimeType(self.known_classes, self.options), {})
+        return tolerant_converter(self, self.known_classes)
+
+
+def tolerant_converter(codec: ValueCodec, known_classes: KnownClasses) -> Converter:
+    """Return a converter for the values of `codec` that also accepts mistyped parts."""
+    return _Tolerant(codec.model.root, _ByRuntimeType(known_classes, codec.options), {})
 
 
 def has_mistyped(data: bytes | msgspec.Raw) -> bool:

@@ -18,6 +18,7 @@ import pytest
 import replog
 from replog.cluster_version import VERSION_13, VERSION_14
 from replog.errors import IncompatibleSchema, ReplogError, SnapshotCorrupt
+from replog.objects.binding import method_of
 from replog.objects.calls import encode
 from replog.objects.evolution.versions import Announcement
 from replog.objects.machine import ObjectMachine
@@ -115,6 +116,10 @@ def holder(hint, *values, version=VERSION_14):
         @replog.command
         def put(self, value: Any) -> None:
             self.held.append(value)
+
+        @replog.query
+        def everything(self) -> list[hint]:
+            return self.held
 
     machine = ObjectMachine(instance := Holder())
     machine.set_cluster_version(version)
@@ -269,3 +274,13 @@ def test_a_value_without_an_encoding_is_reported_until_a_command_replaces_it():
             assert node.status().mistyped_attributes == ()
 
     run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [(Order, Order(1, None)), (str, None), (int, Colour.RED), (int, 2**70), (User, User.model_construct(age="old"))],
+)
+def test_a_query_returns_a_mistyped_item_or_field_as_it_is(hint, value):
+    machine, instance = holder(hint, value)
+    method = method_of(instance.everything)
+    assert repr(method.decode_result(machine.query(method.encode_exact()))) == repr([value])
