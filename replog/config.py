@@ -500,6 +500,12 @@ class NodeConfig:
     The command is replayed under the rules of version 2. The startup error explains when this is
     safe.
     """
+    discard: Sequence[str] = ()
+    """Stored objects, attributes and fields to delete if this node's code does not have them.
+
+    It lets an unchanged earlier release start after a later one has added them. The startup error
+    names each, as in `Shop.orders[].tax`. Remove the setting once the rollback is complete.
+    """
     _deprecated: tuple[tuple[str, object], ...] = field(default=(), repr=False, compare=False)
     """The deprecated settings that were given (`replog.deprecated.settings`), with their values."""
 
@@ -520,6 +526,7 @@ class NodeConfig:
             elif type(each.default) is int:
                 check_whole(each.name, getattr(self, each.name), *_RANGES.get(each.name, _POSITIVE))
         self._check_code_version()
+        self._check_discard()
         self._check_joining()
         self._check_certificates()
         self._check_backup()
@@ -533,6 +540,12 @@ class NodeConfig:
         if isinstance(given, bool) or not isinstance(given, str | int | float | date | None):
             raise ConfigError("code_version", given, "text, such as a release number or a commit hash")
         object.__setattr__(self, "code_version", "" if given is None else str(given).strip())
+
+    def _check_discard(self) -> None:
+        paths: object = self.discard
+        if isinstance(paths, str) or not isinstance(paths, Sequence) or not all(type(each) is str for each in paths):
+            raise ConfigError("discard", paths, "a list of paths, as ['Shop.orders[].tax']")
+        object.__setattr__(self, "discard", tuple(paths))
 
     def _check_joining(self) -> None:
         if isinstance(self.join, str | bytes) or not isinstance(self.join, Sequence):

@@ -107,6 +107,7 @@ def _isolated(target: Configuration, directory: Path) -> Configuration:
         node_id=target.node.node_id,
         data_dir=str(directory / "data"),
         code_version=target.node.code_version,
+        discard=target.node.discard,
         cluster_version_max=target.node.cluster_version_max,
         preallocate=False,
         disk_reserve_for_state=False,

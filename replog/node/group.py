@@ -160,6 +160,8 @@ class Group:
         ticks) to random values.
         """
         self._context, self._threads = copy_context(), workers
+        if self.objects is not None:
+            self.objects.machine._replog_discard(self.config.discard)
         application = self._new_application()
         application.code = identify_code(
             self.state_machine, self.config.code_version, self.served_modules, self.config.cluster_version_max

@@ -33,6 +33,7 @@ from replog.objects.digest import Digests
 from replog.objects.encoding.values import describe
 from replog.objects.evolution.announcements import Announcements, advertisement
 from replog.objects.evolution.compatibility import Code, decode_call
+from replog.objects.evolution.discarding import declare_removed
 from replog.objects.evolution.lineage import ObjectLineage
 from replog.objects.evolution.older_view import install_view, versions_of_view
 from replog.objects.evolution.switches import SchemaSwitches
@@ -342,6 +343,10 @@ class ObjectMachine(VersionedStateMachine):
             for generation in lineage.generations:
                 generation.hosted.state.allow_extensions(allowed=version != VERSION_4)
         self._admit()
+
+    def _replog_discard(self, paths: Sequence[str]) -> None:
+        """Apply `NodeConfig.discard`, before the state is loaded."""
+        declare_removed(self.code, paths)
 
     def known_commands(self) -> bytes:
         return advertisement(self.commands, self.code.schema)

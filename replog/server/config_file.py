@@ -192,6 +192,7 @@ _PARSERS: Final[Mapping[str, _Parser]] = {
     "app": _app,
     "code_version": _code_version,
     "join": _seeds,
+    "discard": _list,
     "backup_recipients": _recipients,
     "log_level": parsing.log_level,
     "length_encoding|checksum_type|sync_mode|log_format|storage": _keyword,
@@ -341,7 +342,11 @@ def _is_set(variable: str, text: str) -> bool:
 
 def _may_be_empty(name: str) -> bool:
     defaults = {field.name: field.default for section in _SECTIONS.values() for field in fields(section)}
-    return name in ("initial_members", "join") or defaults.get(name) == "" or old_settings.KINDS.get(name) is str
+    return (
+        name in ("initial_members", "join", "discard")
+        or defaults.get(name) == ""
+        or old_settings.KINDS.get(name) is str
+    )
 
 
 def _section(

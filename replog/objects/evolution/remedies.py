@@ -9,6 +9,10 @@ from replog.objects.encoding.schema import Difference
 _ROLLED_BACK: Final = "If this is an older version of the application, start the newer one"
 
 
+def _discarding(path: str) -> str:
+    return f", or add {path!r} to the setting `discard` to delete that data"
+
+
 def missing(path: str) -> str:
     """The message for a stored attribute, field or parameter that the code lacks."""
     owner, _, name = path.rpartition(".")
@@ -16,6 +20,7 @@ def missing(path: str) -> str:
     return (
         f"{path} is stored, but the code does not have it. Declare @replog.renamed_from(new_name={name!r}) or"
         f" @replog.removed({name!r}) on its {target}; the latter discards its values. {_ROLLED_BACK}"
+        + ("" if "()" in path else _discarding(path))
     )
 
 
@@ -23,7 +28,7 @@ def missing_object(name: str) -> str:
     return (
         f"the object {name} is stored, but the code does not have it. Declare @replog.renamed_from({name!r}) on its"
         f" class, or replog.named(..., renamed_from={name!r}); to discard it, add replog.removed({name!r}) to the"
-        f" node's objects. {_ROLLED_BACK}"
+        f" node's objects. {_ROLLED_BACK}{_discarding(name)}"
     )
 
 

@@ -234,5 +234,29 @@ async def test_the_last_old_node_answers_a_query_that_the_release_has_dropped():
         node = service.nodes["n3"]
         for number, consistency in enumerate(("linearizable", "lease", "stale"), 2):
             await service.call(service.shop.order, 100 + number, {"city": "A"})
-            reader = node.with_options(consistency=consistency, timeout=5)
+            reader = node.options(consistency=consistency, timeout=5)
             assert await reader.read(node.state_machine.own_objects[0].size) == number
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("count", "upgraded"), [(1, 1), (3, 2), (3, 3)])
+@virtual
+async def test_unchanged_old_code_returns_once_the_operator_names_what_it_discards(count, upgraded):
+    async with Service(count=count) as service:
+        names = service.names[:upgraded]
+        await service.roll(changed(NEW, ["body", "command"]), *names)
+        await service.call(service.shop.order, 100, {"city": "A"})
+        with pytest.raises(IncompatibleSchema) as refusal:
+            await service.deploy(OLD, "n1")
+        paths = re.findall(r"add '(\S+)' to the setting `discard`", str(refusal.value))
+        service._node_options["discard"] = paths[:1]
+        with pytest.raises(IncompatibleSchema, match=r"tax1 is stored"):
+            await service.deploy(OLD, "n1")
+        service._node_options["discard"] = paths
+        service.begin_traffic()
+        await service.roll(OLD, *names)
+        await service.check()
+        assert service.acknowledged["cents of 100"] == "120"
+        del service._node_options["discard"]
+        await service.roll(OLD, *service.names)
+        await service.check()
