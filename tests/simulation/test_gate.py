@@ -72,6 +72,9 @@ MET: dict[str, tuple[str, ...]] = {
     ),
     "interrupted-installs": ("snapshots installed", "crashes inside a write"),
     "resets": ("resets", "leaders lost", "elections"),
+    "slow-links": ("large commands", "entries committed"),
+    "slow-calls": ("slow calls", "snapshots written"),
+    "slow-and-failing": ("large commands", "slow calls", "leaders lost"),
     "retimings": ("changed timers", "elections"),
     "upgrades": ("upgrades", "rollbacks", "settled"),
 }

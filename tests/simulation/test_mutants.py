@@ -47,7 +47,7 @@ def test_all_mutants_match_the_source() -> None:
 
 
 def test_every_mutant_says_which_property_of_ours_finds_it() -> None:
-    known = {*SAFETY, "L1", "L2", "L3", CRASHES}
+    known = {*SAFETY, "L1", "L2", "L3", "L4", CRASHES}
 
     assert len(BY_NAME) == len(ALL) >= 42
     for mutant in ALL:

@@ -86,6 +86,9 @@ RETRANSMIT_SECONDS_MAX: Final = 120.0
 """The bounds of the exponential backoff between retransmissions."""
 UNACKNOWLEDGED_SECONDS_MAX: Final = 924.0
 """Linux gives up after 15 retransmissions, unless TCP_USER_TIMEOUT says something else."""
+_PACKET_BYTES: Final = 1460
+_BURST_SECONDS: Final = 0.02
+"""On a link with a bandwidth, a large write arrives gradually, in bursts of this duration."""
 
 End = Literal["eof", "reset"]
 
@@ -148,7 +151,12 @@ class Pipe:
                 pieces.append(data)  # sent in the same moment: it is one packet
                 return
         self._sent_at = now
-        self._put(self.link.arrival(now, len(data)), [data], None)
+        rate = self.link.bytes_per_second
+        size = len(data) if rate is None else int(rate * _BURST_SECONDS)
+        size = max(size, _PACKET_BYTES)
+        for at in range(0, len(data), size):
+            burst = data[at : at + size]
+            self._put(self.link.arrival(now, len(burst)), [burst], None)
 
     def end(self, end: End) -> None:
         """Nothing more comes in this direction; after "reset" nothing in the other one either."""

@@ -23,6 +23,7 @@ from replog.testing.simulator.coverage import Coverage
 from replog.testing.simulator.node import SimulatedNode
 from replog.testing.simulator.profiles import FaultProfile
 from replog.testing.simulator.simulator import Simulator
+from replog.testing.simulator.workload import KvWorkload
 from replog.types import NodeId
 
 DURATIONS_MS: Final = (100, 1000, 5000)
@@ -32,6 +33,7 @@ _HEALTHY_LINK: Final = {
     "refuse": False,
     "unread": False,
     "piece_bytes_max": None,
+    "bytes_per_second": None,
     "latency_seconds": 0.0001,
     "jitter_seconds": 0.0002,
 }
@@ -201,6 +203,11 @@ class SimulatorFaults(FaultInjector):
         self.repeat(rates.resets, self._reset)
         self.repeat(rates.retimings, self.on_a_node(self._retime))
         self.repeat(rates.connection_faults, self._connection_fault)
+        if rates.slow_calls:
+            self.repeat(rates.slow_calls, self.on_a_node(self._slow_call))
+        if rates.link_bytes_per_second:
+            self.change_links(bytes_per_second=rates.link_bytes_per_second)
+            self.repeat(rates.large_commands, self._large_command)
 
     def heal(self) -> None:
         """End all faults, and start every node that can start."""
@@ -303,6 +310,16 @@ class SimulatorFaults(FaultInjector):
         self._nodes[name].apply_us = self.random.choice((1, 5, 30)) * MILLISECOND
         self.coverage.add("slow applies")
         self.clock.after(self.duration_us(100, 1000), setattr, self._nodes[name], "apply_us", 0)
+
+    def _slow_call(self, name: NodeId) -> None:
+        if (machine := self._nodes[name].machine) is not None:
+            machine.next_call_seconds = self.duration_us(50, 1500) / SECOND
+            self.note("slow calls", f"the next call of {name} takes {machine.next_call_seconds:.3f} s")
+
+    def _large_command(self) -> None:
+        if isinstance(workload := self._simulator.workload, KvWorkload):
+            workload.next_padding_bytes = int(self.random.uniform(0.2, 1) * self._rates.link_bytes_per_second)
+            self.note("large commands", f"the next put has {workload.next_padding_bytes} bytes")
 
     # --- Disks
 

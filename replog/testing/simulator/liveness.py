@@ -3,6 +3,8 @@
 L1: there is one leader, logs and states are equal, and then ten writes and ten reads succeed. L2:
 there is no election while a majority is connected and idle (paper 5.6 and 9.3; thesis 9.6 explains
 why this needs pre-vote). L3: expiry happens on every node, even without writes.
+
+`Simulator.observe` checks L4 throughout a run: slow links and slow calls alone cause no election.
 """
 
 from __future__ import annotations

@@ -43,6 +43,10 @@ class FaultProfile:
     """Whether half of the partitions reset and refuse connections. If not, all are silent."""
     connection_faults: float = 0.0
     """A connection is reset, half-closed or stalled, or a link delays or fragments its data."""
+    link_bytes_per_second: float = 0.0
+    """The bandwidth of each link."""
+    large_commands: float = 0.0
+    """A command takes up to a second, which is several election timeouts, to cross such a link."""
     # processes
     crashes: float = 0.0
     """One node loses power or is killed."""
@@ -73,6 +77,8 @@ class FaultProfile:
     snapshots: float = 0.0
     """Snapshots on request, besides those that nodes take by themselves."""
     slow_applies: float = 0.0
+    slow_calls: float = 0.0
+    """A state machine takes up to ten election timeouts for its next command, query or snapshot."""
     upgrades: float = 0.0
     """Nodes begin at cluster version 2, and are upgraded or rolled back. Never chosen by seed."""
     retimings: float = 0.0
@@ -85,6 +91,11 @@ class FaultProfile:
     def active(self) -> list[str]:
         """Names of the faults that are on, always in the same order."""
         return [name for name, calm in _CALM.items() if name in _SHOWN and getattr(self, name) != calm]
+
+    @property
+    def is_only_slow(self) -> bool:
+        """Whether links or calls are slow, and nothing fails. No election is then justified."""
+        return bool(active := {*self.active()} - {"snapshots"}) and active <= {*_SLOWNESS}
 
     def describe(self) -> str:
         mine = asdict(self)
@@ -100,7 +111,8 @@ _PROCESS: Final = ("crashes", "blackouts", "pauses", "drift")
 _DISK: Final = ("slow_disks", "sync_failures", "full_disks", "bit_flips")
 _ADMINISTRATION: Final = ("transfers", "changes", "replacements", "snapshots", "slow_applies")
 _FAULTS: Final = (*_NETWORK, *_PROCESS, *_DISK, *_ADMINISTRATION)
-_SHOWN: Final = (*_FAULTS, "corruption", "fatal_corruption", "upgrades", "resets", "retimings", "connection_faults")
+_SLOWNESS: Final = ("link_bytes_per_second", "large_commands", "slow_calls")
+_SHOWN: Final = (*_FAULTS, "corruption", "fatal_corruption", "upgrades", "resets", "retimings", "connection_faults", *_SLOWNESS)
 _CALM: Final = asdict(FaultProfile())
 PROFILES: Final[dict[str, tuple[str, ...]]] = {
     "swarm": _FAULTS,
@@ -220,6 +232,19 @@ DIRECTED: Final[dict[str, FaultProfile]] = {
     ),
     "interrupted-installs": FaultProfile(
         operations_per_second=3000.0, snapshots=2.0, crashes=3.0, partitions=1.0, restart_us_max=1_000_000
+    ),
+    "slow-links": FaultProfile(operations_per_second=50.0, link_bytes_per_second=100_000.0, large_commands=1.0),
+    "slow-calls": FaultProfile(operations_per_second=100.0, slow_calls=2.0, snapshots=1.0),
+    "slow-and-failing": FaultProfile(
+        operations_per_second=100.0,
+        link_bytes_per_second=100_000.0,
+        large_commands=0.5,
+        slow_calls=1.5,
+        partitions=0.7,
+        resets=1.0,
+        crashes=0.7,
+        transfers=1.0,
+        restart_us_max=300_000,
     ),
 }
 """The profiles with fixed rates. ``docs/internals/verification.md`` says what each one is for."""

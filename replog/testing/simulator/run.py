@@ -58,8 +58,11 @@ def run(
 def _play(simulator: Simulator) -> None:
     plan = simulator.plan
     simulator.start_cluster()
+    if simulator.faults.is_only_slow:
+        settle(simulator)
+        simulator.keeps_leader = "L4" not in plan.without
     simulator.clients.begin(plan.operations_max)
-    faults = SimulatorFaults(simulator, int(plan.fault_seconds * SECOND))
+    faults = SimulatorFaults(simulator, simulator.clock.now_us + int(plan.fault_seconds * SECOND))
     faults.begin()
     simulator.seconds(plan.fault_seconds)
     if not plan.heals:

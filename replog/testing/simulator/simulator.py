@@ -140,6 +140,8 @@ class Simulator:
         self.traced: deque[str] = deque(maxlen=TRACE_LINES_MAX)
         self.on_trace: Callable[[str], None] | None = None
         self.faults_active = True
+        self.keeps_leader = False
+        """L4 applies: the cluster has a leader and nothing fails, so no node may change its role."""
         with self.clock.entered(self.clock.loop):
             self.cluster = SimulatedCluster(
                 self,
@@ -295,6 +297,10 @@ class Simulator:
                     self.coverage.add("elections")
                 elif node.record.is_leader:
                     self.coverage.add("leaders lost")
+                if self.keeps_leader:
+                    raise PropertyBroken(
+                        "L4", f"nothing has failed, but {node.node} became {event.role.value}: {event.reason}"
+                    )
             elif isinstance(event, StateDiverged):
                 raise PropertyBroken("S15", f"{node.node} detects a state divergence by digest: {event}")
             elif isinstance(event, MembershipCommitted):

@@ -19,6 +19,7 @@ from replog.statemachine import BytesSnapshot, CommandError, StateMachine
 from replog.testing.histories.history import Operation
 from replog.testing.histories.models import Model, RegisterModel
 from replog.testing.properties.safety import Monitor
+from replog.testing.shell.hosts import HOST
 from replog.testing.simulator.clock import VirtualClock
 from replog.types import Entry, Index, NodeId, SnapshotWriter, Term, Time
 
@@ -173,6 +174,8 @@ class KvWorkload:
     read_share: float = 0.4
     padding_bytes: int = 0
     """Extra bytes, up to which commands get longer, so that segments fill."""
+    next_padding_bytes: int = 0
+    """Extra bytes for the next put only. They are not stored."""
     model: Model | None = None
 
     def __post_init__(self) -> None:
@@ -189,7 +192,8 @@ class KvWorkload:
         roll = (roll - self.read_share) / (1 - self.read_share)
         value = f"v{number}" + "." * int(random.random() * self.padding_bytes)
         if roll < 0.6:
-            return Step(key=key, kind="put", args=(value,), payload=f"{number} put {key} {value}".encode())
+            padding, self.next_padding_bytes = " " * self.next_padding_bytes, 0
+            return Step(key=key, kind="put", args=(value,), payload=f"{number} put {key} {value}{padding}".encode())
         if roll < 0.85:
             expected = f"v{max(0, number - 1 - int(random.random() * 8))}"
             return Step(
@@ -239,6 +243,13 @@ class WatchedMachine(StateMachine):
     def __init__(self, workload: Workload, node: NodeId, properties: Monitor, clock: VirtualClock) -> None:
         self.inner = workload.machine()
         self._workload, self._node, self._properties, self._clock = workload, node, properties, clock
+        self.next_call_seconds = 0.0
+        """For how long the next command, query or snapshot blocks the node's event loop."""
+
+    def _take_time(self) -> None:
+        if self.next_call_seconds and HOST.get() is not None:  # the checks call from outside the node
+            self._clock.loop.block(self.next_call_seconds)
+            self.next_call_seconds = 0.0
 
     def apply(self, entry: Entry) -> bytes:
         result = self.apply_batch(entry.index, entry.term, entry.time, [entry.payload])[0]
@@ -258,6 +269,7 @@ class WatchedMachine(StateMachine):
                 if (digest := workload.digest(inner)) is None:
                     digest = crc32(result if isinstance(result, bytes) else result.kind.encode())
                 self._properties.on_state(self._node, index, time, digest)
+        self._take_time()
         return results
 
     def advance(self, time: Time) -> None:
@@ -279,9 +291,11 @@ class WatchedMachine(StateMachine):
         return self.inner.wakes_at() if self._properties.ledger.machines_wake else None
 
     def query(self, request: bytes) -> bytes:
+        self._take_time()
         return self.inner.query(request)
 
     def snapshot(self) -> SnapshotWriter:
+        self._take_time()
         with self._clock.aborting(BaseException):
             return self.inner.snapshot()
 

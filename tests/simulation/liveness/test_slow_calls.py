@@ -1,0 +1,115 @@
+"""A node whose event loop is blocked keeps its role for a while. Settings are the defaults."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import pytest
+
+from replog.testing.shell import VirtualCluster
+from tests.simulation.disks.support import Pairs, until, virtual, whole
+
+
+class Sleeper(Pairs):
+    """The command `sleep=N` takes N seconds."""
+
+    def apply(self, entry):
+        if entry.payload.startswith(b"sleep="):
+            asyncio.get_running_loop().block(int(entry.payload[6:]))
+        return super().apply(entry)
+
+
+@asynccontextmanager
+async def running():
+    async with VirtualCluster(Sleeper) as cluster:
+        await whole(cluster)
+        await asyncio.sleep(1)
+        yield cluster, await whole(cluster)
+
+
+def block(cluster, name, seconds):
+    """Block the loop as a query does, or the program that embeds the node."""
+    loop = asyncio.get_running_loop()
+    with cluster.machine(name):
+        loop.call_soon(loop.block, seconds)
+
+
+def history(cluster):
+    return [(node.term, node.is_leader, node._endpoints.transport.counters.connects) for node in cluster.nodes.values()]
+
+
+@pytest.mark.parametrize("count", [1, 4])
+@virtual
+async def test_commands_of_ten_seconds_cost_neither_the_leader_nor_a_connection(count):
+    async with running() as (cluster, (name, *_)):
+        before, leader = history(cluster), cluster.nodes[name]
+        assert await leader.propose_many([b"sleep=10"] * count, timeout=60) == [b"ok"] * count
+        await asyncio.sleep(20 * count + 2)
+        await leader.propose(b"key=value")
+        assert history(cluster) == before
+
+
+@pytest.mark.parametrize("busy", [[0], [1, 2], [0, 1, 2]], ids=["leader", "followers", "all"])
+@pytest.mark.parametrize(("seconds", "times"), [(10, 3), (0.6, 50)])
+@virtual
+async def test_a_loop_that_is_blocked_again_and_again_causes_no_election(busy, seconds, times):
+    async with running() as (cluster, names):
+        before = history(cluster)
+        for _ in range(times):
+            for each in busy:
+                block(cluster, names[each], seconds)
+            await asyncio.sleep(seconds + 0.001)
+        await asyncio.sleep(1)
+        assert history(cluster) == before
+
+
+@virtual
+async def test_a_leader_in_an_endless_call_is_replaced_and_its_peers_know_why():
+    async with running() as (cluster, (name, follower, _)):
+        cluster.nodes[name]._group.owner.pulses.describe = lambda: "the report"
+        block(cluster, name, 30)
+        await until(lambda: {*cluster.leaders()} - {name}, "another node leads", seconds=23)
+        pulses = cluster.nodes[follower]._group.owner.pulses
+        assert pulses.busy_peers() == {name: "the report"}
+        await asyncio.sleep(12)
+        assert not pulses.busy_peers()
+
+
+@virtual
+async def test_a_leader_steps_down_if_its_followers_are_in_endless_calls():
+    async with running() as (cluster, (_, *followers)):
+        for name in followers:
+            block(cluster, name, 30)
+        await until(lambda: not cluster.leaders(), "the leader steps down", seconds=22)
+
+
+@virtual
+async def test_busy_followers_do_not_extend_a_lease():
+    async with running() as (cluster, (name, *followers)):
+        leader = cluster.nodes[name]
+        await leader.query(b"key", consistency="lease")
+        assert leader._group.owner.replica.core.lease_is_valid()
+        for each in followers:
+            block(cluster, each, 5)
+        await asyncio.sleep(1)
+        assert leader.is_leader
+        assert not leader._group.owner.replica.core.lease_is_valid()
+
+
+@pytest.mark.parametrize(("power", "seconds"), [(False, 0.1), (True, 4.2)])
+@virtual
+async def test_a_leader_that_dies_while_it_is_busy_is_replaced(power, seconds):
+    async with running() as (cluster, (name, *_)):
+        block(cluster, name, 10)
+        await asyncio.sleep(3)
+        cluster.kill(name, power=power)
+        await asyncio.sleep(seconds)
+        assert cluster.leaders()
+
+
+@virtual
+async def test_a_busy_node_that_has_stepped_down_holds_off_no_election():
+    async with running() as (cluster, (name, *_)):
+        cluster.nodes[name]._group.owner.replica.core.step_down()
+        await asyncio.sleep(0.05)
+        block(cluster, name, 10)
+        await until(cluster.leaders, "another node leads", seconds=3)
