@@ -19,6 +19,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final, cast
 
 from replog.errors import Busy, MalformedMessage
+from replog.net.side_writer import SideWriter
 from replog.net.slots import ConnectionSlot
 from replog.net.streams import INVALID_ARGUMENT, OK, RESOURCE_EXHAUSTED, Refused, StreamBroken
 from replog.net.transports import SendProgress, abort_when_stalled, close_gracefully, wake
@@ -177,6 +178,15 @@ class FramedConnection(asyncio.Protocol):
     def is_open(self) -> bool:
         return self._transport is not None and not self._transport.is_closing()
 
+    @property
+    def partial_bytes(self) -> int:
+        """How much of an incomplete frame has arrived."""
+        return len(self._partial)
+
+    def side_writer(self) -> SideWriter | None:
+        """A writer for other threads, which the caller must close; None if this end is closed."""
+        return SideWriter(self._transport) if self._transport is not None and self.is_open else None
+
     # -- asyncio.Protocol -------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -195,6 +205,7 @@ class FramedConnection(asyncio.Protocol):
         self._partial = bytearray()
         self._count()
         self._deliver, self._writable = lambda _: None, lambda: None  # break the cycle with their owner
+        self._gives_up = lambda: True
         ended, self._ended = self._ended, None
         if ended is not None:
             ended(self._error or error)

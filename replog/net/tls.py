@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
+import threading
 from collections.abc import Callable
 from typing import Any, Final, cast
 
@@ -63,6 +64,8 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         inner = getattr(self.tls, "_sslobj", self.tls)  # the methods of `tls` only call these
         self._read: Callable[[int], bytes] = inner.read
         self._write = inner.write
+        self.lock = threading.RLock()
+        """Guards `tls` and the order of its records against a `SideWriter` in another thread."""
         self.above: asyncio.Protocol | None = None
         self._is_paused = False
         self._handshakes = handshakes
@@ -183,12 +186,18 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             for at in range(0, len(data), _SENT_BYTES_MAX):
                 self.write(memoryview(data)[at : at + _SENT_BYTES_MAX])
             return
-        try:
-            self._write(data)
-        except ssl.SSLError as error:
-            self._break(error)
-            return
-        self._below.write(self._outgoing.read())
+        with self.lock:
+            try:
+                self._write(data)
+            except ssl.SSLError as error:
+                self._break(error)
+                return
+            self._below.write(self._outgoing.read())
+
+    def encrypt(self, data: bytes) -> bytes:
+        """The records for `data`. The caller holds `lock` until it has sent them."""
+        self._write(data)
+        return self._outgoing.read()
 
     def writelines(self, list_of_data: Any) -> None:
         # Each write makes its own record, which costs more than this copy.
@@ -213,7 +222,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         if self.is_closing() or self._has_sent_close_notify:
             return
         self._has_sent_close_notify = self._discards_input = True
-        with contextlib.suppress(ssl.SSLError, OSError):  # do not wait for the other end's close_notify
+        with self.lock, contextlib.suppress(ssl.SSLError, OSError):  # do not wait for the other end's close_notify
             self.tls.unwrap()
         self._flush()
 
@@ -262,13 +271,14 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             return False
         pieces, size, has_ended = [], 0, False
         try:
-            while data := self._read(_RECORD_BYTES_MAX):
-                pieces.append(data)
-                if not incoming.pending and not incoming.eof:
-                    break  # another read would only raise
-                if (size := size + len(data)) >= _PLAIN_BYTES_MAX:
-                    self._decrypt_later()
-                    break
+            with self.lock:
+                while data := self._read(_RECORD_BYTES_MAX):
+                    pieces.append(data)
+                    if not incoming.pending and not incoming.eof:
+                        break  # another read would only raise
+                    if (size := size + len(data)) >= _PLAIN_BYTES_MAX:
+                        self._decrypt_later()
+                        break
             has_ended = not data
         except ssl.SSLWantReadError:
             pass  # the last record is incomplete
@@ -290,7 +300,8 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
 
     def _flush(self) -> None:
         if self._outgoing.pending and not self.is_closing():
-            self._below.write(self._outgoing.read())
+            with self.lock:
+                self._below.write(self._outgoing.read())
 
     def _break(self, error: Exception) -> None:
         """Abort after a TLS error, such as a corrupt record or an alert."""

@@ -17,6 +17,7 @@ from replog.net.listener import Listener
 from replog.net.slots import ConnectionSlots
 from replog.node.driver.owner import Owner
 from replog.node.driver.persist_thread import OneThread
+from replog.node.driver.pulses import Pulses
 from replog.node.driver.ticker import Ticker
 from replog.node.driver.watchdog import Watchdog
 from replog.security.audit import AuditLog
@@ -48,6 +49,7 @@ class Host:
         """For slow disk work. The default executor's threads may all be waiting for this node."""
         self.writer = OneThread("replog-persist", asyncio.get_running_loop())
         self.listeners: list[Listener] = []
+        self._pulses: Pulses | None = None
         self._peers: tuple[PeerTransport, Ticker] | None = None
         self._watchdog: Watchdog | None = None
 
@@ -96,6 +98,8 @@ class Host:
             await listener.start()
         await transport.start(owner.receive, owner.peer_lost, owner.peer_down)
         ticker.start(owner.on_tick)
+        self._pulses = owner.pulses
+        self._pulses.start(transport)
         if self._clock is time.monotonic:  # a thread has no place in virtual time
             machine = owner.replica.application.state_machine
             self._watchdog = Watchdog(self._config.node_id, lambda: owner.replica.applied_index, machine)
@@ -111,6 +115,8 @@ class Host:
         """Finish the last write, and close all connections. The workers are still needed."""
         if self._watchdog is not None:
             self._watchdog.stop()
+        if self._pulses is not None:
+            self._pulses.stop()
         self.writer.shutdown()
         if self._peers is not None:
             transport, ticker = self._peers

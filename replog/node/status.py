@@ -21,7 +21,7 @@ from replog.rpc.methods import STATUS_FORMAT
 from replog.statemachine import ActiveAlarm, StateMachine, VersionedStateMachine
 from replog.storage.repairs import Repair, RepairKind
 from replog.transport import PeerTransport
-from replog.types import Index, Membership, NodeId, Term
+from replog.types import Index, Membership, NodeId, Role, Term
 from replog.version import __version__
 
 _FRESHNESS_HEARTBEATS: Final = 4
@@ -220,7 +220,8 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
     tick_seconds = replica.config.cluster.tick_ms / 1000
     staleness = owner.staleness_seconds()
     core, windows = replica.core.status(), owner.windows.by_node
-    leader, address = replica.not_leader().leader, replica.not_leader().address
+    hint = owner.disk.not_leader() if owner.disk.has_abdicated else replica.not_leader()
+    leader, address = hint.leader, hint.address
     repairs = _repairs(replica, core.membership)
     admission, history = replica.admission, replica.admission.history
     conflicts = [(node, kind, text) for node, (kind, text) in admission.conflicts().items()] + admission.copies()
@@ -229,7 +230,7 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
         cluster_id=replica.config.cluster.cluster_id,
         history_id=history.id if history is not None else "",
         parent_history_id=history.parent if history is not None else "",
-        role=core.role,
+        role=Role.FOLLOWER.value if owner.disk.has_abdicated else core.role,
         term=core.term,
         leader=leader,
         leader_address=address,

@@ -29,7 +29,18 @@ from replog.raft.messages import (
 )
 from replog.raft.progress import REPLICATE, SNAPSHOT, Progress
 from replog.raft.ready import EntriesToWrite, ReadReady, Ready
-from replog.raft.rules import election, failover, follower, leader, read_index, repair, replication, thrifty, transfer
+from replog.raft.rules import (
+    busy,
+    election,
+    failover,
+    follower,
+    leader,
+    read_index,
+    repair,
+    replication,
+    thrifty,
+    transfer,
+)
 from replog.raft.rules.membership import AnyChange
 from replog.raft.rules.read_index import is_newest, lease_is_valid
 from replog.raft.rules.reconfiguration import change
@@ -153,10 +164,11 @@ class RaftCore:
             return
         match message:
             case AppendEntriesReply():
-                if s.role is _LEADER:
+                if message.rejected_prev_index == 0:  # releases before cluster version 14 have no pulses
+                    busy.on_peer_busy(s, message.source, message.term, s.node_id)
+                    s.ignore(message, "stale rejection" if s.role is _LEADER else "not leader")
+                elif s.role is _LEADER:
                     leader.on_append_reply(s, message)
-                elif s.role is Role.CANDIDATE and message.rejected_prev_index == 0:
-                    election.wait_for_slow_voter(s)
                 else:
                     s.ignore(message, "not leader")
             case AppendEntries():
@@ -518,6 +530,14 @@ class RaftCore:
         """
         failover.on_peer_down(self._s, target)
 
+    def peer_busy(self, target: NodeId, term: Term, leader: NodeId) -> None:
+        """Report that `target` is working, although its messages are delayed.
+
+        `leader` is the node that it follows or votes for in `term`, or `target` itself if it leads.
+        The report postpones an election or a leader's step-down, and confirms no read or lease.
+        """
+        busy.on_peer_busy(self._s, target, term, leader)
+
     def _raise_not_leader(self) -> None:
         s = self._s
         member = s.member_of(s.leader)
@@ -725,9 +745,14 @@ class RaftCore:
         return self._s.role is _LEADER and quorum_is_active(self._s, within_ticks)
 
     def silent_ticks(self, node: NodeId) -> int:
-        """Ticks since the follower `node` last answered this leader; 0 for any other node."""
+        """Ticks since the follower `node` last answered or was busy; 0 for any other node."""
         peer = self._s.peers.get(node)
-        return self._s.ticks - peer.active_at_tick if peer is not None else 0
+        return self._s.ticks - max(peer.active_at_tick, peer.busy_at_tick) if peer is not None else 0
+
+    def heartbeat_rounds(self, node: NodeId) -> tuple[int, int] | None:
+        """The latest round, and the latest that the follower `node` has answered; else `None`."""
+        peer = self._s.peers.get(node)
+        return (self._s.reads.round, peer.acked_round) if peer is not None else None
 
     def lease_is_valid(self) -> bool:
         """Whether this node holds a leader lease at the last observed time."""

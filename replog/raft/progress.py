@@ -40,6 +40,7 @@ class Progress:
     __slots__ = (
         "acked_round",
         "active_at_tick",
+        "busy_at_tick",
         "caught_up_reported",
         "clock",
         "commit_held",
@@ -59,7 +60,6 @@ class Progress:
         "state",
         "wants_commit",
         "window_bytes",
-        "writing_at_tick",
     )
 
     def __init__(self, node: NodeId, next_index: Index, active_at_tick: int) -> None:
@@ -80,8 +80,8 @@ class Progress:
         """The flow control limit on `in_flight_bytes`, or `INDEX_MAX` if none was measured."""
         self.active_at_tick = active_at_tick
         """`State.ticks` when the last reply of this follower came."""
-        self.writing_at_tick = active_at_tick
-        """`State.ticks` when it last said that it is waiting for its disk."""
+        self.busy_at_tick = active_at_tick
+        """`State.ticks` when it was last reported as busy (`replog.raft.rules.busy`)."""
         self.retry_at_tick = 0
         """The earliest `State.ticks` at which a heartbeat reply may cause another probe."""
         self.commit_sent: Index = 0

@@ -177,7 +177,7 @@ class SendWindows:
                 if message.rejected_prev_index is None:
                     if window.acknowledged(message.match_index, seconds()):
                         self.changed[message.source] = window.bytes
-                elif message.rejected_prev_index:  # a rejection of index 0 is a keepalive
+                elif message.rejected_prev_index:  # a rejection of index 0 says nothing about the log
                     window.lost()
 
     def lost(self, node: NodeId) -> None:

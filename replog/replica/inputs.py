@@ -8,7 +8,7 @@ from typing import Any, Final
 from msgspec import Struct, field
 
 from replog.replica.effects import Waiter
-from replog.replica.messages import Message
+from replog.replica.messages import Message, Pulse
 from replog.types import EntryId, NodeId, Numbers, SnapshotMeta
 
 CommandGroup = tuple[Sequence[bytes], Waiter, Numbers | None]
@@ -26,6 +26,8 @@ class Inputs(Struct):
     peers_lost: list[NodeId] = field(default_factory=list)
     peers_down: tuple[NodeId, ...] = ()
     """Peers whose process seems to be gone; see `RaftCore.peer_down`."""
+    pulses: dict[NodeId, Pulse] | None = None
+    """The latest pulse of each peer that has sent one."""
     payloads: list[bytes] = field(default_factory=list)
     """Individually proposed commands, parallel to `waiters`."""
     waiters: list[Waiter] = field(default_factory=list)

@@ -9,7 +9,7 @@ from msgspec import Meta, Struct
 
 from replog.raft.messages import CoreMessage, PeerMessage
 from replog.replica.claims import Claim
-from replog.types import EntryId, Index, Membership, SnapshotMeta, Term
+from replog.types import EntryId, Index, Membership, NodeId, SnapshotMeta, Term
 
 
 class SnapshotChunk(PeerMessage, frozen=True, kw_only=True):
@@ -28,6 +28,8 @@ class SnapshotChunk(PeerMessage, frozen=True, kw_only=True):
     """True if the receiver requested this snapshot, false if the leader initiated it."""
     late_from: Index = 0
     """The first command in the snapshot that was applied late and is not verified; 0 for none."""
+    compressed: bytes = b""
+    """If it is not empty, the transport sends this in place of `data`."""
 
 
 class SnapshotChunkReply(PeerMessage, frozen=True, kw_only=True):
@@ -215,6 +217,25 @@ class ClaimMessage(PeerMessage, frozen=True, kw_only=True):
     """The sender's claim has changed, or it needs its leader's (`replog.replica.admission`)."""
 
     claim: Claim
+
+
+class Pulse(Struct, frozen=True, kw_only=True):
+    """A sign of life that bypasses the queue of messages (`replog.node.driver.pulses`)."""
+
+    term: Term
+    leader: NodeId
+    """The leader of `term`, or the candidate for which the sender is writing its vote.
+
+    It is empty if there is neither, or if the sender has given up.
+    """
+    is_busy: bool = False
+    """The sender is behind with its work, and may not answer anything."""
+    is_receiving: bool = False
+    """The sender has a part of a message from the receiver, and asks for a pulse in return."""
+    hold_ms: int = 0
+    """The sender may be unable to repeat this pulse. It holds for this long, or until the next."""
+    activity: str = ""
+    """What keeps the sender busy, if that is known."""
 
 
 ReplicaMessage = (

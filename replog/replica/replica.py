@@ -28,7 +28,7 @@ from msgspec.structs import replace
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import LocalFailure, NodeStopped, NotLeader, ProposalTooLarge, ReplogError, Unavailable
 from replog.raft.events import Event
-from replog.raft.messages import AppendEntries, AppendEntriesReply, CoreMessage, Heartbeat
+from replog.raft.messages import AppendEntries, CoreMessage
 from replog.replica.application import Application
 from replog.replica.audit.trust import Use
 from replog.replica.clock import grace_ms
@@ -163,7 +163,7 @@ class Replica:
         if admission.fence is not None:
             yield from self._stay_fenced(inputs)
             return
-        if inputs.peers_lost or inputs.peers_down or inputs.snapshots_done:
+        if inputs.pulses or inputs.peers_lost or inputs.peers_down or inputs.snapshots_done:
             yield from self._take_reports(inputs)
         if inputs.ticks:
             yield from self._tick(inputs)
@@ -320,6 +320,13 @@ class Replica:
                 self.peers.fitness.complained(message.source, "is low on disk space or memory")
 
     def _take_reports(self, inputs: Inputs) -> Iterator[Effect]:
+        for peer, pulse in (inputs.pulses or {}).items():
+            # Like its messages, a leader's pulses count only once its history has been verified.
+            is_verified = pulse.leader != peer or pulse.term == self.admission.verified_term
+            if is_verified and peer not in self.admission.refused:
+                self.core.peer_busy(peer, pulse.term, pulse.leader)
+            if pulse.is_receiving:
+                self.state.snapshots.streams.peer_is_receiving(peer)
         for peer in inputs.peers_lost:
             self.core.peer_lost(peer)
             self.state.snapshots.streams.peer_lost(peer)
@@ -406,39 +413,6 @@ class Replica:
             yield Fail(waiters, NodeStopped(admission.fenced))
 
     # -- while a turn waits for the disk: nothing here may depend on that write --------------------
-
-    def keepalive(self) -> list[CoreMessage]:
-        """Messages that prevent an election: a leader's heartbeats, or a follower's keepalive.
-
-        Heartbeats rely only on durable state: the term was persisted before the election, and
-        committed entries are on a majority's disks. A follower addresses its leader, or else the
-        candidate that it is voting for. It rejects index 0, which promises nothing, and which a
-        leader can tell from the heartbeat reply of a follower that takes input.
-        """
-        core = self.core
-        status = core.status()
-        if not core.is_leader:
-            waiting = core.leader or status.vote
-            if waiting is None or waiting == status.node:
-                return []
-            return [
-                AppendEntriesReply(
-                    source=status.node,
-                    target=waiting,
-                    term=status.term,
-                    rejected_prev_index=0,
-                    wants_commit=self._wants_commits,
-                )
-            ]
-        return [
-            Heartbeat(
-                source=status.node,
-                target=peer.node,
-                term=status.term,
-                committed_index=min(peer.match_index, status.committed_index),
-            )
-            for peer in status.peers
-        ]
 
     def take_unstarted(self) -> Inputs:
         """Remove the requests that this turn has not reached. The caller must fail them."""

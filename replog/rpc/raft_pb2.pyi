@@ -75,12 +75,30 @@ class Roster(_message.Message):
     def __init__(self, term: _Optional[int] = ..., index: _Optional[int] = ..., known: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Notice(_message.Message):
-    __slots__ = ("accepted", "refused")
+    __slots__ = ("accepted", "refused", "pulse")
     ACCEPTED_FIELD_NUMBER: _ClassVar[int]
     REFUSED_FIELD_NUMBER: _ClassVar[int]
+    PULSE_FIELD_NUMBER: _ClassVar[int]
     accepted: Accepted
     refused: Refused
-    def __init__(self, accepted: _Optional[_Union[Accepted, _Mapping]] = ..., refused: _Optional[_Union[Refused, _Mapping]] = ...) -> None: ...
+    pulse: Pulse
+    def __init__(self, accepted: _Optional[_Union[Accepted, _Mapping]] = ..., refused: _Optional[_Union[Refused, _Mapping]] = ..., pulse: _Optional[_Union[Pulse, _Mapping]] = ...) -> None: ...
+
+class Pulse(_message.Message):
+    __slots__ = ("term", "leader", "is_busy", "is_receiving", "hold_ms", "activity")
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    LEADER_FIELD_NUMBER: _ClassVar[int]
+    IS_BUSY_FIELD_NUMBER: _ClassVar[int]
+    IS_RECEIVING_FIELD_NUMBER: _ClassVar[int]
+    HOLD_MS_FIELD_NUMBER: _ClassVar[int]
+    ACTIVITY_FIELD_NUMBER: _ClassVar[int]
+    term: int
+    leader: str
+    is_busy: bool
+    is_receiving: bool
+    hold_ms: int
+    activity: str
+    def __init__(self, term: _Optional[int] = ..., leader: _Optional[str] = ..., is_busy: bool = ..., is_receiving: bool = ..., hold_ms: _Optional[int] = ..., activity: _Optional[str] = ...) -> None: ...
 
 class Accepted(_message.Message):
     __slots__ = ("version", "node", "incarnation", "epoch", "joining", "promises", "cluster_version_max", "roster", "claim")
@@ -289,7 +307,7 @@ class ReadIndexReply(_message.Message):
     def __init__(self, context: _Optional[int] = ..., read_index: _Optional[int] = ...) -> None: ...
 
 class SnapshotChunk(_message.Message):
-    __slots__ = ("meta", "offset", "data", "checksum", "body_checksum", "done", "requested", "late_from")
+    __slots__ = ("meta", "offset", "data", "checksum", "body_checksum", "done", "requested", "late_from", "compressed")
     META_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
@@ -298,6 +316,7 @@ class SnapshotChunk(_message.Message):
     DONE_FIELD_NUMBER: _ClassVar[int]
     REQUESTED_FIELD_NUMBER: _ClassVar[int]
     LATE_FROM_FIELD_NUMBER: _ClassVar[int]
+    COMPRESSED_FIELD_NUMBER: _ClassVar[int]
     meta: SnapshotMeta
     offset: int
     data: bytes
@@ -306,7 +325,8 @@ class SnapshotChunk(_message.Message):
     done: bool
     requested: bool
     late_from: int
-    def __init__(self, meta: _Optional[_Union[SnapshotMeta, _Mapping]] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ..., checksum: _Optional[int] = ..., body_checksum: _Optional[int] = ..., done: bool = ..., requested: bool = ..., late_from: _Optional[int] = ...) -> None: ...
+    compressed: bytes
+    def __init__(self, meta: _Optional[_Union[SnapshotMeta, _Mapping]] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ..., checksum: _Optional[int] = ..., body_checksum: _Optional[int] = ..., done: bool = ..., requested: bool = ..., late_from: _Optional[int] = ..., compressed: _Optional[bytes] = ...) -> None: ...
 
 class SnapshotChunkReply(_message.Message):
     __slots__ = ("snapshot_index", "snapshot_term", "next_offset", "refused")

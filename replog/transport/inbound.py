@@ -10,10 +10,12 @@ import logging
 from collections.abc import Callable, Container
 from typing import Final
 
+from replog.cluster_version import VERSION_14
 from replog.errors import MalformedMessage
 from replog.net import streams
 from replog.net.frames import FramedConnection
 from replog.net.http1 import HttpRequest, Response
+from replog.net.side_writer import SideWriter
 from replog.replica.messages import Message
 from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import PEER_PROTOCOL
@@ -36,13 +38,19 @@ class InboundConnections:
     """Accepts upgrades to the peer protocol while `receive` is set.
 
     `on_connected` gets the id and address of a peer that has connected, `on_disconnected` the id of
-    one that has disconnected.
+    one that has disconnected. A silent peer keeps its connection while `is_busy` says so.
     """
 
     def __init__(
-        self, local: LocalEnd, *, on_connected: Callable[[NodeId, str], None], on_disconnected: Callable[[NodeId], None]
+        self,
+        local: LocalEnd,
+        *,
+        on_connected: Callable[[NodeId, str], None],
+        on_disconnected: Callable[[NodeId], None],
+        is_busy: Callable[[NodeId], bool],
     ) -> None:
         self.local = local
+        self.is_busy = is_busy
         self.identity, self.counters = local.identity, local.counters
         self.members: Container[NodeId] = ()
         """Current members, whose membership need not be rechecked for each message."""
@@ -85,6 +93,14 @@ class InboundConnections:
 
     def is_connected(self, source: NodeId) -> bool:
         return source in self._newest
+
+    def partial_bytes(self) -> dict[NodeId, int]:
+        return {source: size for source, each in self._newest.items() if (size := each.frames.partial_bytes)}
+
+    def pulse_writer(self, source: NodeId) -> SideWriter | None:
+        """None unless `source` is connected and understands pulses. Any thread may call this."""
+        inbound = self._newest.get(source)
+        return inbound.pulse_writer if inbound is not None else None
 
     # -- for its connections ----------------------------------------------------------------------
 
@@ -129,19 +145,26 @@ class _Inbound:
         self.incarnation = self.generation = 0
         self._gateway: Gateway | None = None
         """Set once the peer is accepted."""
+        self.pulse_writer: SideWriter | None = None
         self.frames = FramedConnection(
             payload_bytes_max=inbounds.local.limits.envelope_bytes_max,
             silence_seconds_max=inbounds.local.silence_seconds_max,
             deliver=self._deliver,
             ended=self._ended,
             is_waiting=lambda: True,  # always expect heartbeats, so that a dead peer frees its slot
+            gives_up=lambda: self._source is None or not inbounds.is_busy(self._source),
             slot=request.slot,
         )
         self._deadline = asyncio.get_running_loop().call_later(HELLO_SECONDS_MAX, self._too_late)
 
     def close(self, status: int, text: str) -> None:
-        self._gateway = None
+        self._stop_serving()
         self.frames.close(status, text)
+
+    def _stop_serving(self) -> None:
+        self._gateway = None
+        if self.pulse_writer is not None:
+            self.pulse_writer.close()
 
     def _too_late(self) -> None:
         if self._slot is not None:
@@ -150,7 +173,7 @@ class _Inbound:
 
     def _ended(self, error: Exception | None) -> None:
         self._deadline.cancel()
-        self._gateway = None
+        self._stop_serving()
         if isinstance(error, MalformedMessage):
             self._all.report_malformed(self._where, self._caller, error)
         self._all.ended(self._source, self)
@@ -204,4 +227,6 @@ class _Inbound:
         self.generation = identity.generation
         self._gateway = Gateway(hello.source, identity.node_id, local.limits, local.decode_frames, identity.reach)
         self.frames.write((pb.Notice(accepted=identity.accepted(hello.source)).SerializeToString(),))
+        if hello.cluster_version_max >= VERSION_14:
+            self.pulse_writer = self.frames.side_writer()
         inbounds.accept(hello.source, hello.address, self)

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from replog.net.certificates import Certificates
-from replog.replica.messages import Message
+from replog.replica.messages import Message, Pulse
 from replog.rpc import raft_pb2 as pb
 from replog.security.audit import AuditLog
 from replog.transport.limits import WireLimits
@@ -124,6 +124,21 @@ class PeerSender(Protocol):
 
         Connections to others are closed.
         """
+        ...
+
+
+class PulseSender(Protocol):
+    """Carries pulses, which never wait behind messages."""
+
+    on_pulse: Callable[[NodeId, Pulse], None]
+    """Called on the loop with each pulse that arrives, and its sender."""
+
+    def send_pulse(self, pulse: Pulse, target: NodeId | None = None) -> None:
+        """Send `pulse` to `target`, or to all peers. Any thread may call this."""
+        ...
+
+    def partial_bytes(self) -> dict[NodeId, int]:
+        """The peers from which a message is arriving, each with the bytes that are here so far."""
         ...
 
 

@@ -35,6 +35,7 @@ from replog.raft.messages import AppendEntries, AppendEntriesReply, Heartbeat, H
 from replog.replica import messages as replica
 from replog.replica.claims import Claim
 from replog.replica.messages import Message
+from replog.replica.snapshots.compression import decompressed
 from replog.rpc import raft_pb2 as pb
 from replog.transport.fields import WRITERS, Check, ProgressBounds, anywhere, bad, check_claim, check_entries
 from replog.transport.interface import DecodeFrames
@@ -120,6 +121,18 @@ class _ReplyKind(_Kind):
         return gateway.acknowledgement((_ACKNOWLEDGEMENT, term, body.match_index, body.last_index, body.wants_commit))
 
 
+class _ChunkKind(_Kind):
+    """A chunk travels either plain or compressed, and is always delivered plain."""
+
+    def write(self, message: replica.SnapshotChunk) -> Any:
+        return super().write(message) | ({"data": b""} if message.compressed else {})
+
+    def check(self, gateway: Gateway, values: dict[str, Any]) -> None:
+        if packed := values.pop("compressed"):
+            values["data"] = decompressed(packed, gateway.limits.chunk_bytes_max)
+        super().check(gateway, values)
+
+
 class _ReportKind(_Kind):
     """It reuses the digest message of releases before cluster version 6, which has no report."""
 
@@ -181,7 +194,7 @@ _KINDS: Final = (
     _Kind("timeout_now", raft.TimeoutNow, term=Check.positive),
     _Kind("read_index_request", raft.ReadIndexRequest, context=Check.number),
     _Kind("read_index_reply", raft.ReadIndexReply, read_index=Check.index, context=Check.number),
-    _Kind("snapshot_chunk", replica.SnapshotChunk, term=Check.positive, meta=Check.meta, data=Check.chunk),
+    _ChunkKind("snapshot_chunk", replica.SnapshotChunk, term=Check.positive, meta=Check.meta, data=Check.chunk),
     _Kind(
         "snapshot_chunk_reply",
         replica.SnapshotChunkReply,

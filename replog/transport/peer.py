@@ -25,13 +25,13 @@ from typing import Final
 from google.protobuf.message import DecodeError
 from tenacity import AsyncRetrying, retry_if_exception_type
 
-from replog.errors import PeerError, PeerRefused, ReplogError
+from replog.errors import MalformedMessage, PeerError, PeerRefused, ReplogError
 from replog.net.backoff import jittered_backoff
 from replog.net.dial import ConnectFailed, dial
 from replog.net.frames import FramedConnection
 from replog.net.scheduling import cancel_and_wait, sleep_unless
 from replog.net.streams import UNAVAILABLE, Refused
-from replog.replica.messages import Message
+from replog.replica.messages import Message, Pulse
 from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import PEER_PROTOCOL, SHORT_VERSION
 from replog.security.trust import Credential, TrustStore
@@ -41,6 +41,7 @@ from replog.transport.interface import LocalEnd, PeerLost
 from replog.transport.limits import ENVELOPE_BYTES_TARGET, OUTBOX_UNCONNECTED_BYTES_MAX, OUTBOX_UNCONNECTED_MESSAGES_MAX
 from replog.transport.messages import encode_envelope, encode_many, encode_one
 from replog.transport.outbox import Outbox
+from replog.transport.pulses import decode_pulse
 from replog.types import NodeId
 
 logger = named_logger("replog.transport")
@@ -85,9 +86,11 @@ class Peer:
         local: LocalEnd,
         on_lost: PeerLost,
         on_unreachable: Callable[[NodeId], None],
+        on_pulse: Callable[[NodeId, Pulse], None],
     ) -> None:
         self.node = node
         self.address = address
+        self.loop = asyncio.get_running_loop()
         self.last_error = ""
         """Why the last attempt or connection failed; empty while connected."""
         self._silent_since: float | None = None
@@ -101,6 +104,8 @@ class Peer:
         """The peer supports `replog.transport.messages`."""
         self._on_lost = on_lost
         self._on_unreachable = on_unreachable
+        self._on_pulse = on_pulse
+        self._busy_until = 0.0
         self._handshake_seconds = 0.0
         self.outbox = Outbox()
         self._frames: FramedConnection | None = None
@@ -159,6 +164,11 @@ class Peer:
         return self._frames is not None
 
     @property
+    def is_busy(self) -> bool:
+        """Whether the peer has just said that it is busy, so that it cannot answer a ping."""
+        return self.connected and self.loop.time() < self._busy_until
+
+    @property
     def silent_seconds(self) -> float:
         """How long the peer has been unreachable; 0 while connected."""
         return asyncio.get_running_loop().time() - self._silent_since if self._silent_since is not None else 0.0
@@ -181,13 +191,14 @@ class Peer:
         loop = asyncio.get_running_loop()
         self._nudge.clear()
         opened_at = loop.time()
-        attempt = _Attempt()
+        attempt = _Attempt(self._receive_pulse)
         frames = FramedConnection(
             payload_bytes_max=self._local.limits.notice_bytes_max,
             silence_seconds_max=self._local.silence_seconds_max,
             deliver=attempt.deliver,
             ended=attempt.end,
             writable=self._write_queued,
+            gives_up=lambda: not self.is_busy,
         )
         overdue = loop.call_later(OVERDUE_SECONDS + 2 * self._handshake_seconds, self._on_unreachable, self.node)
         try:
@@ -270,6 +281,21 @@ class Peer:
             self._report_lost()
         self._write_queued()
 
+    def _receive_pulse(self, data: bytes) -> None:
+        if self._frames is None:  # the peer has not been validated yet
+            return
+        try:
+            pulse = decode_pulse(data)
+        except MalformedMessage as error:
+            self._counters.malformed += 1
+            self._frames.abort(error)
+            return
+        if pulse is not None:
+            if pulse.is_busy:
+                seconds = pulse.hold_ms / 1000 + self._local.silence_seconds_max / 2
+                self._busy_until = self.loop.time() + seconds
+            self._on_pulse(self.node, pulse)
+
     def _end(self) -> None:
         if self.connected:
             self._frames = None
@@ -320,17 +346,20 @@ class Peer:
 
 
 class _Attempt:
-    """What one outbound connection receives: the reply to the hello, and its end."""
+    """What one outbound connection receives: the reply to the hello, pulses, and its end."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_pulse: Callable[[bytes], None]) -> None:
+        self._on_pulse = on_pulse
         loop = asyncio.get_running_loop()
         self.answer: asyncio.Future[bytes] = loop.create_future()
         self.ended: asyncio.Future[Exception | None] = loop.create_future()
 
     def deliver(self, payloads: list[bytes]) -> None:
-        """After its reply the peer sends nothing here; it has its own connection to us."""
+        """After its reply the peer sends only pulses here, and each supersedes the previous one."""
         if not self.answer.done():
             self.answer.set_result(payloads[0])
+        else:
+            self._on_pulse(payloads[-1])
 
     def end(self, error: Exception | None) -> None:
         if not self.ended.done():

@@ -9,18 +9,21 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from operator import attrgetter
 
 from replog.deprecated.aliases import warn
 from replog.net.certificates import Certificates
+from replog.net.frames import LENGTH
 from replog.net.http1 import HttpRequest, Response
 from replog.net.scheduling import Tasks
-from replog.replica.messages import Message
+from replog.replica.messages import Message, Pulse
 from replog.security.audit import AuditLog
 from replog.transport.inbound import InboundConnections
 from replog.transport.interface import DecodeFrames, Handshake, LocalEnd, PeerDown, PeerLost, Receive
 from replog.transport.limits import WireLimits
 from replog.transport.peer import BACKOFF_SECONDS_MAX, Peer
+from replog.transport.pulses import as_message, encode_pulse
 from replog.types import NodeId
 
 _target_of = attrgetter("target")
@@ -64,7 +67,10 @@ class PeerTransport:
         self._members: dict[NodeId, str] = {}
         self._callers: dict[NodeId, str] = {}
         """Advertised addresses of the nodes connected to us, for replies to non-members."""
-        self._inbound = InboundConnections(self._local, on_connected=self._peer_connected, on_disconnected=self._forget)
+        self._inbound = InboundConnections(
+            self._local, on_connected=self._peer_connected, on_disconnected=self._forget, is_busy=self._is_busy
+        )
+        self.on_pulse: Callable[[NodeId, Pulse], None] = lambda _node, _pulse: None
         self._stopping = Tasks()
         self._peer_lost: PeerLost | None = None
         self._peer_down: PeerDown | None = None
@@ -113,6 +119,29 @@ class PeerTransport:
         while self._stopping:
             await asyncio.wait(self._stopping)
 
+    # -- PulseSender ------------------------------------------------------------------------------
+
+    def send_pulse(self, pulse: Pulse, target: NodeId | None = None) -> None:
+        """See `PulseSender`. A leader must not hold on to a peer that its messages cannot reach."""
+        payload = encode_pulse(pulse)
+        for node, peer in self._peers.copy().items():
+            if target not in (None, node) or not peer.connected:
+                continue
+            if (writer := self._inbound.pulse_writer(node)) is not None:
+                writer.write(LENGTH.pack(len(payload)) + payload)
+            elif (message := as_message(pulse, self.identity.node_id, node)) is not None:
+                with suppress(RuntimeError):  # the loop has just been closed
+                    peer.loop.call_soon_threadsafe(peer.write_at_once, message)
+
+    def partial_bytes(self) -> dict[NodeId, int]:
+        return self._inbound.partial_bytes()
+
+    def _report_pulse(self, node: NodeId, pulse: Pulse) -> None:
+        self.on_pulse(node, pulse)
+
+    def _is_busy(self, node: NodeId) -> bool:
+        return node in self._peers and self._peers[node].is_busy
+
     # -- for the listener and the status ----------------------------------------------------------
 
     def upgrade(self, request: HttpRequest) -> asyncio.Protocol | Response:
@@ -150,7 +179,9 @@ class PeerTransport:
         return self._open(node, address) if address is not None and self._inbound.receive is not None else None
 
     def _open(self, node: NodeId, address: str) -> Peer:
-        peer = self._peers[node] = Peer(node, address, self._local, self._report_lost, self._report_down)
+        peer = self._peers[node] = Peer(
+            node, address, self._local, self._report_lost, self._report_down, self._report_pulse
+        )
         return peer
 
     def _report_lost(self, node: NodeId) -> None:

@@ -1,7 +1,7 @@
 """Waits for the disk on behalf of the owner, and detects when it has stalled.
 
 The owner works on during an append. It takes no input at a barrier, such as a vote or a compaction,
-or once a write has stalled. Only then are keepalives sent in place of heartbeats and their replies.
+or once a write has stalled. Pulses then stand in for its messages (`replog.node.driver.pulses`).
 
 A node whose disk stalls transfers its leadership and redirects its callers. But slow is relative:
 if all disks are slow, a new leader would be no faster. So a write counts as stalled only once it
@@ -24,7 +24,7 @@ from replog.node.driver.inbox import Inbox
 from replog.node.driver.log_writer import LogWriter
 from replog.node.driver.persist_thread import Persister
 from replog.node.driver.waiters import fail
-from replog.raft.messages import HeartbeatReply
+from replog.raft.messages import Heartbeat, HeartbeatReply
 from replog.replica.effects import DiskWork, Fail, Persist
 from replog.replica.messages import Message
 from replog.replica.replica import Replica
@@ -84,11 +84,12 @@ class DiskMonitor:
         late, and the write may have ended long ago.
         """
         self._warned_ticks = 0
-        self._keepalive_ticks_left = 0
         self._answered_at: dict[NodeId, int] = {}
         """The tick of the current write at which each follower last answered a heartbeat."""
         self._successor: NodeId | None = None
         """The node to which leadership was offered because of the stall."""
+        self._newest_term = 0
+        """The term of the newest leader whose heartbeats have arrived during a write."""
 
     @property
     def must_block(self) -> bool:
@@ -100,10 +101,30 @@ class DiskMonitor:
         writer = self._writer
         return self.stalls or writer.error is not None or writer.queued_bytes > self._replica.config.node.turn_bytes_max
 
+    @property
+    def has_given_up(self) -> bool:
+        """Whether peers should stop waiting for this disk. Any thread may read this.
+
+        A stalled follower continues, because it cannot tell whether all disks have become slow. A
+        blocked loop could not hand over if the disk were hung, so it gets no patience for a write.
+        """
+        cluster = self._replica.config.cluster
+        if self._persister.blocked_seconds * 1000 > cluster.heartbeat_ticks * cluster.tick_ms:
+            return True
+        unwatched_ticks = self._persister.thread_seconds * 1000 / cluster.tick_ms - self._waited_ticks
+        if unwatched_ticks > cluster.election_timeout_ticks_min:
+            return True
+        return self.stalls and (self._replica.core.is_leader or self._is_hopeless(self._waited_ticks))
+
+    @property
+    def has_abdicated(self) -> bool:
+        """Whether a stalled leader has left its role to others. Its core learns that only later."""
+        core = self._replica.core
+        return self.stalls and core.is_leader and (self._successor is not None or self._newest_term > core.term)
+
     async def run(self, effect: Persist | DiskWork | None = None) -> None:
         """Wait until all appends are durable, and then carry out `effect`."""
         self.is_blocking = True
-        self._keepalive_ticks_left = 1 if self._replica.core.is_leader else self._replica.config.cluster.heartbeat_ticks
         try:
             await self._drain_writer()
             if isinstance(effect, Persist):
@@ -158,6 +179,8 @@ class DiskMonitor:
         for message in messages:
             if type(message) is HeartbeatReply:
                 self._answered_at[message.source] = self._waited_ticks
+            elif type(message) is Heartbeat:
+                self._newest_term = max(self._newest_term, message.term)
 
     def on_tick(self) -> None:
         """Check the duration of the current write, if any.
@@ -184,12 +207,6 @@ class DiskMonitor:
                 logger.warning("%s: disk stalled; transferring leadership to %s", self._name, message.target)
                 self._transport.send([message])
             self._send_away()
-        # A stalled follower continues, because it cannot tell whether all disks have become slow.
-        has_given_up = self.stalls and (core.is_leader or self._is_hopeless(elapsed))
-        self._keepalive_ticks_left -= 1
-        if self.is_blocking and self._keepalive_ticks_left <= 0 and not has_given_up:
-            self._keepalive_ticks_left = cluster.heartbeat_ticks
-            self._transport.send(self._replica.keepalive())
 
     def _has_stalled(self, elapsed: int) -> bool:
         """Decide by the rule in the module's docstring."""

@@ -19,6 +19,7 @@ from replog.node.driver.disk_monitor import DiskMonitor
 from replog.node.driver.inbox import Inbox
 from replog.node.driver.log_writer import LogWriter
 from replog.node.driver.persist_thread import Persister
+from replog.node.driver.pulses import Pulses
 from replog.node.driver.snapshot_threads import SnapshotThreads
 from replog.node.driver.ticker import Ticker
 from replog.node.driver.waiters import answer, fail, resolve
@@ -109,6 +110,7 @@ class Owner:
         self._name = replica.config.node.node_id
         self.writer = LogWriter(persister, self._on_write_ended)
         self.disk = DiskMonitor(replica, transport, persister, self.writer, inbox, self._latency_of, self._fail)
+        self.pulses = Pulses(replica, inbox, self.disk, ticker.clock)
         self.has_ended = False
         """The inbox is no longer drained. Set before callers are failed, so that an immediate retry
         is refused.
@@ -171,6 +173,7 @@ class Owner:
 
     def peer_lost(self, peer: NodeId) -> None:
         self.windows.lost(peer)
+        self.pulses.peer_lost(peer)
         self.inbox.inputs.peers_lost.append(peer)
         self.inbox.wake()
 
@@ -188,7 +191,7 @@ class Owner:
         cluster = self.replica.config.cluster
         if due >= cluster.election_timeout_ticks_min:
             logger.warning(
-                "%s: the event loop was blocked for %.1f s, which may trigger an election; "
+                "%s: the event loop was blocked for %.1f s, and all requests waited; "
                 "look for a blocking call or an overloaded machine",
                 self._name,
                 due * cluster.tick_ms / 1000,
@@ -198,6 +201,7 @@ class Owner:
         self.inbox.inputs.ticks += due
         self.inbox.wake()
         self.disk.on_tick()
+        self.pulses.on_tick(due)
         self.gate.poll()
 
     def _on_write_ended(self) -> None:
@@ -310,6 +314,8 @@ class Owner:
             inputs.windows = self.windows.take_changed()
         inputs.wants_commits = self.commit_waiters.is_there
         self.turns += 1
+        if inputs.ticks:
+            self.pulses.ticks += 1
         self._taken = inputs
         self._effects = self.replica.turn(inputs)
         return self._run_effects()
@@ -364,7 +370,7 @@ class Owner:
             case Persist(change):
                 return self.persister.persist_inline(change)
             case DiskWork(work) if self.persister.is_inline():
-                work()
+                self.persister.run_inline(work)
                 return True
             case _:
                 return isinstance(effect, AwaitAppends)
@@ -398,6 +404,7 @@ class Owner:
             case SetPeers(addresses):
                 self._transport.set_peers(addresses)
             case Observe():
+                self.pulses.note_role()
                 for observer in self._observers:
                     observer(effect)
             case TakeSnapshot() | Flush():
@@ -425,6 +432,7 @@ class Owner:
         `run` calls this when it ends. If it never ran, the owner's creator must.
         """
         self.has_ended = True
+        self.pulses.stop()
         self._is_idle = False
         self.inbox.admit(-1)
         error = NodeStopped("the node has stopped" if self.failure is None else f"the node has failed: {self.failure}")

@@ -75,6 +75,9 @@ class Persister:
         self.is_flushing: Callable[[], bool] | None = None
         """Whether the state machine is writing its files. None if it has none."""
         self._contended_until = -math.inf
+        self._inline_span = (0.0, 0.0)
+        """When the latest inline write began and ended. It has no end while it runs."""
+        self._thread_began = math.inf
 
     async def persist(self, change: Change) -> None:
         """Returns when `change` is durable; raises what the storage raised."""
@@ -91,15 +94,39 @@ class Persister:
         if not self.is_inline(size_bytes):
             return False
         if type(change) is AppliedMark:  # it is not synced, so it says nothing about the disk's latency
-            persist_change(self._storage, change)
+            self.run_inline(persist_change, self._storage, change)
             return True
         self.persists += 1
         self.inline_persists += 1
         try:
-            self.measured(self._timed(change), size_bytes)
+            seconds = self.run_inline(persist_change, self._storage, change)
         except DiskFull:
             return False  # the thread gets the same error, and its caller can wait for space
+        if type(change) is LogWrite:
+            self.log_write_seconds = seconds
+        self.measured(seconds, size_bytes)
         return True
+
+    def run_inline(self, work: Callable[..., object], *arguments: object) -> float:
+        """Use the disk on the event loop. Returns how many seconds that took."""
+        began = self._clock()
+        self._inline_span = began, math.inf
+        try:
+            work(*arguments)
+        finally:
+            self._inline_span = began, (ended := self._clock())
+        return ended - began
+
+    @property
+    def blocked_seconds(self) -> float:
+        """For how long an inline write has been blocking the loop. Any thread may read this."""
+        (began, ended), now = self._inline_span, self._clock()
+        return now - began if began < now < ended else 0.0
+
+    @property
+    def thread_seconds(self) -> float:
+        """For how long the thread has been in its current write. Any thread may read this."""
+        return max(0.0, self._clock() - self._thread_began)
 
     def start_append(self, write: LogWrite, hints: Iterable[Change]) -> asyncio.Future[float]:
         """Store `hints` and any entries in the thread. The result is for `measured`."""
@@ -126,8 +153,11 @@ class Persister:
 
     def _timed(self, change: Change) -> float:
         """Persist `change`; returns how many seconds that took."""
-        began = self._clock()
-        persist_change(self._storage, change)
+        began = self._thread_began = self._clock()
+        try:
+            persist_change(self._storage, change)
+        finally:
+            self._thread_began = math.inf
         seconds = self._clock() - began
         if type(change) is LogWrite:
             self.log_write_seconds = seconds

@@ -302,17 +302,6 @@ def on_pre_vote_reply(state: State, message: PreVoteReply) -> None:
             pass
 
 
-def wait_for_slow_voter(state: State) -> None:
-    """A voter is still persisting its vote for this candidate, so restart the election timers.
-
-    Otherwise a disk that needs longer for a vote than the election timeout could never help to
-    elect a leader. Those that have voted already restart theirs when they are asked again.
-    """
-    state.election_elapsed = 0
-    failover.postpone(state)
-    request_votes(state, [node for node, granted in state.votes.items() if granted and node != state.node_id])
-
-
 def on_vote_reply(state: State, message: VoteReply) -> None:
     if state.role is not Role.CANDIDATE:
         state.ignore(message, "no such vote is open")

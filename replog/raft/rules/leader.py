@@ -75,7 +75,7 @@ def on_persisted(state: State) -> None:
 
 def tick(state: State) -> None:
     config = state.config
-    if config.check_quorum and not quorum_is_active(state, or_writing=True):
+    if config.check_quorum and not quorum_is_active(state, or_busy=True):
         step_down(state, state.term, None, QUORUM_LOST)
         return
     if state.log.handed_index > state.log.persisted_index and not config.async_appends:
@@ -122,10 +122,6 @@ def on_append_reply(state: State, message: AppendEntriesReply) -> None:
         raise MalformedMessage(
             f"{message.source} acknowledges {match_index}, but the leader's log ends at {state.log.last_index}"
         )
-    if message.rejected_prev_index == 0:
-        peer.writing_at_tick = state.ticks
-        state.ignore(message, "stale rejection")
-        return
     peer.active_at_tick = state.ticks
     peer.wants_commit = message.wants_commit
     if message.rejected_prev_index is not None:

@@ -35,7 +35,7 @@ def on_heartbeat(state: State, message: Heartbeat, *, is_of_this_run: bool) -> N
     if message.waives_lease:
         if is_of_this_run and position > state.lease_round:
             state.lease_ticks_left = 0
-    elif message.round:  # a keepalive has no round, and its reply confirms nothing
+    elif message.round:  # the reply to a heartbeat without a round confirms nothing
         state.lease_ticks_left = state.config.election_timeout_ticks_min
         if position > state.lease_round:
             state.lease_round = position

@@ -21,6 +21,7 @@ from replog.types import INDEX_MAX, EntryKind, Index, Membership
 
 LARGE_BATCH_ENTRIES: Final = 256
 """Applying more entries than this takes longer than a round trip."""
+PROBE_BYTES_MAX: Final = 4096
 
 
 def append_own_entry(state: State, kind: EntryKind, membership: Membership | None) -> Index:
@@ -59,7 +60,14 @@ def flush(state: State) -> None:
             elif committed > peer.commit_sent and (announce or peer.wants_commit):
                 send_append(state, peer, 0)
         elif peer.state is PROBE and not peer.paused:
-            send_append(state, peer, min(last, peer.last_wanted))
+            send_probe(state, peer, min(last, peer.last_wanted))
+
+
+def send_probe(state: State, peer: Progress, end: Index) -> None:
+    """Send a probe. It may be rejected or repeated, so it carries only a small backlog."""
+    log, first = state.log, peer.next_index
+    is_large = log.first_index <= first <= end and log.size_bytes(first, end) > PROBE_BYTES_MAX
+    send_append(state, peer, 0 if is_large else end)
 
 
 def window_is_full(state: State, peer: Progress) -> bool:
@@ -220,20 +228,18 @@ def is_active(state: State, peer: Progress) -> bool:
     return state.ticks - peer.active_at_tick < state.config.election_timeout_ticks_min
 
 
-def quorum_is_active(state: State, within_ticks: int | None = None, *, or_writing: bool = False) -> bool:
+def quorum_is_active(state: State, within_ticks: int | None = None, *, or_busy: bool = False) -> bool:
     """Whether a majority of each half, counting this node, was heard from `within_ticks`.
 
-    The default is the minimum election timeout. With `or_writing`, followers that are waiting for
-    their disks count too: they commit nothing for now, but another leader would fare no better.
+    The default is the minimum election timeout. With `or_busy`, busy followers count too:
+    they commit nothing for now, but another leader would fare no better.
     """
     since = state.ticks - (within_ticks or state.config.election_timeout_ticks_min)
     for voters, peers in (
         (state.membership.voters, state.voter_peers),
         (state.membership.voters_outgoing, state.voter_peers_outgoing),
     ):
-        active = sum(
-            1 for peer in peers if peer.active_at_tick > since or (or_writing and peer.writing_at_tick > since)
-        )
+        active = sum(1 for peer in peers if peer.active_at_tick > since or (or_busy and peer.busy_at_tick > since))
         active += state.node_id in voters
         if voters and active < len(voters) // 2 + 1:
             return False

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from replog.cluster_version import VERSION_4, VERSION_6
+from replog.cluster_version import VERSION_4, VERSION_6, VERSION_14
 from replog.replica.admission.admission import Admission
 from replog.replica.admission.announcer import Announcer
 from replog.replica.context import ReplicaContext
@@ -51,6 +51,7 @@ class Peers:
         proposals.address_of = self.admission.routes.address_of
         self.announcer.history = lambda: self.admission.history
         state.trust.verification.takes_part = self._takes_part_in_audits
+        state.snapshots.streams.can_decompress = lambda node: self.announcer.knows_version(node, VERSION_14)
         context.log.begin_term = self.admission.begin_term
 
     def knows_version_4(self, node: NodeId) -> bool:

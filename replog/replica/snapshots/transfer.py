@@ -3,7 +3,11 @@
 The receiver answers each chunk with the next offset that it expects, and the sender resumes there
 after a disconnect. `snapshot_chunks_in_flight` bounds the sender's memory and provides
 backpressure, and `snapshot_bytes_per_second` limits the rate. Chunks are read in a thread, so a
-slow disk delays only the transfer.
+slow disk delays only the transfer. That thread also compresses them while the link is slow.
+
+TCP loses nothing, so silence alone is no reason to send a chunk again. But a receiver may drop one.
+A leader sees that when a later heartbeat is answered first, and any other sender when the receiver
+no longer reports that data is arriving.
 
 The leader sends snapshots on its own initiative. Any node also sends one on request to a diverged
 peer (`replog.replica.audit.quarantine`), for as long as the requests continue.
@@ -21,13 +25,14 @@ from dataclasses import dataclass
 from functools import partial
 from typing import BinaryIO, Final, Literal
 
-from replog.config import KIB, NodeConfig
+from replog.config import KIB, MIB, NodeConfig
 from replog.errors import DiskFull, MalformedMessage, ReplogError, StorageError
 from replog.raft.core import RaftCore
 from replog.raft.messages import InstallSnapshot
 from replog.replica.effects import AfterRead, ReadAndSend
 from replog.replica.messages import Message, SnapshotChunk, SnapshotChunkReply, SnapshotRequest
 from replog.replica.snapshots.backoff import Backoff
+from replog.replica.snapshots.compression import compressed
 from replog.storage.interface import Storage
 from replog.text.loggers import named_logger
 from replog.types import INDEX_MAX, Index, NodeId, SnapshotMeta, Term
@@ -35,7 +40,9 @@ from replog.types import INDEX_MAX, Index, NodeId, SnapshotMeta, Term
 logger = named_logger("replog")
 
 _RESEND_TICKS: Final = 50
-"""The retransmission timeout."""
+"""The shortest time without progress after which chunks are sent again."""
+_FAST_LINK_BYTES_PER_SECOND: Final = 16 * MIB
+"""A faster link carries a chunk in about the time that its compression would take."""
 _GIVE_UP_TICKS: Final = 3_000
 """A transfer is aborted after this long without a reply."""
 _REQUEST_TICKS: Final = 100
@@ -77,11 +84,16 @@ class _Sending:
     is_unreadable: bool = False
     is_reading: bool = False
     """Another thread is using `body`. Its chunks already count as sent."""
+    sent_round: int = 0
+    """The leader's latest heartbeat round when it last sent chunks."""
+    wire_bytes: int = 0
+    waited_ticks: int = 0
+    """The time spent waiting for the receiver. With `wire_bytes` it gives the speed of the link."""
 
     def resend_from(self, offset: int, now_ticks: int) -> None:
         self.next_offset, self.done_sent, self.resent_tick = offset, False, now_ticks
 
-    def read(self, offsets: range, make_chunk: Callable[..., SnapshotChunk]) -> list[Message]:
+    def read(self, offsets: range, make_chunk: Callable[..., SnapshotChunk], *, compresses: bool) -> list[Message]:
         """The chunks at `offsets`; fewer if the file is shorter than it was, or unreadable."""
         chunks: list[Message] = []
         with suppress(OSError):
@@ -91,7 +103,11 @@ class _Sending:
                 if len(data := self.body.read(end - offset)) != end - offset:
                     break
                 is_last = end == self.meta.size_bytes
-                chunks.append(make_chunk(offset=offset, data=data, checksum=zlib.crc32(data), done=is_last))
+                packed = compressed(data) if compresses else b""
+                self.wire_bytes += len(packed or data)
+                chunks.append(
+                    make_chunk(offset=offset, data=data, checksum=zlib.crc32(data), done=is_last, compressed=packed)
+                )
         return chunks
 
 
@@ -119,6 +135,7 @@ class SnapshotStreams:
         """Called when a transfer has failed in a way that a corrupt file here would explain."""
         self.late_from: Callable[[], Index] = int
         """Of this node's state (`replog.replica.audit.rules`)."""
+        self.can_decompress: Callable[[NodeId], bool] = lambda _: False
 
     def keep_behind(self) -> Index:
         """The highest index that may be compacted.
@@ -196,7 +213,8 @@ class SnapshotStreams:
                 self._end(target)
                 self._core.snapshot_failed(target)
                 continue
-            if self.now_ticks - sending.resent_tick >= _RESEND_TICKS:
+            sending.waited_ticks += 1
+            if self._is_dropped(sending):
                 sending.resend_from(sending.acknowledged, self.now_ticks)
             reads += self._fill(sending)
         for target in sorted(self._unreported):
@@ -204,6 +222,20 @@ class SnapshotStreams:
                 self._unreported.remove(target)
                 self._core.snapshot_failed(target)
         return reads
+
+    def _is_dropped(self, sending: _Sending) -> bool:
+        """Whether the unacknowledged chunks must be sent again, by the module's rule."""
+        if self.now_ticks - sending.resent_tick < _RESEND_TICKS:
+            return False
+        rounds = self._core.heartbeat_rounds(sending.install.target)
+        return rounds is None or rounds[1] > sending.sent_round
+
+    def peer_is_receiving(self, peer: NodeId) -> None:
+        """Data is arriving at `peer`. After a later heartbeat's answer, that is not a chunk."""
+        if (sending := self._sending.get(peer)) is not None and not sending.is_reading:
+            rounds = self._core.heartbeat_rounds(peer)
+            if rounds is None or rounds[1] <= sending.sent_round:
+                sending.answered_tick = sending.resent_tick = self.now_ticks
 
     def _may_retry(self, target: NodeId) -> bool:
         return target not in self._refusals or self._refusals[target].is_over(self.now_ticks)
@@ -257,7 +289,14 @@ class SnapshotStreams:
             requested=sending.asked_tick is not None,
             late_from=late_from if late_from <= sending.meta.index else 0,
         )
-        return [ReadAndSend(partial(sending.read, offsets, make_chunk), partial(self._on_read, sending, len(offsets)))]
+        read = partial(sending.read, offsets, make_chunk, compresses=self._should_compress(sending))
+        return [ReadAndSend(read, partial(self._on_read, sending, len(offsets)))]
+
+    def _should_compress(self, sending: _Sending) -> bool:
+        """A link counts as slow until it has proved to be fast."""
+        fast_bytes = _FAST_LINK_BYTES_PER_SECOND * sending.waited_ticks * self._tick_seconds
+        window_bytes = self._config.snapshot_chunks_in_flight * self._config.snapshot_chunk_bytes
+        return sending.wire_bytes <= window_bytes + fast_bytes and self.can_decompress(sending.install.target)
 
     def _on_read(self, sending: _Sending, count: int, chunks: Sequence[Message]) -> AfterRead:
         sending.is_reading, sending.resent_tick = False, self.now_ticks
@@ -268,6 +307,8 @@ class SnapshotStreams:
             sending.is_unreadable = True
             self.on_suspect()
         self.chunks_sent += len(chunks)
+        if (rounds := self._core.heartbeat_rounds(sending.install.target)) is not None:
+            sending.sent_round = rounds[0]
         return chunks, self._fill(sending)
 
     def _allowed(self, size_bytes: int) -> bool:

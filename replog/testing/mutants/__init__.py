@@ -1,7 +1,7 @@
 """Mutants: bugs that are planted to test the properties. Each breaks one rule, and must be found.
 
-`core`, `failover`, `replica`, `appends`, `log` and `repair` list them. `planting` injects one,
-`kills` defines the runs that detect it, and `detection` checks that they still do.
+`core`, `failover`, `replica`, `appends`, `pulses`, `log` and `repair` list them. `planting` injects
+one, `kills` defines the runs that detect it, and `detection` checks that they still do.
 """
 
 from __future__ import annotations
@@ -15,10 +15,23 @@ from replog.testing.mutants.detection import detect
 from replog.testing.mutants.failover import FAILOVER, SETTINGS
 from replog.testing.mutants.log import LOG
 from replog.testing.mutants.planting import CannotPlant, Edit, Mutant, edited, planted
+from replog.testing.mutants.pulses import PULSES
 from replog.testing.mutants.repair import REPAIR
 from replog.testing.mutants.replica import OWNER, READS, SESSIONS, VERSIONS
 
-ALL: tuple[Mutant, ...] = (*CORE, *FAILOVER, *SESSIONS, *READS, *VERSIONS, *SETTINGS, *OWNER, *APPENDS, *LOG, *REPAIR)
+ALL: tuple[Mutant, ...] = (
+    *CORE,
+    *FAILOVER,
+    *SESSIONS,
+    *READS,
+    *VERSIONS,
+    *SETTINGS,
+    *OWNER,
+    *APPENDS,
+    *PULSES,
+    *LOG,
+    *REPAIR,
+)
 
 __all__ = ["ALL", "CannotPlant", "Edit", "Mutant", "detect", "edited", "planted"]
 

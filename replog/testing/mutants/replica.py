@@ -7,13 +7,11 @@ from functools import wraps
 
 from replog.client.sessions import ClientSession
 from replog.node.driver.owner import Owner
-from replog.replica.admission.admission import Admission
 from replog.replica.admission.announcer import Announcer
 from replog.replica.application.hooks import _Writer
 from replog.replica.clock import Clock
 from replog.replica.proposals import Proposals
 from replog.replica.read_floor import ReadFloor
-from replog.replica.replica import Replica
 from replog.replica.sessions.format import SessionChange, SessionOperation
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, Sessions
 from replog.replica.snapshots.policy import Snapshots
@@ -87,20 +85,6 @@ def replaced_leader_leads_again(simulator: Simulator, old: SimulatedNode) -> Non
     new.transfer_leadership(old.node)
     simulator.seconds(0.2)
     assert simulator.leader is old
-
-
-@idle_cluster()
-def replaced_leader_returns_during_a_slow_sync(simulator: Simulator, old: SimulatedNode) -> None:
-    """The first messages that the old leader gets from the new one are keepalives."""
-    new = _replace_leader(simulator, old)
-    new.sync_us_max = 1000 * SECOND
-    assert new.replica is not None
-    new.replica.admission.has_notes = True  # this makes the write a barrier
-    new.propose_group([b"3 put k c"])
-    simulator.seconds(0.02)
-    simulator.reconnect()
-    simulator.seconds(0.1)
-    assert new.busy
 
 
 @idle_cluster()
@@ -279,15 +263,5 @@ OWNER: tuple[Mutant, ...] = (
             ),
         ),
         kills=(Seed(profile="failing-disks", seed=1, breaks=("S7", "S8")),),
-    ),
-    Mutant(
-        name="keepalive commits beyond what matched",
-        breaks="heartbeats during a slow sync carry the leader's commit index to any follower",
-        edits=(
-            edit(Replica.keepalive, "min(peer.match_index, status.committed_index)", "status.committed_index"),
-            # The old leader would ignore them until it has the new one's claim.
-            edit(Admission._understands, "return ", "return False and "),
-        ),
-        kills=(Scenario(replaced_leader_returns_during_a_slow_sync, ("S5",)),),
     ),
 )

@@ -1,7 +1,7 @@
 """The safety properties S1 to S19, which are checked at every step of a simulated run.
 
 ``docs/internals/verification.md`` cites the source of each, mostly the Raft paper or thesis.
-The liveness properties L1 to L3 are in `replog.testing.simulator.liveness`.
+The liveness properties L1 to L4 are in `replog.testing.simulator.liveness`.
 """
 
 from __future__ import annotations
@@ -262,7 +262,7 @@ class Monitor:
         if kind in _WITHOUT_PROMISE:
             return
         state = record.durable_state
-        if state.term < message.term and not self._echoes_term(message):
+        if state.term < message.term:
             self._broken(
                 "S8", f"{record.node} sends {kind.__name__} of term {message.term}, its disk knows term {state.term}"
             )
@@ -276,14 +276,6 @@ class Monitor:
             vote = record.node if kind is VoteRequest else message.target
             if state.term == message.term and state.vote != vote:
                 self._broken("S8", f"{record.node} votes for {vote} in term {state.term}, its disk has {state.vote}")
-
-    def _echoes_term(self, message: Message) -> bool:
-        """Whether `message` says nothing but a term that its receiver has on its own disk.
-
-        That is how a voter keeps its candidate waiting while it writes that term.
-        """
-        is_empty = isinstance(message, AppendEntriesReply) and message.rejected_prev_index == message.last_index == 0
-        return is_empty and self.ledger.records[message.target].durable_state.term >= message.term
 
     def _durable_locally(self, record: NodeRecord, replica: Replica) -> None:
         """S8: a node neither applies an entry nor counts it as persisted before its disk has it."""

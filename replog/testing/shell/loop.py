@@ -17,7 +17,7 @@ import threading
 from collections import Counter, deque
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Executor
-from contextvars import Context
+from contextvars import Context, copy_context
 from heapq import heapify, heappop, heappush
 from random import Random
 from typing import Any, Final, NoReturn, TypeVar, TypeVarTuple
@@ -310,6 +310,19 @@ class VirtualLoop(asyncio.BaseEventLoop):
             raise RuntimeError("only code running on a host can block it")
         self._now += seconds  # so the rest of this callback sees the time that has gone by
         self._blocking = host
+
+    def _repeat_in_thread(self, seconds: float, step: Callable[[], None], is_over: Callable[[], bool]) -> None:
+        """Call `step` periodically, as a thread of the current host would: also during `block`."""
+        host, inside, outside = HOST.get(), copy_context(), Context()
+
+        def run() -> None:
+            if is_over() or (host is not None and host.crashed):
+                return
+            if host is None or not host.paused:
+                inside.run(step)
+            self.call_later(seconds, run, context=outside)
+
+        self.call_later(seconds, run, context=outside)
 
     def _rewind(self) -> None:
         """The callback is over. For all other hosts it is still the time at which it began."""

@@ -32,7 +32,7 @@ from replog.raft.rules.read_index import lease_is_valid
 from replog.replica.application import Application
 from replog.replica.effects import Append, AwaitAppends, Effect, Observe, Persist, RestoreState, TakeSnapshot
 from replog.replica.inputs import Inputs
-from replog.replica.messages import Message
+from replog.replica.messages import Message, Pulse
 from replog.replica.replica import Replica, ReplicaConfig
 from replog.storage.data_directory import allows_turns_during_appends
 from replog.storage.interface import Storage, Write
@@ -272,6 +272,7 @@ class SimulatedNode:
         assert process._endpoints is not None
         transport = process._endpoints.transport
         self._send, vars(transport)["send"] = transport.send, self._observed_send
+        self._send_pulse, vars(transport)["send_pulse"] = transport.send_pulse, self._filtered_pulse
         vars(transport._inbound)["report_malformed"] = self._malformed
         # The simulated clients retry instead, because they also duplicate and delay their requests.
         owner.propose_again = lambda waiters, _, error: fail(waiters, error)
@@ -394,6 +395,11 @@ class SimulatedNode:
                 self.world.properties.on_send(self.record, message)
                 self.world.sent(message)
         self._send([*filter(self.world.messages.passes, messages)])
+
+    def _filtered_pulse(self, pulse: Pulse, target: NodeId | None) -> None:
+        for node in self.world.nodes if target is None else [target]:
+            if self.world.messages.isolated.isdisjoint((self.node, node)):
+                self._send_pulse(pulse, node)
 
     def _malformed(self, where: str, _: object, error: Exception) -> None:
         """All peers are correct, so rejecting a message is a bug."""

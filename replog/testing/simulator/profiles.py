@@ -112,7 +112,16 @@ _DISK: Final = ("slow_disks", "sync_failures", "full_disks", "bit_flips")
 _ADMINISTRATION: Final = ("transfers", "changes", "replacements", "snapshots", "slow_applies")
 _FAULTS: Final = (*_NETWORK, *_PROCESS, *_DISK, *_ADMINISTRATION)
 _SLOWNESS: Final = ("link_bytes_per_second", "large_commands", "slow_calls")
-_SHOWN: Final = (*_FAULTS, "corruption", "fatal_corruption", "upgrades", "resets", "retimings", "connection_faults", *_SLOWNESS)
+_SHOWN: Final = (
+    *_FAULTS,
+    "corruption",
+    "fatal_corruption",
+    "upgrades",
+    "resets",
+    "retimings",
+    "connection_faults",
+    *_SLOWNESS,
+)
 _CALM: Final = asdict(FaultProfile())
 PROFILES: Final[dict[str, tuple[str, ...]]] = {
     "swarm": _FAULTS,

@@ -141,7 +141,7 @@ class Simulator:
         self.on_trace: Callable[[str], None] | None = None
         self.faults_active = True
         self.keeps_leader = False
-        """L4 applies: the cluster has a leader and nothing fails, so no node may change its role."""
+        """L4 applies: there is a leader and nothing fails, so no node may change its role."""
         with self.clock.entered(self.clock.loop):
             self.cluster = SimulatedCluster(
                 self,

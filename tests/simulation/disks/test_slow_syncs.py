@@ -10,8 +10,7 @@ import pytest
 from replog import OutcomeUnknown
 from replog.node.driver.disk_monitor import DiskMonitor
 from replog.node.driver.persist_thread import Persister
-from replog.raft.rules.election import wait_for_slow_voter
-from replog.replica.replica import Replica
+from replog.raft.rules.busy import on_peer_busy, wait_for_slow_voter
 from replog.testing.disks.memory_files import DirectorySynced, Synced
 from replog.testing.mutants import Mutant, planted
 from replog.testing.mutants.planting import edit
@@ -173,6 +172,7 @@ async def the_leaders_disk_hangs(others_seconds=0.0, patience=1.1):
         syncs.set(HUNG_SECONDS, leader)
         async with asyncio.timeout(patience):
             await cluster.nodes[leader].propose(b"key=after")
+        assert [node.status().role for node in cluster.nodes.values()].count("leader") == 1
         assert set(cluster.leaders()) - {leader}
 
 
@@ -193,6 +193,15 @@ async def test_a_leader_hands_over_if_it_hangs_in_a_write_without_entries():
         assert set(cluster.leaders()) - {leader}
 
 
+@virtual
+async def test_a_leader_that_hangs_in_an_inline_sync_is_replaced_after_an_election_timeout():
+    async with running(sync_mode="inline") as (cluster, syncs):
+        leader, *_ = await whole(cluster)
+        syncs.set(HUNG_SECONDS, leader)
+        cluster.nodes[leader].submit(b"key=value").cancel()
+        await until(lambda: set(cluster.leaders()) - {leader}, "another node leads", seconds=2)
+
+
 @pytest.mark.parametrize("fast", [0, 1])
 @virtual
 async def test_leadership_goes_to_the_only_fast_disk(fast):
@@ -209,7 +218,7 @@ async def test_leadership_goes_to_the_only_fast_disk(fast):
     [
         ((DiskMonitor._has_stalled, "bool(self._faster_voters(elapsed))", "True"), all_disks_become_slow),
         ((DiskMonitor._has_stalled, "bool(self._faster_voters(elapsed))", "False"), the_leaders_disk_hangs),
-        ((Replica.keepalive, "waiting is None", "True"), followers_become_slow),
+        ((on_peer_busy, "node in state.peers", "False"), followers_become_slow),
         ((wait_for_slow_voter, "state.election_elapsed = 0", "pass"), slow_disks_elect),
         ((wait_for_slow_voter, "if granted and", "if False and"), fast_disks_need_a_slow_vote),
     ],

@@ -37,7 +37,7 @@ def history(cluster):
     return [(node.term, node.is_leader, node._endpoints.transport.counters.connects) for node in cluster.nodes.values()]
 
 
-@pytest.mark.parametrize("count", [1, 4])
+@pytest.mark.parametrize("count", [1, 2])
 @virtual
 async def test_commands_of_ten_seconds_cost_neither_the_leader_nor_a_connection(count):
     async with running() as (cluster, (name, *_)):

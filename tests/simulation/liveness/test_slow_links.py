@@ -1,4 +1,4 @@
-"""Commands and snapshots cross a slow link once, and cause no election. Settings are the defaults."""
+"""Commands and snapshots cross a slow link once, and cause no election."""
 
 import asyncio
 from contextlib import asynccontextmanager
@@ -114,3 +114,5 @@ async def test_a_leader_that_is_lost_in_the_middle_of_a_message_is_replaced(faul
         await asyncio.sleep(2.5)
         assert cluster.leaders() not in ([], [name])
         assert name not in cluster.leaders()
+        shape(cluster, {"bytes_per_second": None, "cut": False})
+        await asyncio.sleep(5)

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
+from queue import SimpleQueue
 
 import pytest
 
@@ -32,6 +33,10 @@ class Sent:
 
     def __init__(self) -> None:
         self.messages: list[Message] = []
+        self.pulses = SimpleQueue()
+
+    def send_pulse(self, pulse, target) -> None:
+        self.pulses.put(pulse)
 
     def send(self, messages: Sequence[Message]) -> None:
         self.messages += messages
@@ -247,7 +252,7 @@ def hold(monkeypatch, storage, method):
     return entered, gate
 
 
-async def test_a_leader_sends_heartbeats_during_a_slow_compaction(monkeypatch) -> None:
+async def test_a_leader_sends_pulses_during_a_slow_compaction(monkeypatch) -> None:
     leader = LocalCluster().elect()
     entered, gate = hold(monkeypatch, leader.storage, "compact")
 
@@ -256,11 +261,28 @@ async def test_a_leader_sends_heartbeats_during_a_slow_compaction(monkeypatch) -
         owner.inbox.wake()
         await asyncio.to_thread(entered.wait, 60)
         owner.on_tick(1)
-        beats = {each.target for each in sent.messages if isinstance(each, Heartbeat)}
+        owner.pulses.start(sent)
+        pulse = await asyncio.to_thread(sent.pulses.get, timeout=60)
         gate.set()
 
         assert await taken == leader.storage.newest_snapshot()
-        assert beats == {"n2", "n3"}
+        assert (pulse.leader, pulse.is_busy) == ("n1", True)
+
+
+async def test_a_leader_gives_up_if_its_loop_is_blocked_during_a_hung_write(monkeypatch) -> None:
+    leader = LocalCluster().elect()
+    entered, gate = hold(monkeypatch, leader.storage, "persist")
+
+    async with running(leader, "thread") as (owner, sent, _):
+        owner.inbox.add(b"a").cancel()
+        await asyncio.to_thread(entered.wait, 60)
+        owner.on_tick(1)
+        owner.persister._clock = lambda: time.monotonic() + 5
+        owner.pulses.start(sent)
+        pulse = sent.pulses.get(timeout=60)
+        gate.set()
+
+        assert (pulse.leader, pulse.is_busy) == ("", True)
 
 
 async def test_a_chunk_is_stored_off_the_loop_before_it_is_answered(monkeypatch) -> None:

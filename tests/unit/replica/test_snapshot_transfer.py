@@ -28,7 +28,8 @@ def throttled(limit: int, *, leads: bool = True, window: int = 1000) -> tuple[Sn
     storage = MemoryStorage.open(MemoryDisk(), ClusterConfig(initial_members={"n1": "h:1"}), config)
     membership = Membership(voters=("n1",))
     meta = storage.write_snapshot(SnapshotMeta(index=5, term=1, membership=membership), BytesSnapshot(bytes(64_000)))
-    return SnapshotStreams(config, SimpleNamespace(is_leader=leads, term=1), storage, tick_seconds=0.02), meta
+    core = SimpleNamespace(is_leader=leads, term=1, heartbeat_rounds=lambda _: None)
+    return SnapshotStreams(config, core, storage, tick_seconds=0.02), meta
 
 
 def sent(reads):
