@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from replog.cluster_version import VERSION_4, VERSION_5, VERSION_10
+from replog.cluster_version import VERSION_4, VERSION_5, VERSION_10, VERSION_14
 from replog.errors import SnapshotCorrupt, WrongClass
 from replog.objects.calls import CallDecoder, ObjectMethod, methods_of
 from replog.objects.code_search import SpecialMethods, may_vary
@@ -35,7 +35,13 @@ REPEATED_CALLS: Final = 10
 """This many of the checked calls are also rerun, to detect nondeterminism."""
 COMPARED_EVERY: Final = 16
 """The shadow copy is compared with the object once in this many catch-ups."""
+SLOW_SECONDS: Final = 0.5
+"""A command that takes this long is not run again to check it.
 
+Nodes may disagree on that. For a deterministic command, the state is the same either way.
+"""
+
+_COPIED_VALUES_PER_SECOND: Final = 500_000
 _ADVANCE: Final = "advance"
 _SLOW_ROLLBACK_SECONDS: Final = 0.01
 _READ_BUDGET: Final = 1_000
@@ -126,8 +132,8 @@ class Hosted:
         """A pass over a large state is affordable for a command that is likely to fail."""
         return count == 1 and self._by.cluster_version >= VERSION_10 and method.name in self._suspects
 
-    def check_call(self, method: ObjectMethod, payload: bytes, count: int) -> None:
-        """Check and record the `count`th call of `method`, which has just run.
+    def check_call(self, method: ObjectMethod, payload: bytes, count: int, seconds: float = 0.0) -> None:
+        """Check and record the `count`th call of `method`, which has just run for `seconds`.
 
         Raises `TypeError` if the call violated a rule; it is then rolled back.
         """
@@ -136,9 +142,24 @@ class Hosted:
         if self._by.cluster_version < VERSION_5 or not has_more_values(vars(self.instance), SMALL // count):
             self._check_state(payload)
         if self.shadow is not None:
-            if count <= REPEATED_CALLS:
+            if count <= REPEATED_CALLS and not self._is_slow(seconds):
                 self._check_repeatable(self.shadow, method, payload, count)
             self._note_for(self.shadow, method.name)(payload)
+            self.skip_replay(seconds)
+
+    def _is_slow(self, seconds: float) -> bool:
+        return seconds >= SLOW_SECONDS and self._by.cluster_version >= VERSION_14
+
+    def _is_copy_faster(self, seconds: float) -> bool:
+        """Whether to copy the state instead of repeating commands that took `seconds`."""
+        values_max = int(seconds * _COPIED_VALUES_PER_SECOND)
+        return self._is_slow(seconds) and not has_more_values(vars(self.instance), values_max)
+
+    def skip_replay(self, seconds: float) -> None:
+        """The latest commands took `seconds`. Renew the shadow copy if that beats their replay."""
+        if self.shadow is not None and self.shadow.steps and self._is_copy_faster(seconds):
+            with suppress(Exception):  # a state that cannot be copied can still be replayed
+                self.shadow.reset(Copier().attributes(self.instance))
 
     def _check_state(self, payload: bytes) -> None:
         """Raise `TypeError` if the last command made the state stop round-tripping a snapshot."""
@@ -323,8 +344,13 @@ class Hosted:
             self._differed.add(message)
             logger.error("%s", message)
 
-    def undo(self, method: ObjectMethod | None, payload: bytes, error: BaseException, time: int = 0) -> None:
-        """Roll back the call `payload`, which raised; without a `method`, `advance(time)`."""
+    def undo(
+        self, method: ObjectMethod | None, payload: bytes, error: BaseException, time: int = 0, seconds: float = 0.0
+    ) -> None:
+        """Roll back the call `payload`, which raised; without a `method`, `advance(time)`.
+
+        The call has taken at most `seconds`.
+        """
         if self.shadow is None or (method is not None and not method.undo):
             return
         try:
@@ -335,6 +361,8 @@ class Hosted:
                 pass  # the previous state is unknown
             elif method is None:
                 self._roll_back(self.shadow, lambda each: each.advance(time), self.shadow.undo)
+            elif not self.shadow.may_differ and self._is_copy_faster(seconds):
+                self.shadow.undo()  # a dry run would take as long as the call
             elif obstacle := self._obstacle(self.shadow, method, payload, error):
                 began, cpu_began = perf_counter(), thread_time()
                 self._roll_back(self.shadow, partial(self._run, payload=payload), self.shadow.undo)

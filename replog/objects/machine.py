@@ -47,7 +47,7 @@ from replog.objects.evolution.versions import (
     targets_of,
 )
 from replog.objects.exceptions import with_details, without_details
-from replog.objects.hosted import ADVICE, CHECKED_CALLS, Hosted, NotRepeatable, Runner
+from replog.objects.hosted import ADVICE, CHECKED_CALLS, SLOW_SECONDS, Hosted, NotRepeatable, Runner
 from replog.objects.moments import NEEDS_CLOCK, LoggedClock, NoClock, current
 from replog.objects.position import Position
 from replog.objects.recipes.barriers import BARRIERS_NAME, Barriers
@@ -125,6 +125,8 @@ class ObjectMachine(VersionedStateMachine):
         self.__digests = Digests(self.code)
         self.__skipped = self.__holds_view = False
         self._steps_bytes = 0
+        self.__call_began = 0.0
+        """When the current command began, or earlier: the hot path times only whole batches."""
         self._time: Time = 0
         self.__position = Position(self.__target_of)
         if announced:
@@ -165,7 +167,7 @@ class ObjectMachine(VersionedStateMachine):
         """Raises only `ApplicationOutdated` and `LocalFailure`; other errors become results."""
         results: list[bytes | CommandError] = []
         self.__position.begin_batch(first_index, time, payloads, results)
-        began = self._step_clock()
+        began = self.__call_began = self._step_clock()
         self.thread, outer, current.source = get_ident(), current.source, self.__position.draws
         try:
             self._apply(payloads, results)
@@ -174,8 +176,12 @@ class ObjectMachine(VersionedStateMachine):
             raise
         finally:
             self.thread, current.source = 0, outer
+        seconds = self._step_clock() - began
+        if seconds >= SLOW_SECONDS:
+            for each in self.own_hosted:
+                each.skip_replay(seconds)
         # Slow commands count as large ones, or replaying them all at once would block the node.
-        as_bytes = int((self._step_clock() - began) / _STEPS_SECONDS_MAX * _STEPS_BYTES_MAX)
+        as_bytes = int(seconds / _STEPS_SECONDS_MAX * _STEPS_BYTES_MAX)
         self._applied(max(as_bytes, sum(map(len, payloads)) + _STEP_BYTES * len(payloads)))
         return results
 
@@ -221,7 +227,8 @@ class ObjectMachine(VersionedStateMachine):
             return self._apply_foreign(payload, is_decoded=call is not None, exact=exact)
         hosted, method = self._methods[type(call)]
         if self._checked.get(method.name) != _REFUSED:  # otherwise the state is restored, or was not touched
-            hosted.undo(method, payload, error)
+            hosted.undo(method, payload, error, seconds=self._step_clock() - self.__call_began)
+            self.__call_began = self._step_clock()
         if isinstance(error, NoClock):
             return Declined(UPGRADE_PENDING, without_details(NEEDS_CLOCK))
         if is_of_result(error):
@@ -465,6 +472,7 @@ class ObjectMachine(VersionedStateMachine):
 
     def _replog_run_checked(self, hosted: Hosted, method: ObjectMethod, *arguments: Any) -> Any:
         hosted.prepare_check(method, self._checked.get(method.name, 0) + 1)
+        self.__call_began = self._step_clock()
         return method.run(*arguments)
 
     def _check_call(self, hosted: Hosted, method: ObjectMethod, payload: bytes) -> None:
@@ -474,7 +482,7 @@ class ObjectMachine(VersionedStateMachine):
             for call_type in self._runners.keys() & method.call_types:
                 self._runners[call_type] = hosted.runner(method, call_type)
         try:
-            hosted.check_call(method, payload, count)
+            hosted.check_call(method, payload, count, self._step_clock() - self.__call_began)
         except NotRepeatable as error:
             if self.cluster_version >= VERSION_10:
                 self._checked[method.name] = _REFUSED

@@ -1,0 +1,63 @@
+"""A slow command runs once: neither the checks nor the shadow copy repeat it."""
+
+import time
+
+import pytest
+
+import replog
+from tests.unit.objects.samples import apply
+from tests.unit.objects.test_rejections import hosted
+
+RUNS = []
+"""The duration of each run. Their sum is the machine's clock."""
+
+
+class Ledger(replog.Replicated):
+    def __init__(self) -> None:
+        self.rows: list[int] = []
+
+    @replog.command
+    def close(self, seconds: float, fails: bool = False) -> None:
+        RUNS.append(seconds)
+        self.rows.append(len(self.rows))
+        if fails:
+            raise ValueError
+
+    @replog.command
+    def close_timed(self, seconds: float) -> None:
+        RUNS.append(seconds + 0 * time.monotonic())
+        self.rows.append(len(self.rows))
+
+
+@pytest.fixture
+def ledger():
+    RUNS.clear()
+    instance, machine = hosted(Ledger())
+    machine._step_clock = lambda: sum(RUNS)
+    return instance, machine
+
+
+@pytest.mark.parametrize("name", ["close", "close_timed"])
+def test_a_slow_command_runs_once_and_survives_a_later_rollback(ledger, name):
+    instance, machine = ledger
+    for _ in range(120):
+        apply(machine, getattr(instance, name), 3.0)
+    assert apply(machine, instance.close, 3.0, True).kind == "ValueError"
+
+    assert len(RUNS) == 121
+    assert instance.rows == list(range(120))
+
+
+def test_a_slow_failure_gets_no_dry_run(ledger):
+    instance, machine = ledger
+    machine.hosted["Ledger"]._dry_run = None
+
+    apply(machine, instance.close, 3.0, True)
+
+    assert instance.rows == []
+
+
+def test_a_quick_command_is_still_checked(ledger):
+    instance, machine = ledger
+    apply(machine, instance.close, 0.001)
+    assert len(RUNS) == 3
