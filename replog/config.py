@@ -143,7 +143,7 @@ class ClusterConfig:
     checksum_type: str = "crc32"
     """Checksum of log entries: `crc32` (IEEE) or `crc64` (GO-ISO)."""
     entry_bytes_max: int = 8 * MIB
-    """Maximum size of one command, in bytes. Large commands delay heartbeats.
+    """Maximum size of one command, in bytes. Later requests wait behind a large command.
 
     At most 64 MiB, or 32 KiB with the `uint16` length encoding.
     """

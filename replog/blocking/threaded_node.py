@@ -28,8 +28,8 @@ class ThreadedNode(NodeInThread, ObjectAccess):
         async with replog.ThreadedNode(cluster, config, flags) as node:
             await node.call(flags.put, "dark", True)
 
-    A handler that blocks the loop for seconds would cost a plain `Node` its leadership and delay
-    its other clients. `ThreadedNode` avoids both, at slightly higher latency per call.
+    A handler that blocks the loop for seconds would delay all other clients of a plain `Node`.
+    `ThreadedNode` avoids that, at slightly higher latency per call.
 
     Methods, arguments and errors are those of `replog.Node`, except that these must be awaited:
     `status`, `leader_hint`, `other_addresses`, `cluster_time`, `staleness_seconds` and
