@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest
 
@@ -117,7 +118,12 @@ async def followers_become_slow():
         leader, *followers = await whole(cluster)
         term = term_of(cluster)
         syncs.set(1.2, *followers)
-        await write_for(30, cluster.nodes[leader].propose)
+        await write_for(15, cluster.nodes[leader].propose)
+        # With a replaced `persist`, every write is a barrier, which delays heartbeat replies.
+        for name in followers:
+            storage = cluster.nodes[name]._group.owner.replica.storage
+            storage.persist = partial(storage.persist)
+        await write_for(15, cluster.nodes[leader].propose)
         assert term_of(cluster) == term
 
 
