@@ -17,6 +17,7 @@ from replog.cluster_version import VERSION_9
 from replog.config import MIB
 from replog.deprecated import attributes
 from replog.object_names import are_alike
+from replog.query_deadline import A_QUERY
 from replog.raft.quorum import failures_tolerated
 from replog.security.description import WARNING_DAYS, remaining
 
@@ -167,6 +168,20 @@ def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:
     )
 
 
+def has_stuck_query(statuses: Iterable[Status | str]) -> bool:
+    """Whether a query keeps a node from responding, or from applying commands."""
+    by_node = {status["node_id"]: status for status in statuses if isinstance(status, dict)}
+    repairs = (each for status in by_node.values() for each in status.get("repairs", ()))
+    calls = [each["text"] for each in repairs if each["kind"] == "slow_call"]
+    return any(each.startswith(A_QUERY) for each in (*calls, *_busy_nodes(by_node).values()))
+
+
+def _busy_nodes(by_node: _ByNode) -> dict[str, str]:
+    """What the nodes that have not responded are busy with, according to their peers."""
+    reports = (each for status in by_node.values() for each in status.get("busy_peers", {}).items())
+    return {node: activity for node, activity in sorted(reports) if node not in by_node}
+
+
 def _failures_tolerated(leader: Status) -> int:
     up = [leader["node_id"], *(peer["node"] for peer in leader["peers"] if peer["recently_active"])]
     return failures_tolerated(up, leader["membership"]["voters"], leader["membership"]["voters_outgoing"])
@@ -237,8 +252,9 @@ def _leaderless_seconds(by_node: _ByNode) -> float:
 
 
 def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_node: _ByNode) -> list[str]:
-    notes: list[str] = []
-    if witness is not None and witness["role"] != "leader":
+    busy = _busy_nodes(by_node)
+    notes = [f"{node}: too busy to answer: {activity or 'see its log'}" for node, activity in busy.items()]
+    if witness is not None and witness["role"] != "leader" and witness["leader"] not in busy:
         notes.append(
             f"{witness['node_id']} reports {witness['leader']} as leader, which is unreachable at its member address: "
             "list every node in --endpoints to see them all"
@@ -299,7 +315,7 @@ def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_n
                 "happen, check that no second process has this id, and that the directory is from this cluster; "
                 f"without auto_readmit, run `replog member readmit {row.node}`"
             )
-        if not row.answers:
+        if not row.answers and row.node not in busy:
             since = f" for {duration(row.silent_seconds)}" if row.silent_seconds is not None else ""
             notes.append(f"{row.node} at {row.address}: no answer{since}: {_cause(row.why_silent, row.address)}")
     notes += _copy_notes(rows)

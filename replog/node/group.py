@@ -59,6 +59,7 @@ from replog.node.scrubber import Scrubber
 from replog.node.status import machine_name
 from replog.node.welcome import cluster_view
 from replog.object_names import no_object
+from replog.query_deadline import run_query
 from replog.raft.events import LeaderChanged, MembershipChanged
 from replog.replica.application import Application
 from replog.replica.application.failures import Failures, guarded
@@ -622,10 +623,12 @@ class Group:
             lambda inputs, waiter: (inputs.lease_reads if by_lease else inputs.reads).append(waiter)
         )
 
-    async def query_anywhere(self, request: bytes) -> bytes:
+    async def query_anywhere(self, request: bytes, timeout: float | None = None) -> bytes:
         """Run a linearizable query while this node's code may not be in force."""
-        response = await self.forwarded_reads.read_or_confirm(lambda peer: peer.query(request), self.confirm_state)
-        answer = start_answers(self.state_machine, [request])[0] if response is None else response
+        response = await self.forwarded_reads.read_or_confirm(
+            lambda peer: peer.query(request, timeout=timeout), self.confirm_state
+        )
+        answer = run_query(timeout, start_answers, self.state_machine, [request])[0] if response is None else response
         if isinstance(answer, Exception):
             raise answer
         assert self.queries is not None

@@ -6,8 +6,10 @@ import asyncio
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Final
 
+from replog.client.futures import ignore_error
 from replog.config import ClusterConfig, NodeConfig
 from replog.net.certificates import Certificates
 from replog.net.grpc import GrpcMethods
@@ -103,6 +105,8 @@ class Host:
         if self._clock is time.monotonic:  # a thread has no place in virtual time
             machine = owner.replica.application.state_machine
             self._watchdog = Watchdog(self._config.node_id, lambda: owner.replica.applied_index, machine)
+            self._watchdog.on_interrupt = partial(owner.replica.application.failures.record, "query")
+            self._watchdog.on_stuck_query = partial(_hand_over, owner)
             self._watchdog.start()
 
     @property
@@ -127,3 +131,13 @@ class Host:
 
     async def stop_workers(self) -> None:
         await asyncio.to_thread(self.workers.shutdown)
+
+
+def _hand_over(owner: Owner) -> None:
+    """Transfer leadership, if this node has it and another can take it."""
+    core = owner.replica.core
+    if core.is_leader and not owner.has_ended:
+        outcome: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        outcome.add_done_callback(ignore_error)
+        owner.inbox.inputs.requests.append((lambda: core.transfer_leadership(None), outcome))
+        owner.inbox.wake()

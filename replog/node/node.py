@@ -44,6 +44,7 @@ from replog.node.services.interfaces import MoreServices
 from replog.node.services.membership_plans import MembershipPlan
 from replog.node.status import NodeStatus, describe, not_ready_reason
 from replog.object_access import ObjectAccess
+from replog.query_deadline import run_query
 from replog.raft.rules.membership import MembershipChange
 from replog.replica.application.queries import answers_of
 from replog.replica.effects import Result
@@ -403,7 +404,7 @@ class Node(ObjectAccess):
             check_seconds("max_age", max_age)
         if consistency == "linearizable":
             if timeout is not None:
-                return await within(timeout, self.query(request), reads=True)
+                return await within(timeout, first_query(self._group, request, timeout), reads=True)
             queries = self._group.queries
             joined = queries.join(request) if queries is not None else None
             return await (joined if joined is not None else first_query(self._group, request))
@@ -488,7 +489,7 @@ class Node(ObjectAccess):
         )
         if (found := await within(timeout, forwarded, reads=True)) is not None:
             return found
-        answer = answers_of(self._group.state_machine, [request])[0]
+        answer = run_query(timeout, answers_of, self._group.state_machine, [request])[0]
         if isinstance(answer, Exception):
             raise answer
         return answer, self.applied_index

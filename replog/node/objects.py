@@ -21,6 +21,7 @@ from replog.objects.machine import ObjectMachine, Objects
 from replog.objects.recipes.queue import Queue
 from replog.objects.recipes.wakeups import WaitKey, key_of
 from replog.objects.replicated import Replicated
+from replog.query_deadline import run_query
 from replog.replica.application.queries import as_exception
 from replog.replica.audit.trust import Use
 from replog.statemachine import StateMachine
@@ -36,6 +37,8 @@ _STEP_SECONDS_MAX: Final = 0.002
 """The longest time that re-evaluation may block the loop."""
 _PAUSE_SHARE: Final = 3.0
 """After re-evaluating, pause for this multiple of the time it took."""
+_CONDITION_SECONDS_MAX: Final = 15.0
+"""The deadline for one evaluation of a waiter's query."""
 OFFER_SECONDS: Final = 0.1
 """The time that woken workers have to take a job before it is offered to others."""
 
@@ -231,7 +234,7 @@ class NodeObjects:
         if query is None or future.done():
             return
         try:
-            found = query()
+            found = run_query(_CONDITION_SECONDS_MAX, query)
             if found:
                 future.set_result(found)
         except BaseException as error:  # noqa: BLE001 - it is passed to the waiter

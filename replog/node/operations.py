@@ -16,6 +16,7 @@ from replog.node.joining.joiner import Joiner
 from replog.node.promotions import check_new_voters
 from replog.node.services.membership_plans import check_change
 from replog.node.staleness import bound_age
+from replog.query_deadline import run_query
 from replog.raft.rules.membership import MembershipChange, RemoveNode
 from replog.replica.application.queries import start_answers
 from replog.replica.clock import grace_ms
@@ -146,16 +147,16 @@ def _moves(changes: Sequence[MembershipChange], membership: Membership, node: No
     )
 
 
-async def first_query(group: Group, request: bytes) -> bytes:
+async def first_query(group: Group, request: bytes, timeout: float | None = None) -> bytes:
     """Start a batch of linearizable queries. Others can join it until the owner's next turn."""
     core = group.running().replica.core
     assert group.queries is not None
     if group.forwarded_reads.are_needed():
-        return await group.query_anywhere(request)
+        return await group.query_anywhere(request, timeout)
     if core.leader is None:
         await group.until_leader_known()
     group.writable().gate.admit(is_embedded=True)
-    return await group.queries.ask(request)
+    return await (group.queries.ask(request) if timeout is None else group.queries.ask_within(timeout, request))
 
 
 async def query(
@@ -173,7 +174,7 @@ async def query(
         if not forwarded.are_needed():
             await group.read_barrier(timeout=timeout, by_lease=True)
         if forwarded.are_needed():
-            return await within(timeout, group.query_anywhere(request), reads=True)
+            return await within(timeout, group.query_anywhere(request, timeout), reads=True)
     elif owner.replica.rollout.reader is not None:
         read = forwarded.read(lambda peer: peer.query(request, consistency, max_age), may_be_stale=max_age is None)
         if (response := await within(timeout, read, reads=True)) is not None:
@@ -185,7 +186,10 @@ async def query(
         await within(timeout, bound_age(group, max_age, gate.wait), reads=True)
     elif gate.refusal() is not None:
         await within(timeout, gate.wait(), reads=True)
-    answer = start_answers(group.state_machine, [request])[0]
+    if timeout is None:
+        answer = start_answers(group.state_machine, [request])[0]
+    else:
+        answer = run_query(timeout, start_answers, group.state_machine, [request])[0]
     if isinstance(answer, bytes):
         return answer
     if isinstance(answer, Exception):

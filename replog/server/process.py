@@ -43,6 +43,7 @@ from replog.net.certificates import Certificates
 from replog.net.scheduling import loop_factory
 from replog.node.endpoints import check_host
 from replog.node.node import Node
+from replog.query_deadline import SIGNAL
 from replog.server.audit_file import audit_to
 from replog.server.busy_poll import BusyPoller
 from replog.server.config_file import Configuration, ProcessConfig, unknown_variables
@@ -185,6 +186,8 @@ def run(
         except (CallerError, OperatorError, OSError) as error:
             print_error(error)
             return EXIT_REFUSED
+        finally:
+            SIGNAL.uninstall()
 
 
 def print_error(error: Exception) -> None:
@@ -199,6 +202,8 @@ async def _serve(configuration: Configuration, make: MakeNode, control: Control 
     if reload is not None:
         platform.on_signals(loop, ("SIGHUP",), lambda _: hangup.set())
     node = _prepare(configuration, make)
+    if node._group.served_modules:
+        SIGNAL.install()
     async with node:
         _write_ready_file(configuration, node)
         logger.info("%s: serving on %s", configuration.node.node_id, node.bound_address)

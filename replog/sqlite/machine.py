@@ -15,6 +15,7 @@ from typing import Any, BinaryIO, ClassVar, Final, NamedTuple, TypeVar
 
 from replog.cluster_version import VERSION_2
 from replog.errors import LocalFailure, QueryFailed
+from replog.query_deadline import current_deadline, run_query
 from replog.sqlite.budget import Budget
 from replog.sqlite.database import RECORD_TABLE, Database
 from replog.sqlite.failures import NoSpace, free_bytes_in
@@ -210,17 +211,21 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
 
     def query(self, request: bytes) -> bytes:
         """Answer a query through `read`, and wait for it."""
-        return self._submit_at_applied(partial(self._read, request)).result()
+        return self._submit_at_applied(partial(self.__read_until, current_deadline(), request)).result()
 
     def _start_queries(self, requests: Sequence[bytes]) -> Sequence[object]:
         """They may see the batch in flight, which is committed in the log."""
         if not self._may_use_threads:
             return self.query_batch(requests)
         is_idle = self._last.done()
-        futures = [self._submit(partial(self._read, request)) for request in requests]
+        futures = [self._submit(partial(self.__read_until, current_deadline(), request)) for request in requests]
         if is_idle:
             wait(futures[-1:], _WAIT_SECONDS)
         return futures
+
+    def __read_until(self, deadline: float, request: bytes) -> bytes:
+        """`query_seconds_max` ends only SQL. The caller's deadline also ends Python code."""
+        return run_query(deadline - clock.monotonic(), self._read, request)
 
     def _read(self, request: bytes) -> bytes:
         def work(db: Database) -> bytes:

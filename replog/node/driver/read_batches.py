@@ -10,6 +10,7 @@ first half's next round is then in flight while the second half runs.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from threading import get_ident
 from typing import Final
@@ -19,6 +20,7 @@ from replog.errors import ReplogError
 from replog.net.scheduling import TaskBudget, Tasks
 from replog.node.driver.inbox import Inbox
 from replog.node.driver.waiters import fail, pass_on
+from replog.query_deadline import QueryOverdue, run_query
 from replog.replica.application.queries import Answer, Steps, first_answers_of, start_answers
 from replog.statemachine import StateMachine, forwarded_hook
 from replog.types import Index
@@ -48,6 +50,9 @@ class EmbeddedQueries:
         self._add_request: Callable[[bytes], None]
         self._add_future: Callable[[asyncio.Future[bytes]], None]
         """Both add to the open batch."""
+        self._timed_reads: list[object] | None = None
+        self._timed: dict[float, QueryBatch] = {}
+        """The open batches of callers with a timeout, by timeout. They are in `_timed_reads`."""
         self._time = TaskBudget()
         self._tasks = Tasks()
 
@@ -56,16 +61,20 @@ class EmbeddedQueries:
         await self._time.wait()
         return await self._time.finish(steps)
 
-    def answer(self, requests: list[bytes], futures: list[asyncio.Future[bytes]]) -> None:
-        """The read is confirmed and its index applied: run the queries."""
+    def answer(self, requests: list[bytes], futures: list[asyncio.Future[bytes]], deadline: float) -> None:
+        """The read is confirmed and its index applied: run the queries until `deadline`."""
         if (forward := self.forward()) is not None:
             for request, future in zip(requests, futures, strict=True):
                 pass_on(self._tasks.start(forward(request)), future)
             return
         if len(requests) > 1 and forwarded_hook(self._state_machine, "_queries_on_loop"):
-            self._tasks.start(self._answer_in_portions(requests, futures))
+            self._tasks.start(self._answer_in_portions(requests, futures, deadline))
             return
-        answers = start_answers(self._state_machine, requests)
+        try:
+            answers = run_query(deadline - self._loop.time(), start_answers, self._state_machine, requests)
+        except QueryOverdue as overdue:
+            fail(futures, overdue)
+            return
         half = max(UNSPLIT_BATCH_MAX, (len(answers) + 1) // 2)
         self._resolve(futures[:half], answers[:half])
         if half < len(answers):  # after the first half has run
@@ -85,14 +94,17 @@ class EmbeddedQueries:
             else:
                 pass_on(self._tasks.start(self.finish(answer)), future)
 
-    async def _answer_in_portions(self, requests: list[bytes], futures: list[asyncio.Future[bytes]]) -> None:
+    async def _answer_in_portions(
+        self, requests: list[bytes], futures: list[asyncio.Future[bytes]], deadline: float
+    ) -> None:
         """Answer a confirmed batch within the time budget. The state only advances meanwhile."""
         done = 0
         try:
             while done < len(requests):
                 await self._time.wait()
                 await self._pass_gate()
-                answers = first_answers_of(self._state_machine, requests[done : done + _PORTION_MAX])
+                portion = requests[done : done + _PORTION_MAX]
+                answers = run_query(deadline - self._loop.time(), first_answers_of, self._state_machine, portion)
                 self._resolve(futures[done : done + len(answers)], answers)
                 done += len(answers)
         except ReplogError as error:
@@ -113,6 +125,19 @@ class EmbeddedQueries:
         assert joined is not None
         return joined
 
+    def ask_within(self, timeout: float, request: bytes) -> asyncio.Future[bytes]:
+        """As `ask`. An interrupt fails a whole batch, so only equal timeouts share one."""
+        reads = self._inbox.inputs.reads
+        if reads is not self._timed_reads:
+            self._timed_reads, self._timed = reads, {}
+        if (batch := self._timed.get(timeout)) is None:
+            batch = self._timed[timeout] = QueryBatch(self, self._loop.time() + timeout)
+            reads.append(batch)
+            self._inbox.wake()
+        batch.requests.append(request)
+        batch.futures.append(self._create_future())
+        return batch.futures[-1]
+
     def join(self, request: bytes) -> asyncio.Future[bytes] | None:
         """Join the open batch. If there is none, return None: check the node, then `ask`."""
         if self._inbox.inputs.reads is not self._reads or get_ident() != self._thread:
@@ -126,7 +151,8 @@ class EmbeddedQueries:
 class QueryBatch:
     """One batch. It acts as a future towards the owner."""
 
-    def __init__(self, queries: EmbeddedQueries) -> None:
+    def __init__(self, queries: EmbeddedQueries, deadline: float = math.inf) -> None:
+        self._deadline = deadline
         self._queries = queries
         self.requests: list[bytes] = []
         self.futures: list[asyncio.Future[bytes]] = []
@@ -135,7 +161,7 @@ class QueryBatch:
         return False
 
     def set_result(self, _: Index) -> None:
-        self._queries.answer(self.requests, self.futures)
+        self._queries.answer(self.requests, self.futures, self._deadline)
 
     def set_exception(self, error: Exception) -> None:
         fail(self.futures, error)

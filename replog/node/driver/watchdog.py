@@ -1,4 +1,4 @@
-"""Logs where a node is stuck, for example in a command that never returns.
+"""Reports where a node is stuck, and interrupts a query that has passed its deadline.
 
 A blocked loop can report nothing until it runs again, so a thread probes it once a second. The
 thread counts its own polls instead of reading a clock: a suspension of the whole process then
@@ -9,17 +9,20 @@ leaves the loop responsive, so each poll also checks whether that thread is stil
 from __future__ import annotations
 
 import asyncio
-import gc
 import inspect
-import sys
 import threading
-import traceback
+import time
 from collections.abc import Callable
-from types import CodeType, FrameType
+from contextlib import suppress
+from types import FrameType
 from typing import Final
 
+from replog import query_deadline
+from replog.query_deadline import A_QUERY
+from replog.replica.application.queries import answers_of, start_answers
 from replog.replica.apply import Applier
 from replog.statemachine import BuiltInStateMachine, StateMachine
+from replog.system.stacks import Stack, called_by, of_application, places, stack_of
 from replog.text.loggers import named_logger
 from replog.types import Entry, Index, NodeId
 
@@ -29,7 +32,14 @@ _POLL_SECONDS: Final = 1.0
 _POLLS_BEFORE_WARNING: Final = 5
 _POLLS_BETWEEN_WARNINGS: Final = 300
 _FRAMES_MAX: Final = 40
-_Stack = list[tuple[CodeType, int]]
+_POLLS_BEFORE_INTERRUPT: Final = 5
+"""An impatient caller does not get a query interrupted that is merely slow."""
+_POLLS_BEFORE_HANDOVER: Final = 20
+_REPLY_SECONDS: Final = 0.1
+"""A query is interrupted this much early, so that the error reaches its caller in time."""
+_INTERRUPT_ATTEMPTS: Final = 50
+_QUERY_CALLERS: Final = (query_deadline.run_query.__code__, start_answers.__code__, answers_of.__code__)
+_COMMAND_CALLERS: Final = (Applier.apply_some.__code__,)
 
 
 class Watchdog:
@@ -52,6 +62,15 @@ class Watchdog:
         self._call_polls = 0
         self.slow_call = ""
         """Names that call once it has run for long enough to be logged; otherwise empty."""
+        self.on_progress: Callable[[], None] = lambda: None
+        """Called in the thread when the loop has gone from one slow query to the next."""
+        self.on_interrupt: Callable[[str], None] = lambda _error: None
+        """Called on the loop after a query was interrupted."""
+        self.on_stuck_query: Callable[[], None] = lambda: None
+        """Called on the loop at each poll, while a query keeps the state machine's thread stuck."""
+        self._queries: dict[query_deadline.RunningQuery, int] = {}
+        """The queries of the latest poll, each with the number of polls that have seen it."""
+        self._query_frame: FrameType | None = None
         self._loop = asyncio.get_running_loop()
         self._loop_thread = threading.get_ident()
         self._has_answered = True
@@ -71,22 +90,59 @@ class Watchdog:
             self._thread.join()
         self.slow_call = ""
 
+    def activity(self) -> str:
+        """Name the query or command that the loop is running, if any. Any thread may call this."""
+        stack = stack_of(self._loop_thread)
+        for subject, callers in ((A_QUERY, _QUERY_CALLERS), ("a command", _COMMAND_CALLERS)):
+            if own := of_application(called_by(callers, stack)):
+                return f"{subject} is running in {places(own)}"
+        return ""
+
     def _watch(self) -> None:
         missed = 0
         while not self._stopping.wait(_POLL_SECONDS) and not self._loop.is_closed():
             self._poll_machine()
             if self._has_answered:
-                missed, self._has_answered = 0, False
-                try:
-                    self._loop.call_soon_threadsafe(self._answer)
-                except RuntimeError:  # the loop has just been closed
-                    return
+                missed, self._has_answered, self._query_frame = 0, False, None
+                self._call_on_loop(self._answer)
             elif not self._loop.is_running():
                 missed = 0
             else:
                 missed += 1
+                self._poll_progress()
                 if missed % _POLLS_BETWEEN_WARNINGS == _POLLS_BEFORE_WARNING:
                     self._warn(missed * _POLL_SECONDS)
+            self._poll_queries()
+
+    def _call_on_loop(self, callback: Callable[..., None], *arguments: object) -> None:
+        with suppress(RuntimeError):  # the loop has just been closed
+            self._loop.call_soon_threadsafe(callback, *arguments)
+
+    def _poll_progress(self) -> None:
+        own = of_application(called_by(_QUERY_CALLERS, stack_of(self._loop_thread)))
+        before, self._query_frame = self._query_frame, own[-1][0] if own else None
+        if before is not None and before is not self._query_frame:
+            self.on_progress()
+
+    def _poll_queries(self) -> None:
+        threads = (self._loop_thread, *(self._call[:1] if self._call is not None else ()))
+        queries = filter(None, map(query_deadline.running.get, threads))
+        self._queries = {query: self._queries.get(query, 0) + 1 for query in queries}
+        for query, polls in self._queries.items():
+            seconds = query.deadline - _REPLY_SECONDS - time.monotonic()
+            if polls > _POLLS_BEFORE_INTERRUPT and seconds < _POLL_SECONDS and not self._stopping.wait(seconds):
+                self._interrupt(query)
+            if polls > _POLLS_BEFORE_HANDOVER and query.thread != self._loop_thread:
+                self._call_on_loop(self.on_stuck_query)
+
+    def _interrupt(self, query: query_deadline.RunningQuery) -> None:
+        is_first = not query.error
+        for _ in range(_INTERRUPT_ATTEMPTS):  # the query may be inside a call of replog
+            if query.interrupt() or self._stopping.wait(_POLL_SECONDS / 1000):
+                break
+        if is_first and query.error:
+            self._log("%s: %s", self._node_id, query.error)
+            self._call_on_loop(self.on_interrupt, query.error)
 
     def _answer(self) -> None:
         self._has_answered = True
@@ -99,40 +155,23 @@ class Watchdog:
             self.slow_call = ""
             return
         thread, work = call
-        subject = f"the command at index {work.index}" if isinstance(work, Entry) else "a query"
-        self.slow_call = f"{subject} has been running for {self._call_polls * _POLL_SECONDS:.0f} s"
+        subject = f"the command at index {work.index}" if isinstance(work, Entry) else A_QUERY
+        finding, stack = f"{subject} has been running for {self._call_polls * _POLL_SECONDS:.0f} s", stack_of(thread)
+        self.slow_call = f"{finding} in {places(own)}" if (own := of_application(stack)) else finding
         if self._call_polls % _POLLS_BETWEEN_WARNINGS == _POLLS_BEFORE_WARNING:
-            self._report(self.slow_call, _stack(thread))
+            self._report(finding, stack)
 
     def _warn(self, seconds: float) -> None:
-        stack = _stack(self._loop_thread)
-        is_applying = any(code is Applier.apply_some.__code__ for code, _ in stack)
+        stack = stack_of(self._loop_thread)
+        is_applying = bool(called_by(_COMMAND_CALLERS, stack))
         # Commands are applied in batches, so the one that is stuck may be a later one.
         activity = f", applying the log from index {self._applied_index() + 1}" if is_applying else ""
         self._report(f"the event loop has been stuck for {seconds:.0f} s{activity}", stack)
 
-    def _report(self, finding: str, stack: _Stack) -> None:
+    def _report(self, finding: str, stack: Stack) -> None:
         if not stack:
             return
-        places = [f"{code.co_name} ({code.co_filename}:{line})" for code, line in stack[:_FRAMES_MAX]]
+        calls = [f"{frame.f_code.co_name} ({frame.f_code.co_filename}:{line})" for frame, line in stack[:_FRAMES_MAX]]
         # The logger truncates each argument, so every frame is an argument of its own.
-        template = "%s: %s; its stack, innermost call first: " + ", ".join(["%s"] * len(places))
-        self._log(template, self._node_id, finding, *places)
-
-
-def _stack(thread: int) -> _Stack:
-    """The calls of `thread` and their lines, innermost first. Empty if the thread has ended."""
-    innermost = _current_frame(thread)
-    return [(frame.f_code, line) for frame, line in traceback.walk_stack(innermost)] if innermost else []
-
-
-def _current_frame(thread: int) -> FrameType | None:
-    # Python 3.11 can deadlock if it collects garbage inside `_current_frames`.
-    must_pause = sys.version_info < (3, 12) and gc.isenabled()
-    if must_pause:
-        gc.disable()
-    try:
-        return sys._current_frames().get(thread)
-    finally:
-        if must_pause:
-            gc.enable()
+        template = "%s: %s; its stack, innermost call first: " + ", ".join(["%s"] * len(calls))
+        self._log(template, self._node_id, finding, *calls)

@@ -22,9 +22,11 @@ from replog.node.deadlines import within
 from replog.node.group import Group
 from replog.node.services.replies import REPLIES_BYTES_TARGET
 from replog.node.staleness import bound_age
+from replog.query_deadline import QueryOverdue, run_query
 from replog.replica.application.queries import Steps, first_answers_of
 from replog.rpc import client_pb2 as pb
 from replog.types import Index
+from replog.validation.arguments import SECONDS_MAX
 
 PORTION_MAX: Final = 128
 """Queries per call of the state machine; fewer if recent results were large."""
@@ -55,19 +57,25 @@ class SessionQueries:
         deadline = clock() + query.wanted_ms / 1000 if query.wanted_ms else math.inf
         requests = list(query.requests)
         answers: list[bytes | Exception] = []
+        overdue: bytes | Exception | None = None
         position = answers_bytes = 0
         while True:
             await self._time.wait()
-            if clock() >= deadline:
+            if clock() >= deadline and overdue is None:
                 raise DeadlineExceeded(f"the client's deadline passed after {position} of {len(requests)} queries")
-            if query.consistency == pb.STALE and query.staleness_max_ms:
+            if query.consistency == pb.STALE and query.staleness_max_ms and overdue is None:
                 await bound_age(self._group, query.staleness_max_ms / 1000, self._pass_gate)
             else:
                 await self._pass_gate()
             if await self._until_drained():
                 continue  # time and buffer space must be available at the same moment
             count = min(PORTION_MAX, REPLIES_BYTES_TARGET // self._answer_bytes) or 1
-            portion, portion_bytes = await self._answered(requests[position : position + count])
+            if overdue is None:
+                portion, portion_bytes = await self._answered(requests[position : position + count], deadline - clock())
+                overdue = portion[-1] if portion and type(portion[-1]) is QueryOverdue else None
+            else:  # the others have the same deadline, and the client must not repeat them elsewhere
+                portion = [overdue] * min(count, len(requests) - position)
+                portion_bytes = _bytes_of(portion)
             self._answer_bytes = portion_bytes // (len(portion) or 1) + 1
             position += len(portion)
             answers += portion
@@ -84,26 +92,33 @@ class SessionQueries:
 
         The requests that remain in `query` are left to the local state.
         """
+        seconds = min(query.wanted_ms / 1000, SECONDS_MAX) or None
         while query.requests:
             await self._until_drained()
             count = min(PORTION_MAX, REPLIES_BYTES_TARGET // self._answer_bytes) or 1
-            ask = partial(_ask_peer, requests=query.requests[:count], wants_index=query.wants_index)
+            ask = partial(_ask_peer, requests=query.requests[:count], seconds=seconds, wants_index=query.wants_index)
             read = self._group.forwarded_reads.read(
                 ask, may_be_stale=query.consistency == pb.STALE and not query.staleness_max_ms
             )
-            if (found := await within(query.wanted_ms / 1000 or None, read, reads=True)) is None:
+            if (found := await within(seconds, read, reads=True)) is None:
                 return
             answers = [answer for answer, _ in found]
             self._answer_bytes = _bytes_of(answers) // len(answers) + 1
             del query.requests[:count]
             yield answers, bool(query.requests), found[-1][1]
 
-    async def _answered(self, requests: list[bytes]) -> tuple[list[bytes | Exception], int]:
-        """Answer as many of `requests` as time allows. Returns the results and their size."""
+    async def _answered(self, requests: list[bytes], seconds: float) -> tuple[list[bytes | Exception], int]:
+        """Answer as many of `requests` as time allows. Returns the results and their size.
+
+        The client waits for another `seconds`.
+        """
         answers: list[bytes | Exception] = []
         size = 0
         while True:
-            some = first_answers_of(self._group.state_machine, requests[len(answers) :])
+            try:
+                some = run_query(seconds, first_answers_of, self._group.state_machine, requests[len(answers) :])
+            except QueryOverdue as overdue:
+                return [*answers, overdue], size + _forget_frames(overdue)
             done: list[bytes | Exception] = some  # type: ignore[assignment]
             if GeneratorType in map(type, some):
                 done = [await self._finished(each) if isinstance(each, Generator) else each for each in some]
@@ -124,17 +139,21 @@ class SessionQueries:
         try:
             return await self._time.finish(steps)
         except Exception as error:
-            if isinstance(error, ReplogError) and not isinstance(error, CallerError):
+            if isinstance(error, ReplogError) and not isinstance(error, CallerError | QueryOverdue):
                 raise
             return error
 
 
 async def _ask_peer(
-    peer: ReplogClient, requests: Sequence[bytes], *, wants_index: bool
+    peer: ReplogClient, requests: Sequence[bytes], seconds: float | None, *, wants_index: bool
 ) -> list[tuple[bytes | Exception, Index]]:
     async def ask(request: bytes) -> tuple[bytes | Exception, Index]:
         try:
-            return await peer.query_with_index(request) if wants_index else (await peer.query(request), 0)
+            if wants_index:
+                return await peer.query_with_index(request, timeout=seconds)
+            return await peer.query(request, timeout=seconds), 0
+        except DeadlineExceeded as late:
+            return QueryOverdue(str(late)), 0
         except QueryFailed as failure:
             if failure.kind == UnknownCall.__name__:  # this node's code may have it
                 raise

@@ -21,6 +21,7 @@ from replog.net.streams import Stream
 from replog.net.transports import wake
 from replog.node.group import Group
 from replog.node.services.open_requests import OpenRequests
+from replog.query_deadline import QueryOverdue
 from replog.rpc import client_pb2 as pb
 from replog.rpc.failures import failure_of
 from replog.text.escaping import readable
@@ -250,7 +251,7 @@ def _item_failure(result: object, limit: int, error: ErrorClass) -> pb.Failure:
         return failure_of(result.error)
     if isinstance(result, CommandError):
         return failure_of(CommandFailed(result.kind, result.message))
-    if isinstance(result, QueryFailed) or (isinstance(result, ReplogError) and error is CommandFailed):
+    if isinstance(result, QueryFailed | QueryOverdue) or (isinstance(result, ReplogError) and error is CommandFailed):
         return failure_of(result)
     if isinstance(result, Exception):
         return failure_of(QueryFailed(type(result).__name__, readable(result)))

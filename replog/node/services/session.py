@@ -29,6 +29,7 @@ from replog.node.services.queries import GATE_SECONDS_MAX, SessionQueries
 from replog.node.services.replies import ReplyWriter
 from replog.node.services.request_metrics import RequestCounts
 from replog.node.services.roles import Roles, in_session
+from replog.query_deadline import QueryOverdue
 from replog.rpc import client_pb2 as pb
 from replog.rpc.methods import PROTOCOL_VERSION, describe_versions, is_understood
 from replog.statemachine import internal_hooks
@@ -418,6 +419,8 @@ class ServedStream:
             await self._group.query_until_true(query.requests[0], seconds)
         except NodeStopped:
             raise
+        except QueryOverdue as overdue:  # a client repeats a poll that has merely timed out
+            raise QueryFailed(TimeoutError.__name__, str(overdue)) from None
         except Exception:  # noqa: BLE001 - the query has failed, and will fail again when it is answered
             return
 

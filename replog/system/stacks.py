@@ -1,0 +1,53 @@
+"""Reads the stack of another thread."""
+
+from __future__ import annotations
+
+import gc
+import os
+import sys
+import traceback
+from collections.abc import Container
+from itertools import takewhile
+from types import CodeType, FrameType
+from typing import Final
+
+Stack = list[tuple[FrameType, int]]
+"""Frames and their current lines, the innermost first."""
+_PLACES_MAX: Final = 8
+
+
+def stack_of(thread: int) -> Stack:
+    """The stack is empty if the thread has ended."""
+    # Python 3.11 can deadlock if it collects garbage inside `_current_frames`.
+    must_pause = sys.version_info < (3, 12) and gc.isenabled()
+    if must_pause:
+        gc.disable()
+    try:
+        innermost = sys._current_frames().get(thread)
+    finally:
+        if must_pause:
+            gc.enable()
+    return [*traceback.walk_stack(innermost)] if innermost is not None else []
+
+
+def called_by(callers: Container[CodeType], stack: Stack) -> Stack:
+    """The part of `stack` inside the innermost of `callers`; empty if none of them is running."""
+    inner = [*takewhile(lambda each: each[0].f_code not in callers, stack)]
+    return inner if len(inner) < len(stack) else []
+
+
+def package_of(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__")).partition(".")[0]
+
+
+def of_application(stack: Stack) -> Stack:
+    """The frames that belong neither to replog nor to the standard library."""
+    return [each for each in stack if (name := package_of(each[0])) != "replog" and name not in sys.stdlib_module_names]
+
+
+def places(stack: Stack) -> str:
+    """Describe the innermost frames. Clients may see the text, so it has no directories."""
+    return ", called from ".join(
+        f"{frame.f_code.co_qualname} ({os.path.basename(frame.f_code.co_filename)}:{line})"
+        for frame, line in stack[:_PLACES_MAX]
+    )
