@@ -53,6 +53,8 @@ _JOINED_BYTES_MAX: Final = 256 * 1024
 """A response up to this size is sent in one piece."""
 _PART_COPIES: Final = 4
 """The copies of a part that exist while it is read and encoded."""
+_BYTES_PER_SECOND_MIN: Final = 32 * 1024
+"""A forwarded write crosses a link of 2 Mbit/s once, and then shares one with up to six copies."""
 POLL_SECONDS: Final = 0.25
 _KNOWN_SECONDS_MAX: Final = 1.0
 """How long a follower waits to apply a write that the leader has acknowledged."""
@@ -261,10 +263,14 @@ class Backend:
             raise Refused(*errors.TOO_LARGE)
         began = perf_counter()
         with self.awaiting_commits():
-            result = await self.node.propose(command, timeout=self.request_seconds_max)
+            result = await self.node.propose(command, timeout=self._seconds_for(len(command)))
         if spans.active is not None and self.node.is_leader:
             spans.active.applied(perf_counter() - began, self._replog_context.apply_seconds())
         return result
+
+    def _seconds_for(self, size_bytes: int) -> float:
+        """The node's own limit on a request, which allows for replicating it over a slow link."""
+        return self.request_seconds_max + size_bytes // _BYTES_PER_SECOND_MIN
 
     async def execute(self, command: Command, *, adds_data: bool = False) -> StoreAnswer:
         """Propose a command and wait until this node has applied it."""
@@ -476,7 +482,8 @@ class Backend:
             raise Refused(*errors.NO_LEADER)
         limit = seconds
         if not method.waits:
-            limit = self.request_seconds_max if seconds is None else min(seconds, self.request_seconds_max)
+            own = self._seconds_for(request.ByteSize())
+            limit = own if seconds is None else min(seconds, own)
         try:
             async with asyncio.timeout(limit):
                 if method.role is not ClientRole.READER and self.guard.is_early_for(call.caller):
