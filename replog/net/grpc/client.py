@@ -29,7 +29,10 @@ from replog.net.transports import peer_has_closed
 from replog.security.trust import TrustStore
 
 KEEPALIVE_SECONDS: Final = 2.0
-"""A server that is silent for this long during a call is pinged, and has as long to answer."""
+"""A server that is silent for this long during a call is pinged."""
+_CHECKS_MAX: Final = 2
+_BUSY_CHECKS_MAX: Final = 8
+"""A server that has completed the handshake may be busy with the call, such as a slow snapshot."""
 IDLE_SECONDS_MAX: Final = 30.0
 """An unused connection is closed, so a client that is never closed leaks no descriptor."""
 _TIMEOUT_MS_MAX: Final = 99_999_999
@@ -292,7 +295,7 @@ class _GrpcConnection(asyncio.Protocol):
         self._silent_checks += 1  # the first check only starts a full interval of silence
         if self._silent_checks == 2:
             self._send(wire.PING, 0, 0, bytes(8))
-        elif self._silent_checks > 2:
+        elif self._silent_checks > (_BUSY_CHECKS_MAX if self._ready.is_set() else _CHECKS_MAX):
             self.abort("keepalive timeout")
 
     def connection_lost(self, error: Exception | None) -> None:
