@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import signal
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path
@@ -76,6 +77,9 @@ class EtcdCluster:
     def start_all(self) -> None:
         for name in self.addresses:
             self.start(name)
+
+    def pause(self, name: str) -> None:
+        self.processes[name].send_signal(signal.SIGSTOP)
 
     def kill(self, *names: str) -> None:
         """Send SIGKILL, and wait until the processes have ended."""

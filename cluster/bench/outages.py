@@ -83,13 +83,16 @@ class GrpcClient:
                 return await self.call(node, method, request, response, seconds)
             await asyncio.sleep(RETRY_SECONDS)
 
+    async def put_at(self, node: str) -> None:
+        await self.call(node, "KV/Put", pb.PutRequest(key=b"grpc", value=b"v"), pb.PutResponse)
+
     async def put(self) -> None:
         """Send a put to one node after another, until any attempt is acknowledged."""
         done = asyncio.Event()
 
         async def attempt(node: str) -> None:
             with suppress(grpc.aio.AioRpcError):
-                await self.call(node, "KV/Put", pb.PutRequest(key=b"grpc", value=b"v"), pb.PutResponse)
+                await self.put_at(node)
                 done.set()
 
         async def attempts() -> None:
@@ -132,10 +135,11 @@ async def _limited(what: str, work: Awaitable[object]) -> None:
 # --- Failover
 
 
-async def failover(where: str, *, times: int, etcd: str) -> Lines:
+async def failover(where: str, *, times: int, etcd: str, freezes: bool = False) -> Lines:
     """The time from SIGKILL of the leader until each kind of client gets a write acknowledged.
 
     All clients are measured in each kill. The two systems run concurrently, as both mostly wait.
+    With `freezes`, the signal is SIGSTOP, and replog's etcd client sends one request to a follower.
     """
     theirs = f"etcd {etcd_version(etcd)}"
     process = {"app": "kv", "log_level": "warning"}
@@ -156,16 +160,23 @@ async def failover(where: str, *, times: int, etcd: str) -> Lines:
                 return {
                     "native client": partial(native.put, b"native", b"v"),
                     "embedded in a follower": partial(_embedded_write, local, follower),
-                    _GRPC: to_replog.put,
+                    _GRPC: partial(to_replog.put_at, follower) if freezes else to_replog.put,
                 }
 
             found = await asyncio.gather(
-                _kill_leaders(local, to_replog, writers, times, lambda line: progress(f"replog: {line}")),
                 _kill_leaders(
-                    peer, to_etcd, lambda _: {_GRPC: to_etcd.put}, times, lambda line: progress(f"etcd: {line}")
+                    local, to_replog, writers, times, lambda line: progress(f"replog: {line}"), freezes=freezes
+                ),
+                _kill_leaders(
+                    peer,
+                    to_etcd,
+                    lambda _: {_GRPC: to_etcd.put},
+                    times,
+                    lambda line: progress(f"etcd: {line}"),
+                    freezes=freezes,
                 ),
             )
-    yield header("System", "Client", "Kills", "Minimum", "Median", "Maximum", labels=2)
+    yield header("System", "Client", "Stops" if freezes else "Kills", "Minimum", "Median", "Maximum", labels=2)
     for system, pauses in zip(("replog", theirs), found, strict=True):
         for client, seconds in pauses.items():
             figures = " | ".join(f"{1000 * pick(seconds):,.0f} ms" for pick in (min, median, max))
@@ -188,6 +199,8 @@ async def _kill_leaders(
     writers: Callable[[str], Mapping[str, Write]],
     times: int,
     say: Callable[[str], None],
+    *,
+    freezes: bool,
 ) -> Pauses:
     pauses: Pauses = defaultdict(list)
     random = Random(times)
@@ -204,10 +217,12 @@ async def _kill_leaders(
         for _ in range(_WRITES_BEFORE_KILL):
             await asyncio.gather(*(write() for write in writes.values()))
         killed = time.perf_counter()
-        nodes.kill(leader)
+        (nodes.pause if freezes else nodes.kill)(leader)
         for name in writes:
             pauses[name] += []  # keeps the rows in order
         await asyncio.gather(*(measure(name, write, killed) for name, write in writes.items()))
+        if freezes:
+            nodes.kill(leader)
         nodes.start(leader)
 
     for number in range(1, times + 1):
