@@ -30,6 +30,8 @@ HINTS_IN_A_ROW_MAX: Final = 4
 otherwise bounce a request forever.
 """
 _PAUSE_SECONDS_MIN: Final = 0.01
+_LARGE_BYTES: Final = 32 * 1024
+"""A larger command is not uploaded to a follower only to be redirected, since that may be slow."""
 _DUE_KEPT: Final = 64
 """Finished calls stay in the heap until they outnumber the live ones by this many."""
 _CLOCK_SECONDS: Final = 0.001
@@ -60,10 +62,13 @@ class Attempts:
             return
         self._deadlines.add(call)
         connection = self._connections.get(self._tracker.current)
-        if connection is not None:
-            connection.submit(call)
-        else:
+        if connection is None:
             self._drive(call)
+        elif call.size_bytes > _LARGE_BYTES and not call.is_read and connection.is_to_follower:
+            self._tracker.announced(connection.welcome.leader, connection.welcome.leader_address)
+            self._drive(call)
+        else:
+            connection.submit(call)
 
     def on_failure(self, call: Call, error: ReplogError) -> None:
         """Handle a failed attempt: wake or start the call's retry task, or fail the call."""
@@ -128,6 +133,8 @@ class Attempts:
                 call.leader_announced = self._connections.leader_announced
                 call.open = False  # a caller who joined now would get only the remaining time
                 raise
+            if call.size_bytes > _LARGE_BYTES and connection.is_to_follower:
+                call.needs_forwarding = self._through_others
             self.retries += call.last_error is not None
             call.attempt = asyncio.get_running_loop().create_future()
             connection.submit(call)

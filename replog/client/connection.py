@@ -191,6 +191,16 @@ class NodeConnection:
         now = asyncio.get_running_loop().time()
         return not self.is_idle and not any(call.is_overdue or call.deadline <= now for call in calls)
 
+    @property
+    def is_forwarding(self) -> bool:
+        """Whether the node is forwarding a command, which the leader may have logged already."""
+        return self.is_awaited and any(call.needs_forwarding for call in self._awaited.values())
+
+    @property
+    def is_to_follower(self) -> bool:
+        """Whether the node is known to follow another one."""
+        return self.welcome.tells_changes and self.welcome.leader not in ("", self.welcome.node)
+
     def explain_delay(self, delay: str) -> None:
         """Add `delay` to the error of each call in flight, should it time out."""
         for call in self._awaited.values():

@@ -335,7 +335,7 @@ class Connections:
         for connection in [*self._open.values()]:
             if (silence := connection.silence()) is None:
                 continue
-            silence.hear(connection.welcome, welcome)
+            silence.hear(connection.welcome, welcome, is_forwarding=connection.is_forwarding)
             if (busy := silence.busy) is not None:
                 connection.explain_delay(f"{busy.node} is busy: {busy.activity}".removesuffix(": "))
             if silence.is_superseded:

@@ -5,7 +5,7 @@ client asks the other nodes, whose answer is a `Welcome`:
 
     The other nodes say                The client
     another node has been elected      leaves at once
-    the node leads, and is busy        waits
+    the node is busy                   waits, if that node leads or is forwarding its command
     anything else                      leaves once they have said so for about an election timeout
     nothing, as if all are busy        waits until a call has timed out
 """
@@ -41,14 +41,14 @@ class Silence:
     is_superseded: bool = False
     busy: pb.BusyNode | None = None
     """The latest report of what the node is busy with."""
-    _is_busy_leader: bool = False
+    _is_worth_waiting: bool = False
 
-    def hear(self, silent: pb.Welcome, other: pb.Welcome) -> None:
+    def hear(self, silent: pb.Welcome, other: pb.Welcome, *, is_forwarding: bool) -> None:
         """Take the answer of another node. `silent` is the last welcome of the silent one."""
         self.has_answer = True
         if (busy := next((each for each in other.busy if each.node == silent.node), None)) is not None:
             self.busy = busy
-            self._is_busy_leader |= other.leader == silent.node
+            self._is_worth_waiting |= other.leader == silent.node or is_forwarding
         if other.leader not in ("", silent.node) and other.term > silent.term:
             self.is_superseded = True
 
@@ -56,9 +56,9 @@ class Silence:
         """Return whether to leave the node. `is_awaited` is false once a call has timed out."""
         self.checks += 1
         self.doubts += self.has_answer
-        if self._is_busy_leader:
+        if self._is_worth_waiting:
             self.checks, self.doubts = 1, 0
-        self.has_answer = self._is_busy_leader = False
+        self.has_answer = self._is_worth_waiting = False
         return self.doubts >= _CHECKS_BEFORE_LEAVING or (self.checks > _CHECKS_BEFORE_LEAVING and not is_awaited)
 
 

@@ -107,6 +107,8 @@ class Host:
             self._watchdog = Watchdog(self._config.node_id, lambda: owner.replica.applied_index, machine)
             self._watchdog.on_interrupt = partial(owner.replica.application.failures.record, "query")
             self._watchdog.on_stuck_query = partial(_hand_over, owner)
+            self._watchdog.on_progress = partial(_count_progress, owner)
+            owner.pulses.describe = self._watchdog.activity
             self._watchdog.start()
 
     @property
@@ -131,6 +133,10 @@ class Host:
 
     async def stop_workers(self) -> None:
         await asyncio.to_thread(self.workers.shutdown)
+
+
+def _count_progress(owner: Owner) -> None:
+    owner.pulses.progress += 1
 
 
 def _hand_over(owner: Owner) -> None:

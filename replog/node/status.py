@@ -140,6 +140,8 @@ class NodeStatus:
     """The last connection error of each disconnected peer."""
     silent_seconds: Mapping[NodeId, float] = field(default_factory=dict)
     """How long each disconnected peer has been unreachable."""
+    busy_peers: Mapping[NodeId, str] = field(default_factory=dict)
+    """The peers that are too busy to answer, each with the query or command that it is running."""
     leaderless_seconds: float = 0.0
     """The time since this node last heard from a leader; 0 on the leader."""
     staleness_seconds: float | None = None
@@ -273,6 +275,7 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
         incarnations_seen=dict(sorted(admission.directories.seen.items())),
         peer_errors=errors,
         silent_seconds={node: transport.silent_seconds(node) for node in errors},
+        busy_peers=owner.pulses.busy_peers(),
         leaderless_seconds=replica.core.leaderless_ticks * tick_seconds,
         staleness_seconds=staleness if math.isfinite(staleness) else None,
         disk_stalls=owner.disk.stalls,

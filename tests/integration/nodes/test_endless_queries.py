@@ -80,11 +80,12 @@ def quick_watchdog(monkeypatch):
 @asynccontextmanager
 async def serving(directory, make, count=1):
     members = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(free_ports(count))}
+    cluster = ClusterConfig(initial_members=members, tick_ms=2 if count == 1 else 20)
     async with AsyncExitStack() as stack:
         nodes = []
         for name, address in members.items():
             config = NodeConfig(node_id=name, data_dir=str(directory / name), bind_address=address, preallocate=False)
-            nodes.append(await stack.enter_async_context(Node(ClusterConfig(initial_members=members), config, make())))
+            nodes.append(await stack.enter_async_context(Node(cluster, config, make())))
         stack.callback(released.set)
         yield nodes, await stack.enter_async_context(ReplogClient([*members.values()], tls=""))
 
