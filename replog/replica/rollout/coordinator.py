@@ -93,7 +93,6 @@ class Rollout:
         """The index of the switch after which that rehearsal has failed."""
         self._unconvertible = ""
         """Why this leader can take no command, and no running node can take over."""
-        self._probation = hosts.Probation()
         self._fetcher = StateFetcher(context, state)
         self._sent_bytes: dict[tuple[Index, NodeId | None], int] = {}
         """The furthest that a transfer has come, by the switch's index and the receiver."""
@@ -261,8 +260,6 @@ class Rollout:
         self._recent_index, self._polled_index = self._polled_index, self._applier.applied_index
         trust, core = self._trust, self._core
         self._state.auditor.poll_acceptance()
-        if self._provisional.record.hosts.files:
-            self._probation.observe(self._peers(), self._now_ticks * self._cluster.tick_ms)
         can_lead = self._application.cluster_version >= VERSION_9 and core.membership.is_voter(self._node_id)
         if trust.is_accepted and self._state.fresh_tick is not None and not (can_lead and trust.is_enabled):
             text = "%s: the state is accepted here only; to replace others it takes a voter at cluster version 9"
@@ -352,7 +349,7 @@ class Rollout:
         membership, record = self._core.membership, self._provisional.record
         if own.decides:
             reports = {**peers, self._node_id: own}
-            known = hosts.updated(self._node_id, reports, record, membership, self._probation)
+            known = hosts.updated(self._node_id, reports, record, membership)
             if known != record.hosts:
                 has_joined = known.fingerprints != record.hosts.fingerprints
                 self._switch(CodeSwitch(version=record.version, hosts=known), with_digest=has_joined)

@@ -5,13 +5,11 @@ node would ever be exact. The leader recognizes such files, and logs each member
 name of the version in force (`Hosts`).
 
 The files are not simply ignored, because commands may read them. A member whose fingerprint changes
-runs other code, and the members that have changed alike take over together, as in any rollout. If
-the other hosts do not follow, it joins them again after a `Probation`.
+runs other code, and the members that have changed alike take over together, as in any rollout.
 """
 
 from __future__ import annotations
 
-import math
 from collections import Counter
 from collections.abc import Collection, Hashable, Mapping
 from typing import Final
@@ -25,27 +23,6 @@ from replog.types import Membership, NodeId
 _Reports = Mapping[NodeId, CodeReport]
 _VOTERS_MIN: Final = 3
 """Two voters that differ may as well be halfway through a deployment."""
-_PROBATION_MS: Final = 300_000
-"""An edit that is meant for all hosts usually reaches a majority within this time."""
-
-
-class Probation:
-    """Tracks for how long members have run beside the code in force, with the same outcomes."""
-
-    def __init__(self) -> None:
-        self._ends_ms: dict[tuple[NodeId, str, str], float] = {}
-        """The end of each probation, by the member, its fingerprint and the version in force."""
-        self.passed: set[NodeId] = set()
-
-    def observe(self, reports: _Reports, now_ms: int) -> None:
-        before, self._ends_ms = self._ends_ms, {}
-        for node, each in reports.items():
-            if each.has_other_code:
-                key = node, each.fingerprint, each.in_force
-                self._ends_ms[key] = math.inf if each.needs_snapshot else before.get(key, now_ms + _PROBATION_MS)
-        self.passed = {node for (node, _, _), ends_ms in self._ends_ms.items() if ends_ms <= now_ms}
-        # A restart does not undo a difference.
-        self._ends_ms |= {key: ends_ms for key, ends_ms in before.items() if ends_ms == math.inf}
 
 
 def differing_files(one: CodeReport, other: CodeReport) -> set[str]:
@@ -83,9 +60,7 @@ def after_switch(version: str, reports: _Reports, record: CodeRecord) -> Hosts:
     return replace(hosts, fingerprints=same, previous=tuple(sorted(hosts.fingerprints.values())))
 
 
-def updated(
-    leader: NodeId, reports: _Reports, record: CodeRecord, membership: Membership, probation: Probation
-) -> Hosts:
+def updated(leader: NodeId, reports: _Reports, record: CodeRecord, membership: Membership) -> Hosts:
     """Return what the deciding `leader` should record about the version in force."""
     own, hosts, same = reports[leader], record.hosts, _fingerprints_of(record.version, reports)
     if not own.files or len(same) == len(reports):
@@ -103,8 +78,7 @@ def updated(
         node: each.fingerprint
         for node, each in reports.items()
         if files and each.files and _release(each, files) == _release(own, files)
-        if node not in same
-        if node in probation.passed or (node not in hosts.fingerprints and each.fingerprint not in hosts.previous)
+        if node not in same and node not in hosts.fingerprints and each.fingerprint not in hosts.previous
         if each.is_suspended or not each.is_switch_due
     }
     if not joining:

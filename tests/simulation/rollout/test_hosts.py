@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from unittest import mock
 
 import pytest
 
-from replog.replica.rollout import hosts
 from replog.testing.shell import run
 from tests.simulation.disks.support import virtual
 from tests.simulation.rollout.programs import Release
@@ -70,21 +68,17 @@ async def test_two_releases_on_two_voters_each_are_not_taken_for_hosts():
             await service.read(name)
 
 
-async def one_host_is_edited(edit="PRICE = 121\n", *, rejoins=False):
-    release = Release(price="getattr(shop_settings, 'PRICE', 119)")
-    with mock.patch.object(hosts, "_PROBATION_MS", 15_000):
-        async with Service(release, is_per_host=True) as service:
-            service.settings["n2"] += edit
-            await service.roll(release, "n2")
-            await service.order()
-            await asyncio.sleep(10)
-            assert "they differ in shop_settings.py" in service.nodes["n1"].status().rollout
-            await asyncio.sleep(20)
-            assert bool(service.nodes["n1"].status().rollout) != rejoins
-            if rejoins:
-                await service.check()
-
-
 @pytest.mark.long
-def test_a_host_whose_edit_changes_no_outcome_decides_again():
-    run(one_host_is_edited("LOG_LEVEL = 'debug'\n", rejoins=True), seed=1)
+@virtual
+async def test_after_an_edit_on_one_host_any_two_hosts_serve():
+    async with Service(is_per_host=True) as service:
+        service.settings["n2"] += "LOG_LEVEL = 'debug'\n"
+        await service.roll(Release(), "n2")
+        for absent in service.names:
+            await service.order()
+            for name in service.names:
+                service.kill(name)
+            await service.deploy(Release(), *(name for name in service.names if name != absent))
+            await asyncio.wait_for(service.order(), 10)
+            await service.roll(Release(), absent)
+            await service.read("n2")

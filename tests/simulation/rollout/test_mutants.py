@@ -8,11 +8,7 @@ from replog.testing.mutants.planting import Edit, edited
 from tests.simulation.disks.support import run_with_seeds
 from tests.simulation.rollout.shop import as_object, as_opaque
 from tests.simulation.rollout.test_evidence import a_digest_misses_the_change, a_state_cannot_be_stored
-from tests.simulation.rollout.test_hosts import (
-    a_command_reads_the_settings,
-    one_host_is_edited,
-    three_releases_run_at_once,
-)
+from tests.simulation.rollout.test_hosts import a_command_reads_the_settings, three_releases_run_at_once
 from tests.simulation.rollout.test_large_states import (
     a_canary_starts_with_a_backlog,
     a_supervisor_waits_for_readiness_and_kills_a_slow_stop,
@@ -130,10 +126,6 @@ MUTANTS = {
     "an edit of a per-host file is ignored": (
         a_command_reads_the_settings,
         Edit(_HOSTS, "updated", "node not in hosts.fingerprints and", ""),
-    ),
-    "a host with other outcomes passes its probation": (
-        one_host_is_edited,
-        Edit(_HOSTS, "Probation.observe", "each.needs_snapshot", "False"),
     ),
     "any file can be per host": (
         three_releases_run_at_once,
