@@ -706,6 +706,10 @@ class VersionedStateMachine(BuiltInStateMachine):
         Returns whether the objects now show that state, or None if `node` must not be suspended.
         """
 
+    def _replog_is_discarding(self) -> bool:
+        """Whether `NodeConfig.discard` leaves out part of the state that the cluster still has."""
+        return False
+
     def _replog_mistyped_attributes(self) -> tuple[str, ...]:
         """Name the attributes that are known to hold a value that contradicts its annotation."""
         return ()

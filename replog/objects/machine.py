@@ -124,6 +124,7 @@ class ObjectMachine(VersionedStateMachine):
         """How many calls of each command have been checked. Part of the replicated state."""
         self.__digests = Digests(self.code)
         self.__skipped = self.__holds_view = False
+        self.__discard = frozenset[str]()
         self._steps_bytes = 0
         self.__call_began = 0.0
         """When the current command began, or earlier: the hot path times only whole batches."""
@@ -354,6 +355,10 @@ class ObjectMachine(VersionedStateMachine):
     def _replog_discard(self, paths: Sequence[str]) -> None:
         """Apply `NodeConfig.discard`, before the state is loaded."""
         declare_removed(self.code, paths)
+        self.__discard = frozenset(paths)
+
+    def _replog_is_discarding(self) -> bool:
+        return bool(self.__discard) and not self.__discard.isdisjoint(discarded(self.code, self.versions))
 
     def known_commands(self) -> bytes:
         return advertisement(self.commands, self.code.schema)

@@ -125,6 +125,10 @@ class Application:
         """The program holds the objects, and may read them without asking the node."""
         self.is_switch_due = False
         """The recorded schema is not this code's, so a command's values could be reset later."""
+        self.is_discarding = False
+        """`NodeConfig.discard` leaves out part of the state that the cluster still has."""
+        self.has_discarded = False
+        """That part is now deleted, but a start needs the setting until the next snapshot."""
         self.suspendable_as: NodeId = ""
         """This node's id, if it may be suspended at a snapshot that its code cannot hold."""
         self.view: View | None = None
@@ -300,6 +304,9 @@ class Application:
 
     def review_schema(self) -> None:
         self.is_switch_due = self.checks_code and self.versioned is not None and self.versioned._replog_is_switch_due()
+        has_needed_setting = self.is_discarding or self.has_discarded
+        self.is_discarding = self.versioned is not None and self.versioned._replog_is_discarding()
+        self.has_discarded = has_needed_setting and not self.is_discarding
 
     def set_cluster_version(self, version: int, index: Index) -> None:
         """The entries after `index` are applied under `version`."""

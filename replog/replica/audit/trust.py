@@ -100,8 +100,9 @@ CONDITIONS: Final = (
     # This code cannot apply the next entry. The node logs and votes, and only a peer's snapshot
     # advances its state. A node that `awaits_restart` is suspended by choice, for a limited time.
     Condition("suspended", lambda it: it.suspension, _RESULTS | Use.READ_LOCALLY | _CLAIMS),
-    # This code cannot hold that snapshot either, so the state lacks part of it, or all.
-    Condition("view", lambda it: it.application.view, _WRITES),
+    # The state lacks what a newer release has added, and the disk must keep that. It is a suspended
+    # node's view of a snapshot, or that of a rollback with `discard` which has no majority yet.
+    Condition("partial", lambda it: it.is_partial, _WRITES),
     Condition("unreadable view", lambda it: it.has_unreadable_view, Use.READ),
     # A thread reads a snapshot for the digest of a switch, and no other may be taken meanwhile.
     Condition("being digested", lambda it: it.provisional.whole_digest.is_writing, _WRITES),
@@ -208,6 +209,11 @@ class StateTrust:
     def needs_snapshot(self) -> bool:
         """Whether only a peer's snapshot can make this node exact again after a change of code."""
         return self.provisional.differs or bool(self.suspension)
+
+    @property
+    def is_partial(self) -> bool:
+        application = self.application
+        return application.view is not None or (application.is_discarding and application.has_other_code)
 
     @property
     def has_unreadable_view(self) -> bool:

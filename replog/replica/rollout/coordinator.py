@@ -12,6 +12,7 @@ from replog.cluster_version import VERSION_9, VERSION_14
 from replog.errors import IncompatibleSchema, ReplayDiverged, ReplogError
 from replog.replica.audit.mixed.whole_digest import RESULTS_PART
 from replog.replica.audit.replay import acceptance_remedy, code_remedy
+from replog.replica.audit.trust import Use
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect
 from replog.replica.messages import CodeReport
@@ -251,6 +252,8 @@ class Rollout:
             logger.error("%s: %s", self._node_id, blocked)
         state.quarantine.blocked = blocked
         self._fetcher.tick(now_ticks, peers, exact, self._recent_index)
+        if self._application.has_discarded and self._trust.allows(Use.STORE):
+            self._application.has_discarded, self._snapshot_due = False, self._applier.applied_index
         if state.snapshots.index < self._snapshot_due <= self._applier.applied_index and not state.snapshots.is_writing:
             self._snapshot_due = 0
             yield from state.snapshots.take_soon(may_be_empty=False)
@@ -260,6 +263,9 @@ class Rollout:
         self._recent_index, self._polled_index = self._polled_index, self._applier.applied_index
         trust, core = self._trust, self._core
         self._state.auditor.poll_acceptance()
+        if trust.is_accepted and trust.is_blocked and trust.suspension:
+            logger.warning("%s: its state cannot be accepted, because it %s", self._node_id, trust.suspension)
+            trust.end_acceptance()
         can_lead = self._application.cluster_version >= VERSION_9 and core.membership.is_voter(self._node_id)
         if trust.is_accepted and self._state.fresh_tick is not None and not (can_lead and trust.is_enabled):
             text = "%s: the state is accepted here only; to replace others it takes a voter at cluster version 9"

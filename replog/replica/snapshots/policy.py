@@ -260,11 +260,15 @@ class Snapshots:
             self._is_postponed |= not is_early
             return
         index = self._applier.applied_index
-        if self._quarantine.reason() is not None or self._application.view is not None:
+        if self._quarantine.reason() is not None:
             yield from self._answer_waiters(
                 Unavailable("cannot take a snapshot: the state is diverged or not restored; use another node")
             )
             return
+        if self._trust.is_partial:
+            yield from self._answer_waiters(
+                Unavailable("cannot take a snapshot: this node's code holds only part of the state; use another node")
+            )
         if not self._trust.allows(Use.FLUSH):
             return
         # A full write buffer cannot wait for the verification. Waiters are served at a later tick.

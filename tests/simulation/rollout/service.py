@@ -41,7 +41,7 @@ class Service(VirtualCluster):
             spec = spec_from_file_location(name, path)
             module = sys.modules[name] = module_from_spec(spec)
             spec.loader.exec_module(module)
-        return module.Shop()
+        return getattr(module, "objects", module.Shop)()
 
     def _machine(self):
         name = HOST.get().name

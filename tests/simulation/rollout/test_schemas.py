@@ -9,6 +9,7 @@ import re
 import pytest
 
 from replog.errors import IncompatibleSchema, Unavailable, UpgradePending
+from replog.storage.acceptance import AcceptanceFile
 from replog.testing.shell import run
 from tests.simulation.disks.support import until, virtual
 from tests.simulation.rollout.programs import Release, changed
@@ -258,5 +259,56 @@ async def test_unchanged_old_code_returns_once_the_operator_names_what_it_discar
         await service.check()
         assert service.acknowledged["cents of 100"] == "120"
         del service._node_options["discard"]
-        await service.roll(OLD, *service.names)
+        for name in service.names:
+            service.kill(name)
+            await service.roll(OLD, name)
+        await service.check()
+
+
+@pytest.mark.long
+@virtual
+async def test_a_minority_that_is_rolled_back_deletes_nothing():
+    async with Service(snapshot_entries=10) as service:
+        await service.roll(NEW, *service.names)
+        service._node_options["discard"] = ["Shop.count1", "Shop.orders[].tax1"]
+        await service.roll(OLD, "n1")
+        for _ in range(30):
+            await service.order()
+            await asyncio.sleep(0.05)
+        with pytest.raises(Unavailable, match="only part of the state"):
+            await service.nodes["n1"].take_snapshot(timeout=1)
+        await service.roll(NEW, "n1")
+        await service.check()
+
+
+@pytest.mark.long
+@virtual
+async def test_the_state_of_a_suspended_node_cannot_be_accepted(caplog):
+    async with Service() as service:
+        await service.roll(NEW, "n1", "n2")
+        await service.order()
+        term = service.nodes["n1"].status().term
+        AcceptanceFile(service.disks["n3"], "data").create()
+        await asyncio.sleep(2)
+        assert service.nodes["n1"].status().term == term
+        assert "n3: its state cannot be accepted" in caplog.text
+        await service.roll(NEW, "n3")
+        await service.check()
+
+
+@pytest.mark.long
+@virtual
+async def test_an_added_object_can_be_discarded():
+    old = OLD.source + "def objects(): return [Shop()]\n"
+    async with Service() as service:
+        await service.roll(old.replace("[Shop()]", "[Shop(), replog.named('outlet', Shop())]"), *service.names)
+        await service.check()
+        with pytest.raises(IncompatibleSchema, match="add 'outlet' to the setting"):
+            await service.deploy(old, "n1")
+        service._node_options["discard"] = ["outlet"]
+        await service.roll(old, *service.names)
+        await service.check()
+        del service._node_options["discard"]
+        service.kill("n1")
+        await service.roll(old, "n1")
         await service.check()
