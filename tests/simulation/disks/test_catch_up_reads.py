@@ -10,6 +10,7 @@ from replog.node.driver.snapshot_threads import SnapshotThreads
 from replog.replica.flow_control import SendWindows
 from replog.testing.disks.memory_files import MemoryFile
 from replog.testing.mutants.planting import edit, edited
+from replog.testing.shell import run
 from replog.testing.shell.hosts import HOST
 from replog.testing.shell.tasks import VirtualExecutors
 from tests.simulation.disks.support import cluster_of, until, virtual, whole
@@ -35,7 +36,7 @@ def slow_reads(name, bytes_per_second):
             (loop.block if asyncio._get_running_loop() else spent.append)(len(data) / bytes_per_second)
         return data
 
-    async def run(executors, executor, function, arguments):
+    async def run_job(executors, executor, function, arguments):
         def timed():
             spent.clear()
             return function(*arguments), sum(spent)
@@ -45,12 +46,12 @@ def slow_reads(name, bytes_per_second):
 
     with (
         patch.object(MemoryFile, "pread", read),
-        patch.object(VirtualExecutors, "submit", lambda *job: loop.create_task(run(*job))),
+        patch.object(VirtualExecutors, "submit", lambda *job: loop.create_task(run_job(*job))),
     ):
         yield
 
 
-async def catch_up(source):
+async def catch_up(source, bytes_per_second=5e6):
     loop = asyncio.get_running_loop()
     async with cluster_of(**SETTINGS) as cluster:
         name, late, _ = await whole(cluster)
@@ -63,7 +64,7 @@ async def catch_up(source):
         before = leader.status()
         # Whether a large window delays writes depends on timing, since one slow reply shrinks it.
         assert leader._group.owner.windows.by_node[late].bytes <= 1 << 20, "disturbed: the old window was kept"
-        with slow_reads(name, 5e6):
+        with slow_reads(name, bytes_per_second):
             await cluster.start(late)
             while cluster.nodes[late].status().applied_index < before.last_index:
                 began = loop.time()
@@ -85,6 +86,14 @@ MUTANTS = {
 @virtual
 async def test_writes_continue_during_a_catch_up(source):
     await catch_up(source)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("bytes_per_second", [5e6, 1e6])
+def test_slow_reads_of_the_log_cause_no_election(seed, bytes_per_second, monkeypatch):
+    monkeypatch.setitem(LATENCY_MAX, "log", 10)
+    run(catch_up("log", bytes_per_second), seed=seed)
 
 
 @pytest.mark.parametrize(("source", "mutant"), MUTANTS.values(), ids=MUTANTS)
