@@ -38,10 +38,12 @@ COMPARED_EVERY: Final = 16
 SLOW_SECONDS: Final = 0.5
 """A command that takes this long is not run again to check it.
 
-Nodes may disagree on that. For a deterministic command, the state is the same either way.
+Nodes may disagree on that. For a deterministic command, the state is the same either way. So the
+first call of a command that refers to a clock or to randomness is checked at any speed.
 """
 
-_COPIED_VALUES_PER_SECOND: Final = 500_000
+_COPIED_VALUES_PER_SECOND: Final = 100_000
+"""Dataclasses are the slowest values to copy, and a loaded machine reaches about this rate."""
 _ADVANCE: Final = "advance"
 _SLOW_ROLLBACK_SECONDS: Final = 0.01
 _READ_BUDGET: Final = 1_000
@@ -142,8 +144,9 @@ class Hosted:
         if self._by.cluster_version < VERSION_5 or not has_more_values(vars(self.instance), SMALL // count):
             self._check_state(payload)
         if self.shadow is not None:
-            if count <= REPEATED_CALLS and not self._is_slow(seconds):
-                self._check_repeatable(self.shadow, method, payload, count)
+            is_slow = self._is_slow(seconds)
+            if self._is_first_suspect(method, count) if is_slow else count <= REPEATED_CALLS:
+                self._check_repeatable(self.shadow, method, payload, count, is_slow=is_slow)
             self._note_for(self.shadow, method.name)(payload)
             self.skip_replay(seconds)
 
@@ -170,7 +173,9 @@ class Hosted:
                 self._roll_back(self.shadow, partial(self._run, payload=payload), self.shadow.undo_all)
                 raise
 
-    def _check_repeatable(self, shadow: ShadowCopy, method: ObjectMethod, payload: bytes, count: int) -> None:
+    def _check_repeatable(
+        self, shadow: ShadowCopy, method: ObjectMethod, payload: bytes, count: int, *, is_slow: bool
+    ) -> None:
         """Raise `NotRepeatable` if rerunning the last command leaves a different state.
 
         If only the result differs, the command stands and an error is logged: whether that is
@@ -182,7 +187,7 @@ class Hosted:
             return
         if not (is_suspect or (is_tiny(self.instance) and shadow.catch_up() and is_tiny(shadow.instance))):
             return
-        reorderings = (False, True) if is_tiny(self.instance) else (False,)
+        reorderings = (False, True) if is_tiny(self.instance) and not is_slow else (False,)
         try:
             encode_result = method.result_encoder(type(self._decode(payload)), self._by.cluster_version)
             # The values of an earlier call must not count against this one.

@@ -1,5 +1,6 @@
 """A slow command runs once: neither the checks nor the shadow copy repeat it."""
 
+import random
 import time
 
 import pytest
@@ -28,6 +29,11 @@ class Ledger(replog.Replicated):
         RUNS.append(seconds + 0 * time.monotonic())
         self.rows.append(len(self.rows))
 
+    @replog.command
+    def close_randomly(self, seconds: float) -> None:
+        RUNS.append(seconds)
+        self.rows.append(random.getrandbits(60))
+
 
 @pytest.fixture
 def ledger():
@@ -37,14 +43,14 @@ def ledger():
     return instance, machine
 
 
-@pytest.mark.parametrize("name", ["close", "close_timed"])
-def test_a_slow_command_runs_once_and_survives_a_later_rollback(ledger, name):
+@pytest.mark.parametrize(("name", "checks"), [("close", 0), ("close_timed", 1)])
+def test_a_slow_command_runs_once_and_survives_a_later_rollback(ledger, name, checks):
     instance, machine = ledger
     for _ in range(120):
         apply(machine, getattr(instance, name), 3.0)
     assert apply(machine, instance.close, 3.0, True).kind == "ValueError"
 
-    assert len(RUNS) == 121
+    assert len(RUNS) == 121 + checks
     assert instance.rows == list(range(120))
 
 
@@ -54,6 +60,13 @@ def test_a_slow_failure_gets_no_dry_run(ledger):
 
     apply(machine, instance.close, 3.0, True)
 
+    assert instance.rows == []
+
+
+@pytest.mark.parametrize("seconds", [0.001, 3.0])
+def test_a_command_that_stores_random_values_is_refused_at_any_speed(ledger, seconds):
+    instance, machine = ledger
+    assert apply(machine, instance.close_randomly, seconds).kind == "TypeError"
     assert instance.rows == []
 
 
