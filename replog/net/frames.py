@@ -184,8 +184,11 @@ class FramedConnection(asyncio.Protocol):
         return len(self._partial)
 
     def side_writer(self) -> SideWriter | None:
-        """A writer for other threads, which the caller must close; None if this end is closed."""
-        return SideWriter(self._transport) if self._transport is not None and self.is_open else None
+        """A writer for other threads, which the caller must close; None if there can be none."""
+        try:
+            return SideWriter(self._transport) if self._transport is not None and self.is_open else None
+        except OSError:  # the process has no descriptor left, but the connection itself works
+            return None
 
     # -- asyncio.Protocol -------------------------------------------------------------------------
 

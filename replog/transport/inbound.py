@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Callable, Container
 from typing import Final
 
@@ -32,6 +33,8 @@ logger = named_logger("replog.transport")
 REFUSALS_REMEMBERED_MAX: Final = 256
 """Refused peers can claim any id. At this many, the set is cleared and each is logged again."""
 HELLO_SECONDS_MAX: Final = 5.0
+_BUSY_SECONDS_MAX: Final = 60.0
+"""The longest silence of a busy peer. It may be running many slow calls behind a dead stream."""
 
 
 class InboundConnections:
@@ -145,6 +148,7 @@ class _Inbound:
         self.incarnation = self.generation = 0
         self._gateway: Gateway | None = None
         """Set once the peer is accepted."""
+        self._excused_since = self._excused_at = -math.inf
         self.pulse_writer: SideWriter | None = None
         self.frames = FramedConnection(
             payload_bytes_max=inbounds.local.limits.envelope_bytes_max,
@@ -152,7 +156,7 @@ class _Inbound:
             deliver=self._deliver,
             ended=self._ended,
             is_waiting=lambda: True,  # always expect heartbeats, so that a dead peer frees its slot
-            gives_up=lambda: self._source is None or not inbounds.is_busy(self._source),
+            gives_up=self._gives_up,
             slot=request.slot,
         )
         self._deadline = asyncio.get_running_loop().call_later(HELLO_SECONDS_MAX, self._too_late)
@@ -165,6 +169,15 @@ class _Inbound:
         self._gateway = None
         if self.pulse_writer is not None:
             self.pulse_writer.close()
+
+    def _gives_up(self) -> bool:
+        """Called at each keepalive check for as long as the connection is silent."""
+        now = asyncio.get_running_loop().time()
+        if now - self._excused_at > self.frames.silence_seconds_max / 2:  # data has arrived in between
+            self._excused_since = now
+        self._excused_at = now
+        is_busy = self._source is not None and self._all.is_busy(self._source)
+        return not is_busy or now - self._excused_since > _BUSY_SECONDS_MAX
 
     def _too_late(self) -> None:
         if self._slot is not None:

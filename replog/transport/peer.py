@@ -165,7 +165,7 @@ class Peer:
 
     @property
     def is_busy(self) -> bool:
-        """Whether the peer has just said that it is busy, so that it cannot answer a ping."""
+        """Whether the peer has just said that its loop is blocked, and cannot answer a ping."""
         return self.connected and self.loop.time() < self._busy_until
 
     @property
@@ -291,7 +291,7 @@ class Peer:
             self._frames.abort(error)
             return
         if pulse is not None:
-            if pulse.is_busy:
+            if pulse.hold_ms:  # a loop that is merely behind still answers pings
                 seconds = pulse.hold_ms / 1000 + self._local.silence_seconds_max / 2
                 self._busy_until = self.loop.time() + seconds
             self._on_pulse(self.node, pulse)

@@ -28,8 +28,11 @@ from replog.types import NodeId, Term
 
 _STUCK_SECONDS: Final = 20.0
 """A node gives up after this long without progress."""
-_BATCH_FACTOR_MAX: Final = 3
-"""One call applies a whole batch, so it gets that time for each command, up to this many."""
+_COMMANDS_MAX: Final = 2
+"""Each command that is being applied adds that time once more, up to this many.
+
+One call applies a whole batch, and may replay it for rollback. A new leader would have to as well.
+"""
 
 
 class Pulses:
@@ -56,6 +59,7 @@ class Pulses:
         """`ticks` and `progress` at the previous poll."""
         self._progressed_at = clock()
         self._was_busy = False
+        self._activity = ""
         self._latest: dict[NodeId, tuple[Pulse, float]] = {}
         """The latest pulse of each peer, and the time until which it holds."""
         self._partial_bytes: dict[NodeId, int] = {}
@@ -134,19 +138,20 @@ class Pulses:
         if before != self._polled:
             self._progressed_at = now
         was_busy, self._was_busy = self._was_busy, 2 * (self.ticks - before[0]) < self._cluster.heartbeat_ticks
-        if self._was_busy:
+        if now > self._progressed_at and not self._disk.is_blocking:
             # Long-running code tends to call C functions that keep this thread from running.
-            is_in_call = now > self._progressed_at and not self._disk.is_blocking
-            hold_ms = self._cluster.election_timeout_ticks_max * self._cluster.tick_ms if is_in_call else 0
-            self._send(self._own(activity=self.describe(), hold_ms=hold_ms))
-        elif was_busy:
-            self._send(self._own())  # it cancels the previous pulse
+            hold_ms = self._cluster.election_timeout_ticks_max * self._cluster.tick_ms
+            self._activity = self.describe()
+            self._send(self._own(hold_ms=hold_ms))
+        elif self._was_busy or was_busy:  # the first pulse that is not busy cancels the previous one
+            self._activity = ""
+            self._send(self._own())
 
     def _announce_pause(self, seconds: float) -> None:
         self._was_busy = True
         self._send(self._own(hold_ms=int(seconds * 1000)))
 
-    def _own(self, *, is_receiving: bool = False, hold_ms: int = 0, activity: str = "") -> Pulse:
+    def _own(self, *, is_receiving: bool = False, hold_ms: int = 0) -> Pulse:
         term, leader = self._view
         return Pulse(
             term=term,
@@ -154,12 +159,12 @@ class Pulses:
             is_busy=self._was_busy,
             is_receiving=is_receiving,
             hold_ms=hold_ms,
-            activity=activity,
+            activity=self._activity,
         )
 
     def _has_given_up(self) -> bool:
-        commands = min(max(1, self._replica.core.unapplied_entries), _BATCH_FACTOR_MAX)
-        return self._disk.has_given_up or self._clock() - self._progressed_at > commands * _STUCK_SECONDS
+        commands = min(self._replica.core.unapplied_entries, _COMMANDS_MAX)
+        return self._disk.has_given_up or self._clock() - self._progressed_at > (1 + commands) * _STUCK_SECONDS
 
     def _send(self, pulse: Pulse, target: NodeId | None = None) -> None:
         if (transport := self._transport) is not None:

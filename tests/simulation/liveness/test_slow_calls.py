@@ -5,8 +5,11 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from replog.net.frames import LENGTH
 from replog.testing.shell import VirtualCluster
 from tests.simulation.disks.support import Pairs, until, virtual, whole
+
+pytestmark = pytest.mark.long
 
 
 class Sleeper(Pairs):
@@ -113,3 +116,30 @@ async def test_a_busy_node_that_has_stepped_down_holds_off_no_election():
         await asyncio.sleep(0.05)
         block(cluster, name, 10)
         await until(cluster.leaders, "another node leads", seconds=3)
+
+
+@pytest.mark.parametrize(("call_seconds", "patience"), [(0.06, 10), (0.5, 80)])
+@virtual
+async def test_the_pulses_of_a_loaded_leader_do_not_hide_stalled_connections(call_seconds, patience):
+    async with running() as (cluster, (name, *followers)):
+        for each in followers:  # the stream stops in the middle of a frame
+            frames = cluster.nodes[each]._endpoints.transport._inbound._newest[name].frames
+            frames.data_received(LENGTH.pack(5000) + b"x")
+            frames.data_received = lambda _: None
+        write = asyncio.create_task(cluster.nodes[name].propose(b"key=value", timeout=patience))
+        while not write.done():
+            block(cluster, name, call_seconds)
+            await asyncio.sleep(call_seconds + 0.001)
+        assert await write == b"ok"
+
+
+@virtual
+async def test_a_garbage_collection_during_a_call_keeps_its_description():
+    async with running() as (cluster, (name, follower, _)):
+        pulses = cluster.nodes[name]._group.owner.pulses
+        pulses.describe = lambda: "the report"
+        block(cluster, name, 2)
+        await asyncio.sleep(1)
+        pulses._announce_pause(2)
+        await asyncio.sleep(0.001)
+        assert cluster.nodes[follower]._group.owner.pulses.busy_peers() == {name: "the report"}

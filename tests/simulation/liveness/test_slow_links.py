@@ -12,6 +12,8 @@ from replog.config import MIB
 from replog.testing.shell import VirtualCluster
 from tests.simulation.disks.support import until, virtual, whole
 
+pytestmark = pytest.mark.long
+
 SLOW = {"bytes_per_second": 250_000}
 FAR = {"bytes_per_second": 2_500_000, "latency_seconds": 0.04}
 COMPACTING = {"trailing_entries": 0, "trailing_bytes": 0, "snapshots_retained": 1}
