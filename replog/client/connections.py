@@ -236,13 +236,15 @@ class Connections:
         """Take the leader and the membership from the node that forwards through this client."""
         assert self.own_welcome is not None
         welcome = self.own_welcome()
+        if self._is_closed:
+            return
         self._tracker.observe(welcome)
         self._tell_of_silent_nodes(welcome)
         self._move_to_leader(welcome)
 
     def _take_welcome(self, welcome: pb.Welcome) -> None:
         if self.own_welcome is not None:
-            return
+            return  # the node's own view is at least as good
         if self._follow_leader:
             members = self._tracker.members
             self._tracker.observe(welcome)
@@ -291,20 +293,22 @@ class Connections:
             if silence.check(is_awaited=connection.is_awaited):
                 self._abandon(connection)
             elif self.own_welcome is not None:
+                self._connect_to_all()
                 self._tell_of_silent_nodes(self.own_welcome())
             elif not connection.is_idle or connection.address == self._tracker.current:
                 silence.has_answer = self._ask_others(connection)
                 if has_no_answer and self._second is None and self._opening_second is None:
                     self._opening_second = asyncio.create_task(self._open_second(connection), context=self.context)
 
-    def _ask_others(self, silent: NodeConnection) -> bool:
-        """Ask all other nodes, one of which will be the next leader.
-
-        Returns whether a node of an earlier release is connected, which counts as an answer.
-        """
+    def _connect_to_all(self) -> None:
+        """One of the nodes will be the next leader, and its handshake overlaps the election."""
         for address in self._tracker.candidates():
             if address not in self._open:
                 self._begin_opening(address)
+
+    def _ask_others(self, silent: NodeConnection) -> bool:
+        """Return whether a node of an earlier release is connected, which counts as an answer."""
+        self._connect_to_all()
         others = [each for each in (*self._open.values(), self._second) if each is not None and each is not silent]
         for other in others:
             other.ask()
