@@ -81,6 +81,21 @@ async def test_a_leader_that_is_slow_but_alive_is_not_left() -> None:
 
 
 @pytest.mark.long
+async def test_a_leader_that_reads_nothing_under_backpressure_is_not_left(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(connection, "SILENCE_SECONDS_MAX", 1.0)
+    monkeypatch.setattr("replog.node.services.session.SESSION_REQUESTS_MAX", 1)
+    first, second = ServedNode("a"), ServedNode("b")
+    first.hold = asyncio.Event()
+    async with served(first, second) as client:
+        writes = asyncio.gather(*(client.propose(bytes(1_000_000)) for _ in range(8)))
+        await asyncio.wait([writes], timeout=2.5)
+        first.hold.set()
+        await writes
+
+    assert (len(first.appended), len(second.appended)) == (8, 0)
+
+
+@pytest.mark.long
 async def test_a_large_value_on_a_slow_line_is_no_reason_to_leave() -> None:
     first, second = ServedNode("a"), ServedNode("b")
 
