@@ -13,6 +13,7 @@ import sys
 import threading
 from collections.abc import Callable
 from time import monotonic, sleep
+from types import FrameType
 from typing import Any, Final, TypeVar
 
 from replog.errors import DeadlineExceeded, LocalFailure
@@ -23,6 +24,8 @@ A_QUERY: Final = "a query"
 """Begins the description of a slow query, by which peers and `replog status` recognize one."""
 _SIGNAL_SECONDS: Final = 0.1
 _YIELD_SECONDS: Final = 0.005
+_LOCKING: Final = ("acquire", "release", "_acquireLock", "_releaseLock", "__enter__", "__exit__")
+"""In these functions of `logging` and `threading`, an exception would leave a lock held."""
 
 running: Final[dict[int, RunningQuery]] = {}
 """The query that each thread is running, by thread id."""
@@ -50,10 +53,7 @@ class RunningQuery:
     """Where the query was first interrupted."""
 
     def interrupt(self) -> bool:
-        """Interrupt the query from another thread, and return whether that was possible.
-
-        Only the application's code is interrupted, because replog's own may be restoring the state.
-        """
+        """Interrupt the query from another thread, and return whether that was possible."""
         import ctypes
 
         self.is_targeted = True
@@ -61,8 +61,7 @@ class RunningQuery:
             stack = called_by((run_query.__code__,), stack_of(self.thread))
             if running.get(self.thread) is not self or not (own := of_application(stack)):
                 return False
-            inner = [frame for frame, _ in stack[: stack.index(own[0])] if frame.f_globals is not globals()]
-            if "replog" in map(package_of, inner):
+            if not _is_safe_point([frame for frame, _ in stack if frame.f_globals is not globals()], own[0][0]):
                 return False
             ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(self.thread), ctypes.py_object(_Interrupt))
             self.error = self.error or (
@@ -71,6 +70,15 @@ class RunningQuery:
             )
             SIGNAL.send(self.thread)
             return True
+
+
+def _is_safe_point(frames: list[FrameType], innermost_of_application: FrameType) -> bool:
+    """Whether an exception in the first of `frames` harms nothing but the query."""
+    libraries = frames[: frames.index(innermost_of_application)]
+    if "replog" in map(package_of, libraries) or (libraries and libraries[0].f_code.co_name in _LOCKING):
+        return False
+    # The undo of a query's changes replays commands, which are the application's code too.
+    return not any(str(frame.f_globals.get("__name__")).startswith("replog.objects.rollback.") for frame in frames)
 
 
 def run_query(seconds: float | None, query: Callable[..., _T], *arguments: Any) -> _T:

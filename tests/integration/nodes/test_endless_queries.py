@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import re
 import sys
 import threading
@@ -19,7 +20,10 @@ from replog.node.driver import watchdog
 from replog.query_deadline import SIGNAL, QueryOverdue, run_query
 from replog.server.local_files import free_ports
 from replog.sqlite import SQLiteStateMachine
+from replog.system.stacks import stack_of
 from tests.integration.served_node import until
+from tests.unit.objects.samples import apply
+from tests.unit.objects.test_rejections import hosted
 
 IN_SPIN = r"interrupted after .* in spin \(test_endless_queries.py:\d+\), called from "
 runs = []
@@ -185,3 +189,42 @@ def test_an_interrupt_that_races_with_the_end_of_a_query_never_escapes():
         other.join()
         sys.setswitchinterval(interval)
     assert thread not in query_deadline.running
+
+
+def can_be_interrupted(query, has_arrived):
+    """Whether `query` is interrupted at the place where it blocks until `released`."""
+
+    def run():
+        with suppress(QueryOverdue):
+            run_query(0, lambda: query())
+
+    (thread := threading.Thread(target=run)).start()
+    try:
+        while not has_arrived(thread.ident):
+            time.sleep(0.001)
+        return query_deadline.running[thread.ident].interrupt()
+    finally:
+        released.set()
+
+
+def test_a_query_is_not_interrupted_where_it_would_leak_the_lock_of_a_log_handler():
+    handler = logging.Handler()
+    with handler.lock:
+        assert not can_be_interrupted(
+            handler.acquire, lambda thread: stack_of(thread)[0][0].f_code.co_name == "acquire"
+        )
+    handler.createLock()
+
+
+class Replayed(replog.Replicated):
+    @replog.command
+    def add(self) -> None:
+        if threading.get_ident() in query_deadline.running:
+            runs.append("replayed")
+            released.wait(20)
+
+
+def test_a_command_that_is_replayed_to_undo_a_query_is_not_interrupted():
+    instance, machine = hosted(Replayed())
+    apply(machine, instance.add)
+    assert not can_be_interrupted(machine.hosted["Replayed"].shadow.catch_up, lambda _: runs)
