@@ -12,6 +12,7 @@ former member, and may have the same name, so clusters are told apart by their h
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
@@ -21,6 +22,7 @@ from replog.types import NodeId
 SKIP_SECONDS: Final = 1.0
 """Long enough to try the other nodes first, short enough to find a restarted leader."""
 MET_ADDRESSES_MAX: Final = 32
+_LEADERLESS_SECONDS_MAX: Final = 4.0
 
 
 class LeaderTracker:
@@ -47,6 +49,8 @@ class LeaderTracker:
         """The advertised addresses. Nodes of earlier releases do not report them."""
         self._cluster = pb.Welcome()
         """Identifies the cluster that this client belongs to."""
+        self._gives_up_at = math.inf
+        """When another cluster that has answered is accepted, unless ours reports a leader."""
         self._retired: set[str] = set()
         """The configured addresses of former members."""
         self._unreachable: set[str] = set()
@@ -62,12 +66,15 @@ class LeaderTracker:
     def may_change_cluster(self, address: str) -> bool:
         """Whether to join another cluster at `address`, such as one that was restored there.
 
-        The user has chosen a configured address. But if our cluster has moved away from it, we
-        stay with our cluster for as long as any of its members may be reachable.
+        The user has chosen a configured address, but our own cluster comes first. It is given up
+        once all its members are unreachable, or if it has had time for an election and has no
+        leader. The latter does not apply at an address that it has moved away from.
         """
         if address != self.current or address not in self.configured:
             return False
-        return address not in self._retired or self._unreachable.issuperset(self._member_addresses())
+        self._gives_up_at = min(self._gives_up_at, self._clock() + _LEADERLESS_SECONDS_MAX)
+        is_gone = {*self._unreachable, address}.issuperset(self._member_addresses())
+        return is_gone or (address not in self._retired and self._clock() >= self._gives_up_at)
 
     def forget_cluster(self) -> None:
         """Start over with the configured addresses."""
@@ -83,6 +90,7 @@ class LeaderTracker:
         if welcome.leader:
             self.term = max(self.term, welcome.term)
         if welcome.members:
+            self._gives_up_at = math.inf
             self._set_members(dict(sorted(welcome.members.items())[:MET_ADDRESSES_MAX]))
         elif not (self.members and welcome.tells_changes):
             self.learned(welcome.other_addresses)

@@ -44,7 +44,7 @@ class Replaceable(SeededCluster):
         await self.nodes[name].propose(b"cluster=another")
 
 
-@pytest.mark.parametrize(("power", "seconds"), [(False, 1), (True, 16)])
+@pytest.mark.parametrize(("power", "seconds"), [(False, 1), pytest.param(True, 16, marks=pytest.mark.long)])
 @virtual
 async def test_an_idle_client_survives_the_replacement_of_every_machine(power, seconds):
     async with Replaceable() as cluster, cluster.client(["n1:7000"]) as client:
@@ -91,3 +91,16 @@ async def test_a_client_that_was_dropped_without_closing_does_not_reconnect():
         cluster.kill("n1")
         await asyncio.sleep(2)
         assert not cluster.network.connections("client")
+
+
+@virtual
+async def test_another_cluster_at_a_configured_address_is_entered_only_if_ours_finds_no_leader():
+    async with Replaceable() as cluster, cluster.client(["n1:7000", "n4:7000"]) as client:
+        await client.propose(b"cluster=ours")
+        cluster.options["n4"] = {}
+        await cluster.found_another_cluster("n4")
+        cluster.kill("n1")
+        assert await client.query(b"cluster") == b"ours"
+
+        cluster.kill("n2")
+        assert await client.query(b"cluster") == b"another"
