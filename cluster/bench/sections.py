@@ -228,9 +228,6 @@ SECTIONS: Final = {
     "delays": Section(_delays, 100, [_BUILDS[OPENRAFT], _COMPILER]),
     "bytecodes": Section(_bytecodes, 15),
     "failover": Section(lambda run: failover(run.directory, times=run.pick(15, 1), etcd=run.etcd), 55, [_recent_etcd]),
-    "silent-leader": Section(
-        lambda run: failover(run.directory, times=run.pick(40, 1), etcd=run.etcd, freezes=True), 170, [_recent_etcd]
-    ),
     "engines": Section(_engines, 210, [_recent_etcd, _disk_engine]),
     "restart": Section(_restart, 300, [_recent_etcd, _disk_engine]),
     "sql": Section(_sql, 240),
