@@ -164,6 +164,8 @@ class Pulses:
 
     def _has_given_up(self) -> bool:
         commands = min(self._replica.core.unapplied_entries, _COMMANDS_MAX)
+        if self._replica.rollout.is_rehearsing:  # a new leader would only begin the same work again
+            commands = _COMMANDS_MAX
         return self._disk.has_given_up or self._clock() - self._progressed_at > (1 + commands) * _STUCK_SECONDS
 
     def _send(self, pulse: Pulse, target: NodeId | None = None) -> None:

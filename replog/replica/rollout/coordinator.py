@@ -60,6 +60,8 @@ class Rollout:
         self.is_stopping = False
         self.is_draining = False
         """The node is about to stop, and appends nothing, so that it can apply its whole log."""
+        self.is_rehearsing = False
+        """The leader is trying a migration on a copy of the state. Any thread may read this."""
         self.reader: NodeId | None = None
         """The peer that answers this node's reads, while only that peer's code is in force."""
         self.progress_tick = 0
@@ -398,6 +400,7 @@ class Rollout:
             self._hand_over(current)
         if applied_index < core.last_index or current or (fitting and not self._has_waited(2)):
             return
+        self.is_rehearsing = True
         try:
             members, last_command = core.membership.nodes, self._applier.last_command
             payload = application.versioned._replog_schema_switch(self._node_id, members, last_command)
@@ -411,6 +414,8 @@ class Rollout:
             application.failures.record("migration", self._failed_rehearsal)
             application.review_schema()
             return
+        finally:
+            self.is_rehearsing = False
         with suppress(ReplogError):  # a transfer of leadership is in progress
             self._logged = self._proposals.announce(VERSIONS + payload).index
             logger.info("%s: puts the schema of its code in force at index %d", self._node_id, self._logged)

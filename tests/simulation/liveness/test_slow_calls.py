@@ -86,6 +86,16 @@ async def test_a_leader_steps_down_if_its_followers_are_in_endless_calls():
 
 
 @virtual
+async def test_the_trial_of_a_migration_gets_a_minute():
+    async with running() as (cluster, (name, *_)):
+        cluster.nodes[name]._group.owner.replica.rollout.is_rehearsing = True
+        block(cluster, name, 70)
+        await asyncio.sleep(59)
+        assert cluster.leaders() == [name]
+        await until(lambda: {*cluster.leaders()} - {name}, "another node leads", seconds=5)
+
+
+@virtual
 async def test_busy_followers_do_not_extend_a_lease():
     async with running() as (cluster, (name, *followers)):
         leader = cluster.nodes[name]
