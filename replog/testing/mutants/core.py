@@ -237,7 +237,7 @@ CORE: tuple[Mutant, ...] = (
         name="no up-to-date check",
         breaks="a vote is granted regardless of the candidate's log",
         edits=(edit(RaftLog.is_up_to_date, "return ", "return True or "),),
-        kills=(Seed(profile="crash-loop", seed=16, breaks=("S4",)),),
+        kills=(Seed(profile="crash-loop", seed=52, breaks=("S4",)),),
     ),
     Mutant(
         name="longer log wins",
