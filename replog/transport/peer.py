@@ -87,7 +87,9 @@ class Peer:
         on_lost: PeerLost,
         on_unreachable: Callable[[NodeId], None],
         on_pulse: Callable[[NodeId, Pulse], None],
+        is_arriving: Callable[[NodeId], bool],
     ) -> None:
+        """`is_arriving` tells whether a part of a message from the peer is here."""
         self.node = node
         self.address = address
         self.loop = asyncio.get_running_loop()
@@ -105,6 +107,7 @@ class Peer:
         self._on_lost = on_lost
         self._on_unreachable = on_unreachable
         self._on_pulse = on_pulse
+        self._is_arriving = is_arriving
         self._busy_until = 0.0
         self._handshake_seconds = 0.0
         self.outbox = Outbox()
@@ -198,7 +201,8 @@ class Peer:
             deliver=attempt.deliver,
             ended=attempt.end,
             writable=self._write_queued,
-            gives_up=lambda: not self.is_busy,
+            # On a congested link, the peer's pong waits behind its large message.
+            gives_up=lambda: not (self.is_busy or self._is_arriving(self.node)),
         )
         overdue = loop.call_later(OVERDUE_SECONDS + 2 * self._handshake_seconds, self._on_unreachable, self.node)
         try:

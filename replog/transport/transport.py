@@ -139,6 +139,9 @@ class PeerTransport:
     def _report_pulse(self, node: NodeId, pulse: Pulse) -> None:
         self.on_pulse(node, pulse)
 
+    def _is_arriving(self, node: NodeId) -> bool:
+        return node in self.partial_bytes()
+
     def _is_busy(self, node: NodeId) -> bool:
         return node in self._peers and self._peers[node].is_busy
 
@@ -180,7 +183,7 @@ class PeerTransport:
 
     def _open(self, node: NodeId, address: str) -> Peer:
         peer = self._peers[node] = Peer(
-            node, address, self._local, self._report_lost, self._report_down, self._report_pulse
+            node, address, self._local, self._report_lost, self._report_down, self._report_pulse, self._is_arriving
         )
         return peer
 
