@@ -14,7 +14,7 @@ PULSES: tuple[Mutant, ...] = (
     Mutant(
         name="no pulses from a blocked loop",
         breaks="a node is silent while its state machine runs",
-        edits=(edit(Pulses._poll, "< self._cluster.heartbeat_ticks", "< 0"),),
+        edits=(edit(Pulses._poll, "self._send(self._own(hold_ms=hold_ms))", "pass"),),
         kills=_SLOW_CALLS,
     ),
     Mutant(
