@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import Counter
 
 import pytest
 
 from replog.client.call import Call
 from replog.client.sessions import NumberedBatch
-from replog.net.frames import FramedConnection
+from replog.client.silence import SilenceTimer
 from replog.node.driver.read_batches import EmbeddedQueries
 from replog.replica.sessions.ranges import Ranges
 from tests.simulation.end_to_end.commands import run_commands
@@ -48,9 +49,9 @@ def run_seeds(first_seed: int, count: int) -> None:
         run_commands(seed)
 
 
-def respond_immediately(self: EmbeddedQueries, request: bytes) -> asyncio.Future[bytes]:
+def respond_immediately(self: EmbeddedQueries, _timeout: float, request: bytes) -> asyncio.Future[bytes]:
     future = asyncio.get_running_loop().create_future()
-    self.answer([request], [future])
+    self.answer([request], [future], math.inf)
     return future
 
 
@@ -64,14 +65,14 @@ PLANTED: dict[str, tuple[object, str, object, str, int]] = {
     ),
     "reads are answered without asking the others": (
         EmbeddedQueries,
-        "ask",
+        "ask_within",
         respond_immediately,
         "no order explains",
         1,
     ),
     "a call's deadline is forgotten": (Call, "time_is_up", lambda _: None, "had not ended after", 0),
     "nobody notes which commands had no effect": (Ranges, "add", lambda *_: None, "too much|diverged", 1),
-    "nobody looks for silence": (FramedConnection, "_schedule_check", lambda _: None, "after the faults", 5),
+    "nobody looks for silence": (SilenceTimer, "_check", lambda _: None, "after the faults", 5),
 }
 """Where a fault is planted, what the verdict says then, and a seed that finds it.
 
