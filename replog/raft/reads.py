@@ -24,11 +24,13 @@ class Round(Struct, frozen=True):
 class Forwarded:
     """A follower's reads that share one `ReadIndexRequest`."""
 
-    __slots__ = ("age_ticks", "contexts")
+    __slots__ = ("age_ticks", "contexts", "excused_ticks")
 
     def __init__(self, contexts: list[int]) -> None:
         self.contexts = contexts
         self.age_ticks = 0
+        self.excused_ticks = 0
+        """The age of the request when the leader was last known to be busy."""
 
 
 class Reads:

@@ -20,6 +20,8 @@ def on_peer_busy(state: State, node: NodeId, term: Term, leader: NodeId) -> None
         return
     if leader == node and state.leader in (None, node):
         follow_leader(state, node)
+        for forwarded in state.reads.forwarded.values():
+            forwarded.excused_ticks = forwarded.age_ticks
     elif leader == state.node_id and state.role is Role.CANDIDATE:
         wait_for_slow_voter(state)
     elif leader == state.node_id and node in state.peers:

@@ -126,14 +126,18 @@ def forward(state: State) -> None:
 
 
 def tick_follower(state: State) -> None:
-    """Resend outstanding requests every heartbeat interval; fail them after an election timeout."""
-    reads = state.reads
+    """Resend outstanding requests every heartbeat interval; fail them after an election timeout.
+
+    The requests to a busy leader wait for it. They are resent less often, since they pile up there.
+    """
+    reads, config = state.reads, state.config
     for request, forwarded in list(reads.forwarded.items()):
         forwarded.age_ticks += 1
-        if forwarded.age_ticks >= state.config.election_timeout_ticks_max or state.leader is None:
+        resend_ticks = config.election_timeout_ticks_min if forwarded.excused_ticks else config.heartbeat_ticks
+        if forwarded.age_ticks - forwarded.excused_ticks >= config.election_timeout_ticks_max or state.leader is None:
             del reads.forwarded[request]
             _refuse(state, forwarded.contexts)
-        elif forwarded.age_ticks % state.config.heartbeat_ticks == 0:
+        elif forwarded.age_ticks % resend_ticks == 0:
             state.before_sync.append(
                 ReadIndexRequest(source=state.node_id, target=state.leader, term=state.term, context=request)
             )

@@ -153,3 +153,17 @@ async def test_a_garbage_collection_during_a_call_keeps_its_description():
         pulses._announce_pause(2)
         await asyncio.sleep(0.001)
         assert cluster.nodes[follower]._group.owner.pulses.busy_peers() == {name: "the report"}
+
+
+@pytest.mark.parametrize("busy", [[0], [1], [1, 2]], ids=["leader", "reader", "followers"])
+@virtual
+async def test_reads_at_a_follower_wait_for_a_busy_node(busy):
+    async with running() as (cluster, names):
+        reads = []
+        for step in range(300):
+            with cluster.machine(names[1]):
+                reads.append(asyncio.create_task(cluster.nodes[names[1]].read_barrier(timeout=30)))
+            for each in busy if step == 1 else ():
+                block(cluster, names[each], 10)
+            await asyncio.sleep(0.01)
+        assert all(await asyncio.gather(*reads))
