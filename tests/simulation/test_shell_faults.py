@@ -94,11 +94,10 @@ def test_a_client_of_a_lone_node_gets_over_a_connection_that_swallows_everything
         async with VirtualCluster(KeyValueStore, count=1) as cluster, cluster.client() as client:
             await client.propose(PUT)
             cluster.network.connections("local", "n1")[0].change(cut=True)
-            with pytest.raises(OutcomeUnknown):
-                await client.propose(PUT, timeout=3.0)
-            await asyncio.sleep(1.0)
+            revision = cluster.nodes["n1"].state_machine.revision
 
             assert await client.propose(PUT, timeout=3.0)
+            assert cluster.nodes["n1"].state_machine.revision == revision + 1
 
     run(main())
 
