@@ -90,10 +90,9 @@ class StateFetcher:
         return is_log_long or (is_read and not self._trust.has_unreadable_view)
 
     def _is_next_to_fetch(self, now_ticks: int, peers: _Reports, recent_index: Index) -> bool:
-        """Nodes fetch in turn, since a node answers no heartbeat while it restores a snapshot.
+        """Nodes fetch in turn, or writes would wait for the slowest transfer instead of the first.
 
-        If all did so at once, the leader would lose its quorum, and writes would wait for the
-        slowest transfer instead of the first.
+        The leader could also lose its quorum, since a restore that holds the GIL stops the pulses.
         """
         if self._queued_since is None:
             self._queued_since = now_ticks

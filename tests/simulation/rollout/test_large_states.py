@@ -8,6 +8,7 @@ from contextlib import suppress
 import pytest
 
 from replog.errors import DiskFull, ReplogError
+from replog.node.driver.pulses import Pulses
 from replog.node.driver.snapshot_threads import SnapshotThreads
 from replog.replica.audit.mixed.whole_digest import WholeDigest
 from replog.testing.shell import run
@@ -117,6 +118,7 @@ async def restores_outlast_an_election_timeout():
         term = cluster.nodes[await cluster.leader()].term
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(SnapshotThreads, "restore", restore_slowly)
+            patch.setattr(Pulses, "_send", lambda *_: None)  # as if `restore` were one C call that holds the GIL
             leader = await restart_the_followers(cluster)
             await cluster.ready()
         assert cluster.nodes[leader].term == term + 1  # the handover
