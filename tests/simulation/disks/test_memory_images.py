@@ -86,6 +86,7 @@ async def after_an_election(cluster, disks, count, restarts=False):
     await cluster.start("n2", "n3")
     await write(cluster, "n2", "new=1")
     cluster.heal()
+    await serving(cluster)  # the dials that began during the cut must time out first
     assert await serving(cluster) == (["n2", "n3"] if count else ["n1", "n2", "n3"])
     assert fenced(cluster) == (["n1"] if count else [])
 
