@@ -53,7 +53,9 @@ def test_a_turn_only_reads_the_log(forbidden, profile):
 def test_the_check_finds_reads_and_writes(forbidden):
     with edited(
         edit(effects.on_disk, "yield DiskWork(", "return work(); yield DiskWork("),
-        edit(SnapshotStreams._fill, "return [Read", "sending.read(offsets, make_chunk); return [Read"),
+        edit(
+            SnapshotStreams._fill, "return [Read", "sending.read(offsets, make_chunk, compresses=False); return [Read"
+        ),
     ):
         simulate("snapshots")
     assert forbidden == {"read", "write"}
