@@ -84,6 +84,8 @@ class DiskMonitor:
         late, and the write may have ended long ago.
         """
         self._warned_ticks = 0
+        self._led_ticks = 0
+        """The part of the current write during which this node has been the leader."""
         self._answered_at: dict[NodeId, int] = {}
         """The tick of the current write at which each follower last answered a heartbeat."""
         self._successor: NodeId | None = None
@@ -152,7 +154,7 @@ class DiskMonitor:
     def on_write_ended(self) -> None:
         """The next write is timed from now on."""
         self.full = None
-        self._waited_ticks = self._warned_ticks = 0
+        self._waited_ticks = self._warned_ticks = self._led_ticks = 0
         self._answered_at.clear()
 
     async def _retry(self, change: Change, error: BaseException) -> None:
@@ -198,6 +200,7 @@ class DiskMonitor:
                 "%s: a sync has taken %.1f s so far; check the disk", self._name, elapsed * cluster.tick_ms / 1000
             )
         core = self._replica.core
+        self._led_ticks = self._led_ticks + 1 if core.is_leader else 0
         if not self.stalls and self._has_stalled(elapsed):
             self.stalls = True
             self._inbox.admit(-1)
@@ -215,6 +218,9 @@ class DiskMonitor:
         if self._is_hopeless(elapsed):
             return True
         if self._replica.core.is_leader:
+            # If the write began before the election, the followers have only just begun theirs.
+            if self._led_ticks < self._replica.config.cluster.election_timeout_ticks_min:
+                return False
             return bool(self._faster_voters(elapsed))
         return self._is_far_longer(elapsed, self._persister.log_write_seconds)
 
