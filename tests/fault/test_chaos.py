@@ -40,7 +40,8 @@ def start_chaos(*arguments: str, fault: str = "", temporary: Path | None = None)
 def run_chaos(*arguments: str, fault: str = "", temporary: Path | None = None) -> tuple[int, dict[str, Any], str]:
     """(exit code, report, what was said on the way)."""
     with start_chaos(*arguments, fault=fault, temporary=temporary) as process:
-        out, said = process.communicate(timeout=280)
+        # A long outage leaves writes with unknown outcomes, whose check can take minutes of CPU.
+        out, said = process.communicate(timeout=800)
     lines = out.splitlines()
     assert len(lines) == 1, out + said
     report: dict[str, Any] = json.loads(lines[0])
