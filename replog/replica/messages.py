@@ -220,7 +220,7 @@ class ClaimMessage(PeerMessage, frozen=True, kw_only=True):
 
 
 class Pulse(Struct, frozen=True, kw_only=True):
-    """A sign of life that bypasses the queue of messages (`replog.node.driver.pulses`)."""
+    """A keepalive that bypasses the message queue (`replog.node.driver.pulses`)."""
 
     term: Term
     leader: NodeId

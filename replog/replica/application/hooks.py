@@ -128,7 +128,7 @@ class Application:
         self.is_discarding = False
         """`NodeConfig.discard` leaves out part of the state that the cluster still has."""
         self.has_discarded = False
-        """That part is now deleted, but a start needs the setting until the next snapshot."""
+        """The discarded data is deleted, but a restart needs `discard` until the next snapshot."""
         self.suspendable_as: NodeId = ""
         """This node's id, if it may be suspended at a snapshot that its code cannot hold."""
         self.view: View | None = None
