@@ -7,9 +7,10 @@ the node that scheduled them has crashed or is paused.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import Context
 from threading import get_ident
 from typing import Any, Final, TypeVar, TypeVarTuple, cast
@@ -27,6 +28,17 @@ _LOGGERS: Final = (audit.logger, *(named_logger(f"replog{part}") for part in (""
 
 _T = TypeVar("_T")
 _Ts = TypeVarTuple("_Ts")
+
+
+class _RunEnded(BaseException):
+    """Unwinds the tasks that are left at the end of a run."""
+
+
+def _unwind(coroutine: Coroutine[Any, Any, Any]) -> None:
+    """End `coroutine`. Unlike its `close`, this allows for cleanup code that awaits something."""
+    with suppress(_RunEnded, StopIteration):
+        while inspect.getcoroutinestate(coroutine) != inspect.CORO_CLOSED:
+            coroutine.throw(_RunEnded())
 
 
 class VirtualClock:
@@ -80,7 +92,7 @@ class VirtualClock:
         """Release all tasks, including those of crashed nodes. The loop cannot run again."""
         with self.entered(self.loop):
             for task in asyncio.all_tasks(self.loop):
-                cast("Coroutine[Any, Any, Any]", task.get_coro()).close()
+                _unwind(cast("Coroutine[Any, Any, Any]", task.get_coro()))
 
     def abort(self, error: BaseException) -> None:
         """End the run with `error`. For errors that the code under test would catch."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import io
 import json
 from dataclasses import replace
@@ -306,3 +307,25 @@ def test_a_replaced_state_needs_no_repair() -> None:
         Corruption(simulator).require_repair()
 
         assert node.disk.exists(f"{kept}/behind.snap")
+
+
+def test_a_run_can_end_while_a_task_has_cleanup_that_waits() -> None:
+    cleaned = []
+
+    async def call() -> None:
+        try:
+            await asyncio.sleep(100)
+        finally:
+            try:
+                await asyncio.sleep(0)
+            finally:
+                cleaned.append(True)
+
+    async def caller() -> None:
+        await call()
+
+    with Simulator(Plan(seed=1, faults=FaultProfile(nodes=1))) as simulator:
+        simulator.clock.spawn(caller())
+        simulator.seconds(0.1)
+
+    assert cleaned == [True]
