@@ -108,7 +108,9 @@ class Monitor:
         self._log_matching(record, first_new)
         if core.is_leader:
             self._one_change(record, core, first_new)
-        self.watch(record, replica)
+        # A hint may be written before the `Ready` with the entries that have just arrived.
+        if not core._s.entries and core._s.install is None:
+            self.watch(record, replica)
 
     # --- The protocol
 

@@ -187,3 +187,28 @@ def test_the_power_fails_while_unsynced_entries_are_replaced(seconds, seed):
         simulator.seconds(1)
 
         assert slow.replica.applied_index == simulator.ledger.committed_index
+
+
+def test_a_hint_may_be_stored_in_the_turn_that_receives_committed_entries():
+    with Simulator(Plan(seed=1, faults=FaultProfile(nodes=3, clients=0))) as simulator:
+        simulator.start_cluster()
+        simulator.seconds(1)
+        leader = simulator.require_leader()
+        late = simulator.others(leader)[0]
+        leader.propose_group([b"9 put k v"])
+        simulator.seconds(0.1)
+        simulator.clock.pause(late.node, 100_000)
+        for number in range(3):  # each append carries the commit of the previous one
+            leader.propose_group([b"%d put k v" % number])
+            simulator.seconds(0.03)
+        drain = late._owner.inbox.drain
+
+        def drain_with_a_due_hint():
+            if (inputs := drain()).messages:
+                inputs.ticks, late.replica.admission._note_tick = 1, 0
+            return inputs
+
+        late._owner.inbox.drain = drain_with_a_due_hint
+        simulator.seconds(1)
+
+        assert late.replica.applied_index == leader.replica.applied_index
