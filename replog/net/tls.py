@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import ssl
 import threading
 from collections.abc import Callable
@@ -22,7 +23,7 @@ from replog.net.scheduling import HandshakeQueue
 from replog.net.transports import close_gracefully, peer_has_closed
 
 HANDSHAKE_SECONDS_MAX: Final = 10.0
-"""The total time to wait for the other end in a handshake. Time in our queue is not counted."""
+"""The total time that a server waits for a client in a handshake, without the time in our queue."""
 _STEP_SECONDS_MIN: Final = 0.01
 """Each step counts as at least this long, so that a byte-by-byte client cannot stay forever."""
 _CLOSE_SECONDS_MAX: Final = 1.0
@@ -84,7 +85,8 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         """Either side has closed, or the connection is broken. Further input is discarded."""
         self._error: Exception | None = None
         self._deadline: asyncio.TimerHandle | None = None
-        self._seconds_left = HANDSHAKE_SECONDS_MAX
+        self._seconds_left = HANDSHAKE_SECONDS_MAX if server_side else math.inf
+        """A client waits for a busy server for as long as its caller does."""
 
     # -- asyncio.Protocol, for the transport below ------------------------------------------------
 
@@ -148,7 +150,8 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             if not self._seconds_left:
                 self._on_timeout()
                 return
-            self._deadline = asyncio.get_running_loop().call_later(self._seconds_left, self._on_timeout)
+            if self._seconds_left < math.inf:
+                self._deadline = asyncio.get_running_loop().call_later(self._seconds_left, self._on_timeout)
             return
         except OSError as error:  # includes SSLError and CertificateError
             self._flush()  # the alert, which tells the other end why

@@ -20,7 +20,7 @@ import pytest
 
 from replog.net import scheduling, tls
 from replog.net.certificates import Certificates
-from replog.net.dial import diagnose_certificates
+from replog.net.dial import connect, diagnose_certificates
 from tests.certificates import EXPIRED, Authority
 from tests.unit.net.served_site import serving
 from tests.unit.net.wire import MIB
@@ -348,3 +348,10 @@ async def test_clients_that_come_all_at_once_do_not_hold_the_loop(
                 most = max(most, len(begun) - before)
 
     assert most <= 2, "handshakes in one iteration"
+
+
+async def test_a_client_waits_for_the_handshake_of_a_busy_server(certificates: Certificates, monkeypatch) -> None:
+    monkeypatch.setattr(tls, "HANDSHAKE_SECONDS_MAX", 0.01)
+    with socket.create_server(("127.0.0.1", 0)) as busy, pytest.raises(TimeoutError):
+        async with asyncio.timeout(0.2):
+            await connect(f"127.0.0.1:{busy.getsockname()[1]}", certificates)
