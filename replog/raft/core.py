@@ -165,7 +165,7 @@ class RaftCore:
         match message:
             case AppendEntriesReply():
                 if message.rejected_prev_index == 0:  # releases before cluster version 14 have no pulses
-                    busy.on_peer_busy(s, message.source, message.term, s.node_id)
+                    busy.on_peer_busy(s, message.source, message.term, s.node_id, committed_index=0)
                     s.ignore(message, "stale rejection" if s.role is _LEADER else "not leader")
                 elif s.role is _LEADER:
                     leader.on_append_reply(s, message)
@@ -530,13 +530,14 @@ class RaftCore:
         """
         failover.on_peer_down(self._s, target)
 
-    def peer_busy(self, target: NodeId, term: Term, leader: NodeId) -> None:
+    def peer_busy(self, target: NodeId, term: Term, leader: NodeId, committed_index: Index = 0) -> None:
         """Report that `target` is working, although its messages are delayed.
 
         `leader` is the node that it follows or votes for in `term`, or `target` itself if it leads.
         The report postpones an election or a leader's step-down, and confirms no read or lease.
+        A leader may pass on its `committed_index` in `term`.
         """
-        busy.on_peer_busy(self._s, target, term, leader)
+        busy.on_peer_busy(self._s, target, term, leader, committed_index)
 
     def _raise_not_leader(self) -> None:
         s = self._s

@@ -236,6 +236,8 @@ class Pulse(Struct, frozen=True, kw_only=True):
     """The sender may be unable to repeat this pulse. It holds for this long, or until the next."""
     activity: str = ""
     """What keeps the sender busy, if that is known."""
+    committed_index: Index = 0
+    """The commit index of a sender that leads `term`; otherwise 0."""
 
 
 ReplicaMessage = (

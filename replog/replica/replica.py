@@ -324,7 +324,7 @@ class Replica:
             # Like its messages, a leader's pulses count only once its history has been verified.
             is_verified = pulse.leader != peer or pulse.term == self.admission.verified_term
             if is_verified and peer not in self.admission.refused:
-                self.core.peer_busy(peer, pulse.term, pulse.leader)
+                self.core.peer_busy(peer, pulse.term, pulse.leader, pulse.committed_index)
             if pulse.is_receiving:
                 self.state.snapshots.streams.peer_is_receiving(peer)
         for peer in inputs.peers_lost:

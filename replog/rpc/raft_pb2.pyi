@@ -85,20 +85,22 @@ class Notice(_message.Message):
     def __init__(self, accepted: _Optional[_Union[Accepted, _Mapping]] = ..., refused: _Optional[_Union[Refused, _Mapping]] = ..., pulse: _Optional[_Union[Pulse, _Mapping]] = ...) -> None: ...
 
 class Pulse(_message.Message):
-    __slots__ = ("term", "leader", "is_busy", "is_receiving", "hold_ms", "activity")
+    __slots__ = ("term", "leader", "is_busy", "is_receiving", "hold_ms", "activity", "committed_index")
     TERM_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
     IS_BUSY_FIELD_NUMBER: _ClassVar[int]
     IS_RECEIVING_FIELD_NUMBER: _ClassVar[int]
     HOLD_MS_FIELD_NUMBER: _ClassVar[int]
     ACTIVITY_FIELD_NUMBER: _ClassVar[int]
+    COMMITTED_INDEX_FIELD_NUMBER: _ClassVar[int]
     term: int
     leader: str
     is_busy: bool
     is_receiving: bool
     hold_ms: int
     activity: str
-    def __init__(self, term: _Optional[int] = ..., leader: _Optional[str] = ..., is_busy: bool = ..., is_receiving: bool = ..., hold_ms: _Optional[int] = ..., activity: _Optional[str] = ...) -> None: ...
+    committed_index: int
+    def __init__(self, term: _Optional[int] = ..., leader: _Optional[str] = ..., is_busy: bool = ..., is_receiving: bool = ..., hold_ms: _Optional[int] = ..., activity: _Optional[str] = ..., committed_index: _Optional[int] = ...) -> None: ...
 
 class Accepted(_message.Message):
     __slots__ = ("version", "node", "incarnation", "epoch", "joining", "promises", "cluster_version_max", "roster", "claim")

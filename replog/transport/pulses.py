@@ -42,6 +42,7 @@ def decode_pulse(data: bytes) -> Pulse | None:
         is_receiving=body.is_receiving,
         hold_ms=min(body.hold_ms, HOLD_MS_MAX),
         activity=body.activity[:_ACTIVITY_BYTES_MAX],
+        committed_index=body.committed_index,
     )
 
 

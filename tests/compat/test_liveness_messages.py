@@ -28,8 +28,8 @@ def decode(data):
 
 
 def test_the_bytes_of_a_pulse_do_not_change():
-    pulse = Pulse(term=3, leader="a", is_busy=True, is_receiving=True, hold_ms=7, activity="q")
-    frozen = bytes.fromhex("1a0e 0803 120161 1801 2001 2807 320171")
+    pulse = Pulse(term=3, leader="a", is_busy=True, is_receiving=True, hold_ms=7, activity="q", committed_index=9)
+    frozen = bytes.fromhex("1a10 0803 120161 1801 2001 2807 320171 3809")
 
     assert encode_pulse(pulse) == frozen
     assert decode_pulse(frozen) == pulse

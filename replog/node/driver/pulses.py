@@ -1,7 +1,8 @@
 """Pulses tell a node's peers that it is working, while its heartbeats or its replies are delayed.
 
-A pulse names the sender's term and leader, promises nothing, and only restarts the receiver's
-timers (`replog.raft.rules.busy`). A node sends one per heartbeat interval while it has a reason:
+A pulse names the sender's term and leader, promises nothing, and restarts the receiver's
+timers (`replog.raft.rules.busy`). A leader's also has its commit index, which would otherwise wait
+for the end of a slow command. A node sends one per heartbeat interval while it has a reason:
 
 - **Its owner falls behind the ticks.** The cause may be application code on the event loop, a slow
   read, or a write that the owner waits for. A thread sends these pulses to all peers.
@@ -153,6 +154,10 @@ class Pulses:
 
     def _own(self, *, is_receiving: bool = False, hold_ms: int = 0) -> Pulse:
         term, leader = self._view
+        core = self._replica.core
+        # The term is checked last: a later leader may have committed other entries at that index.
+        committed_index = core.committed_index
+        has_led = leader == self._replica.config.node.node_id and core.term == term
         return Pulse(
             term=term,
             leader="" if self._has_given_up() else leader,
@@ -160,6 +165,7 @@ class Pulses:
             is_receiving=is_receiving,
             hold_ms=hold_ms,
             activity=self._activity,
+            committed_index=committed_index if has_led else 0,
         )
 
     def _has_given_up(self) -> bool:

@@ -15,15 +15,18 @@ pytestmark = pytest.mark.long
 class Sleeper(Pairs):
     """The command `sleep=N` takes N seconds."""
 
+    sleeps = 0
+
     def apply(self, entry):
         if entry.payload.startswith(b"sleep="):
+            self.sleeps += 1
             asyncio.get_running_loop().block(int(entry.payload[6:]))
         return super().apply(entry)
 
 
 @asynccontextmanager
-async def running():
-    async with VirtualCluster(Sleeper) as cluster:
+async def running(**settings):
+    async with VirtualCluster(Sleeper, node_options=settings) as cluster:
         await whole(cluster)
         await asyncio.sleep(1)
         yield cluster, await whole(cluster)
@@ -167,3 +170,14 @@ async def test_reads_at_a_follower_wait_for_a_busy_node(busy):
                 block(cluster, names[each], 10)
             await asyncio.sleep(0.01)
         assert all(await asyncio.gather(*reads))
+
+
+@pytest.mark.parametrize("sync_mode", ["inline", "thread"])
+@virtual
+async def test_all_nodes_run_a_slow_command_at_the_same_time(sync_mode):
+    async with running(sync_mode=sync_mode) as (cluster, (name, *_)):
+        with cluster.machine(name):
+            slow = asyncio.ensure_future(cluster.nodes[name].propose(b"sleep=8"))
+        await asyncio.sleep(0.5)
+        assert [node.state_machine.sleeps for node in cluster.nodes.values()] == [1, 1, 1]
+        assert await slow == b"ok"
