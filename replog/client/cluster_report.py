@@ -168,12 +168,13 @@ def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:
     )
 
 
-def has_stuck_query(statuses: Iterable[Status | str]) -> bool:
-    """Whether a query keeps a node from responding, or from applying commands."""
+def is_stuck(statuses: Iterable[Status | str], leader: str | None) -> bool:
+    """Whether `leader` is too busy to respond, or a query blocks any node."""
     by_node = {status["node_id"]: status for status in statuses if isinstance(status, dict)}
     repairs = (each for status in by_node.values() for each in status.get("repairs", ()))
     calls = [each["text"] for each in repairs if each["kind"] == "slow_call"]
-    return any(each.startswith(A_QUERY) for each in (*calls, *_busy_nodes(by_node).values()))
+    busy = _busy_nodes(by_node)
+    return leader in busy or any(each.startswith(A_QUERY) for each in (*calls, *busy.values()))
 
 
 def _busy_nodes(by_node: _ByNode) -> dict[str, str]:

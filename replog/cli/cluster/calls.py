@@ -17,7 +17,7 @@ from replog.cli.exit_codes import EXIT_FAILURE
 from replog.cli.options import Request
 from replog.cli.output import Form, console, emit_one, print_result, say
 from replog.client.admin import AdminClient, Unreachable
-from replog.client.cluster_report import Status, has_stuck_query, members, newest, report_of, restore_advice
+from replog.client.cluster_report import Status, is_stuck, members, newest, report_of, restore_advice
 from replog.config import check_name
 from replog.errors import NodeStopped, NotLeader, OutcomeUnknown, PeerRefused, ReplogError, Unavailable
 from replog.net.dial import machines_of
@@ -195,10 +195,10 @@ def do_at_leader(
     print_result(request.as_json, {"done": message}, message)
 
 
-def show_report(request: Request, show: Callable[..., None], *, checks_queries: bool = False) -> None:
+def show_report(request: Request, show: Callable[..., None], *, checks_progress: bool = False) -> None:
     """Query every node's status and print it with `show`.
 
-    Exits with 1 if there is no leader or, with `checks_queries`, if a query is stuck.
+    Exits with 1 if there is no leader or, with `checks_progress`, if a node is stuck.
     """
     statuses = ask(request, ClusterCalls.statuses)
     report = report_of(statuses)
@@ -209,7 +209,7 @@ def show_report(request: Request, show: Callable[..., None], *, checks_queries: 
         emit_one(Form.JSON, report.as_json())
     else:
         show(console(), report)
-    if report.leader is None or (checks_queries and has_stuck_query(statuses.values())):
+    if report.leader is None or (checks_progress and is_stuck(statuses.values(), report.leader)):
         raise typer.Exit(EXIT_FAILURE)
 
 

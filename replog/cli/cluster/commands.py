@@ -33,9 +33,9 @@ for _group in (offline.app, member, snapshot):
 def status(request: Request = Request(timeout=5.0)) -> None:
     """Show each node's role and replication progress.
 
-    Exits with 1 if there is no leader, or if a node is stuck in a query.
+    Exits with 1 if the leader is missing or too busy to answer, or if a node is stuck in a query.
     """
-    show_report(request, print_status, checks_queries=True)
+    show_report(request, print_status, checks_progress=True)
 
 
 @app.command()
