@@ -84,6 +84,7 @@ class NodeConnection:
         self._forwards_for = forwards_for
         self._queue: deque[Call] = deque()
         self._awaited: dict[int, Call] = {}
+        self._withdrawn: set[int] = set()
         self._next_id = _HELLO_ID + 1
         self._hello_reply: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         self._is_writing_later = False
@@ -95,7 +96,7 @@ class NodeConnection:
             writable=self._write,
         )
         self._timer = SilenceTimer(
-            self._frames, lambda: bool(self._awaited or self._queue or self._is_asked), lambda: pool.on_check(self)
+            self._frames, lambda: bool(self._awaited or self._queue or self._is_asked), self._on_check
         )
         self.silence, self.watch = self._timer.silence, self._timer.watch
 
@@ -162,6 +163,22 @@ class NodeConnection:
             self._send_hello()
             if self._timer.handle is None:
                 self._timer.start()
+
+    def _on_check(self) -> None:
+        self._withdraw_queries()
+        self._pool.on_check(self)
+
+    def _withdraw_queries(self) -> None:
+        """Tell the node of the queries that have timed out.
+
+        A node starts a query's timeout when it reads the request. If it is busy until then, it
+        would run every attempt of a caller that polls a slow query, and never catch up.
+        """
+        before = self._withdrawn
+        self._withdrawn = {number for number, call in self._awaited.items() if call.over and call.may_block_node}
+        if self.welcome.tells_changes and (numbers := sorted(self._withdrawn - before)):
+            requests = [pb.Request(id=number, withdraws=True) for number in numbers]
+            self._frames.write((pb.Requests(requests=requests).SerializeToString(),))
 
     def take_leader(self) -> tuple[str, str]:
         """The leader's id and address. Returned only once, as it may be unreachable from here."""

@@ -31,13 +31,14 @@ class Replies(_message.Message):
     def __init__(self, replies: _Optional[_Iterable[_Union[Reply, _Mapping]]] = ...) -> None: ...
 
 class Request(_message.Message):
-    __slots__ = ("id", "hello", "propose", "query", "barrier", "follow", "traceparent")
+    __slots__ = ("id", "hello", "propose", "query", "barrier", "follow", "withdraws", "traceparent")
     ID_FIELD_NUMBER: _ClassVar[int]
     HELLO_FIELD_NUMBER: _ClassVar[int]
     PROPOSE_FIELD_NUMBER: _ClassVar[int]
     QUERY_FIELD_NUMBER: _ClassVar[int]
     BARRIER_FIELD_NUMBER: _ClassVar[int]
     FOLLOW_FIELD_NUMBER: _ClassVar[int]
+    WITHDRAWS_FIELD_NUMBER: _ClassVar[int]
     TRACEPARENT_FIELD_NUMBER: _ClassVar[int]
     id: int
     hello: Hello
@@ -45,8 +46,9 @@ class Request(_message.Message):
     query: Query
     barrier: Barrier
     follow: Follow
+    withdraws: bool
     traceparent: str
-    def __init__(self, id: _Optional[int] = ..., hello: _Optional[_Union[Hello, _Mapping]] = ..., propose: _Optional[_Union[Propose, _Mapping]] = ..., query: _Optional[_Union[Query, _Mapping]] = ..., barrier: _Optional[_Union[Barrier, _Mapping]] = ..., follow: _Optional[_Union[Follow, _Mapping]] = ..., traceparent: _Optional[str] = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., hello: _Optional[_Union[Hello, _Mapping]] = ..., propose: _Optional[_Union[Propose, _Mapping]] = ..., query: _Optional[_Union[Query, _Mapping]] = ..., barrier: _Optional[_Union[Barrier, _Mapping]] = ..., follow: _Optional[_Union[Follow, _Mapping]] = ..., withdraws: bool = ..., traceparent: _Optional[str] = ...) -> None: ...
 
 class Hello(_message.Message):
     __slots__ = ("version", "cluster_id", "oldest_version", "wants_leader", "wants_changes")

@@ -16,7 +16,7 @@ from threading import get_ident
 from typing import Final
 
 from replog.client.futures import set_results
-from replog.errors import ReplogError
+from replog.errors import DeadlineExceeded, ReplogError
 from replog.net.scheduling import TaskBudget, Tasks
 from replog.node.driver.inbox import Inbox
 from replog.node.driver.waiters import fail, pass_on
@@ -63,6 +63,9 @@ class EmbeddedQueries:
 
     def answer(self, requests: list[bytes], futures: list[asyncio.Future[bytes]], deadline: float) -> None:
         """The read is confirmed and its index applied: run the queries until `deadline`."""
+        if self._loop.time() >= deadline:
+            fail(futures, DeadlineExceeded("the timeout ended before the query could start"))
+            return
         if (forward := self.forward()) is not None:
             for request, future in zip(requests, futures, strict=True):
                 pass_on(self._tasks.start(forward(request)), future)
@@ -131,9 +134,10 @@ class EmbeddedQueries:
         if reads is not self._timed_reads:
             self._timed_reads, self._timed = reads, {}
         if (batch := self._timed.get(timeout)) is None:
-            batch = self._timed[timeout] = QueryBatch(self, self._loop.time() + timeout)
+            batch = self._timed[timeout] = QueryBatch(self)
             reads.append(batch)
             self._inbox.wake()
+        batch.deadline = self._loop.time() + timeout
         batch.requests.append(request)
         batch.futures.append(self._create_future())
         return batch.futures[-1]
@@ -151,8 +155,9 @@ class EmbeddedQueries:
 class QueryBatch:
     """One batch. It acts as a future towards the owner."""
 
-    def __init__(self, queries: EmbeddedQueries, deadline: float = math.inf) -> None:
-        self._deadline = deadline
+    def __init__(self, queries: EmbeddedQueries) -> None:
+        self.deadline = math.inf
+        """When the last of its callers stops waiting."""
         self._queries = queries
         self.requests: list[bytes] = []
         self.futures: list[asyncio.Future[bytes]] = []
@@ -161,7 +166,7 @@ class QueryBatch:
         return False
 
     def set_result(self, _: Index) -> None:
-        self._queries.answer(self.requests, self.futures, self._deadline)
+        self._queries.answer(self.requests, self.futures, self.deadline)
 
     def set_exception(self, error: Exception) -> None:
         fail(self.futures, error)

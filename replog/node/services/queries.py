@@ -32,6 +32,8 @@ PORTION_MAX: Final = 128
 """Queries per call of the state machine; fewer if recent results were large."""
 GATE_SECONDS_MAX: Final = 0.5
 """How long a read waits for a node that is catching up. The client then tries another."""
+_WITHDRAWN_MAX: Final = 1_024
+"""As many as a session can have in flight."""
 _ERROR_BYTES: Final = 8 * KIB
 """An error counts as this many bytes, because it takes as long to encode."""
 
@@ -43,25 +45,39 @@ class SessionQueries:
         """`until_drained` waits while the client is not reading, and returns whether it waited."""
         self._group = group
         self._pass_gate = partial(group.gate.enter, GATE_SECONDS_MAX)
+        self._clock = asyncio.get_running_loop().time
         self._time = time
         self._until_drained = until_drained
         self._answer_bytes = MIB
         """The recent mean size of a result. It starts high, to be conservative."""
+        self._withdrawn: dict[int, None] = {}
+        """The ids of the latest requests that the client has withdrawn, oldest first."""
 
-    async def answers(self, query: pb.Query) -> AsyncIterator[tuple[list[bytes | Exception], bool]]:
+    def withdraw(self, request_id: int) -> None:
+        """Start no more queries of this request. It may have been answered already."""
+        self._withdrawn[request_id] = None
+        if len(self._withdrawn) > _WITHDRAWN_MAX:
+            del self._withdrawn[next(iter(self._withdrawn))]
+
+    def deadline_of(self, query: pb.Query) -> float:
+        """The loop time at which the client stops waiting for a `query` that has just arrived."""
+        return self._clock() + query.wanted_ms / 1000 if query.wanted_ms else math.inf
+
+    async def answers(
+        self, request_id: int, query: pb.Query, deadline: float
+    ) -> AsyncIterator[tuple[list[bytes | Exception], bool]]:
         """Yield the results in order, one reply's worth at a time, each with whether more follow.
 
         Raises `DeadlineExceeded` once the client has stopped waiting.
         """
-        clock = asyncio.get_running_loop().time
-        deadline = clock() + query.wanted_ms / 1000 if query.wanted_ms else math.inf
+        clock = self._clock
         requests = list(query.requests)
         answers: list[bytes | Exception] = []
         overdue: bytes | Exception | None = None
         position = answers_bytes = 0
         while True:
             await self._time.wait()
-            if clock() >= deadline and overdue is None:
+            if (clock() >= deadline or request_id in self._withdrawn) and overdue is None:
                 raise DeadlineExceeded(f"the client's deadline passed after {position} of {len(requests)} queries")
             if query.consistency == pb.STALE and query.staleness_max_ms and overdue is None:
                 await bound_age(self._group, query.staleness_max_ms / 1000, self._pass_gate)

@@ -314,6 +314,9 @@ class ServedStream:
         if content == "hello" and self._wants_changes:
             self._welcome(request.id)
             return
+        if content == "withdraws":
+            self._queries.withdraw(request.id)
+            return
         span = self._requests.begin(request, content) if content is not None and content != "hello" else None
         if content is not None and content not in self._always_allowed:
             if content == "propose":
@@ -345,7 +348,8 @@ class ServedStream:
                 kept = max(_TASK_BYTES, size + count * _ITEM_BYTES) if is_counted else 0
                 if self._admits(request.id, kept, waits=False):
                     self._queries_bytes += kept or size
-                    self._spawn(request.id, self._query(request.id, request.query, kept or size), kept)
+                    deadline = self._queries.deadline_of(request.query)
+                    self._spawn(request.id, self._query(request.id, request.query, kept or size, deadline), kept)
             case "barrier":
                 kept = _TASK_BYTES if self._replies.requests_open >= _UNCOUNTED_READS_MAX else 0
                 if self._admits(request.id, kept, waits=False):
@@ -398,7 +402,7 @@ class ServedStream:
     async def _query_until_true(self, request_id: int, query: pb.Query) -> None:
         if self._group.forwarded_reads.are_needed(may_be_stale=query.consistency == pb.STALE):
             self._end_long_poll()  # the client repeats a poll that ends early, after a backoff
-            await self._query(request_id, query, 0)
+            await self._query(request_id, query, 0, self._queries.deadline_of(query))
             return
         try:
             await self._confirm(query)
@@ -406,7 +410,7 @@ class ServedStream:
                 await self._until_true(query)
         finally:
             self._end_long_poll()
-        await self._answer(request_id, query)
+        await self._answer(request_id, query, self._queries.deadline_of(query))
 
     async def _until_true(self, query: pb.Query) -> None:
         """Return when a long-polling query should be answered. This may rewrite the query."""
@@ -424,7 +428,7 @@ class ServedStream:
         except Exception:  # noqa: BLE001 - the query has failed, and will fail again when it is answered
             return
 
-    async def _query(self, request_id: int, query: pb.Query, size: int) -> None:
+    async def _query(self, request_id: int, query: pb.Query, size: int, deadline: float) -> None:
         try:
             # A peer could not check the rights that a bound caller has in the state.
             forwarded = self._group.forwarded_reads
@@ -437,7 +441,7 @@ class ServedStream:
             await self._confirm(query)
             if not is_forwarded and forwarded.are_needed():
                 raise Unavailable(f"the code of {self._shared.node_id} is no longer in force; try again")
-            await self._answer(request_id, query)
+            await self._answer(request_id, query, deadline)
         finally:
             self._queries_bytes -= size  # before the last reply is written, which wakes the reader
 
@@ -452,8 +456,8 @@ class ServedStream:
         elif query.consistency != pb.STALE:
             raise MalformedMessage(f"query.consistency: found {query.consistency}, allowed: linearizable, lease, stale")
 
-    async def _answer(self, request_id: int, query: pb.Query) -> None:
-        async for answers, more in self._queries.answers(query):
+    async def _answer(self, request_id: int, query: pb.Query, deadline: float) -> None:
+        async for answers, more in self._queries.answers(request_id, query, deadline):
             if self._is_bound:  # checked now, against the state that produced the results
                 stream = self._stream
                 if refusal := self._shared.roles.refusal_by_state(stream.caller, stream.peer, "query"):

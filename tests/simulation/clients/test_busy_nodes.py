@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import json
 from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest
 
 from replog.client import AdminClient
-from replog.client.cluster_report import has_stuck_query, report_of
+from replog.client.cluster_report import is_stuck, report_of
 from replog.errors import DeadlineExceeded, Unavailable
 from replog.kv.commands import encode_put
 from replog.net.grpc.client import NodeChannel
@@ -98,7 +99,7 @@ async def test_a_query_stays_with_the_node_that_it_has_stopped_while_commands_mo
         others = {
             name: json.loads(each.status().to_json()) for name, each in cluster.nodes.items() if each is not stuck
         }
-        assert has_stuck_query(others.values())
+        assert is_stuck(others.values(), None)
         assert report_of(others).notes[0] == f"{stuck.config.node_id}: too busy to answer: {IN_QUERY}"
         with pytest.raises(DeadlineExceeded, match=r"Slow\.query"):
             await query
@@ -146,3 +147,36 @@ async def test_a_large_command_crosses_slow_links_once(kind):
         after = cluster.nodes[leader].status()
         assert after.term == before.term
         assert len(VALUE) < after.log_bytes - before.log_bytes < 1.5 * len(VALUE)
+
+
+@pytest.mark.parametrize("kind", ["client", "stale client", "embedded"])
+@virtual
+async def test_queries_whose_callers_have_timed_out_do_not_start(kind):
+    async with connected() as (cluster, client, node):
+        ask = partial(client.query, consistency="stale") if kind == "stale client" else client.query
+        slow = asyncio.ensure_future(ask(b"10"))
+        await asyncio.sleep(0)  # the first poll arrives with it, and the others while the node is busy
+        if kind == "embedded":
+            with cluster.machine(node.config.node_id):
+                polls = [asyncio.ensure_future(node.query(b"10", timeout=seconds)) for seconds in (2, 3, 4, 5)]
+            await asyncio.gather(*polls, return_exceptions=True)
+        else:
+            for _ in range(4):  # a dashboard polls the report
+                with pytest.raises(DeadlineExceeded):
+                    await ask(b"10", timeout=2)
+        assert await slow == b"done"
+        await client.propose(b"key=value")
+        await asyncio.sleep(60)
+        assert queries(cluster) == (2 if kind == "embedded" else 1)  # the first embedded one is in time
+
+
+@virtual
+async def test_the_status_fails_while_the_leader_is_too_busy_to_answer():
+    async with connected() as (cluster, client, leader):
+        leader._group.owner.pulses.describe = str
+        query = asyncio.ensure_future(client.query(b"5"))
+        await asyncio.sleep(2)
+        statuses = [json.loads(each.status().to_json()) for each in cluster.nodes.values() if each is not leader]
+        assert is_stuck(statuses, leader.config.node_id)
+        assert not is_stuck(statuses, statuses[0]["node_id"])
+        await query
