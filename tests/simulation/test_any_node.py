@@ -107,3 +107,15 @@ async def test_an_etcd_write_through_a_follower_takes_two_round_trips_and_is_vis
             await client.close()
 
     assert max(latencies[1:]) < 2.5 * round_trip  # the first one connects to the leader
+
+
+@pytest.mark.parametrize("frozen_first", [True, False], ids=["listed first", "forwarded to"])
+@virtual
+async def test_a_command_gets_past_a_frozen_leader(frozen_first):
+    async with VirtualCluster(Pairs) as cluster:
+        leader, *followers = await whole(cluster)
+        asyncio.get_running_loop().pause(leader)
+        names = [leader, *followers] if frozen_first else followers
+        async with ClusterCalls([cluster.addresses[name] for name in names], 30, tls="") as calls:
+            assert await calls.at_leader(lambda admin: admin.change_membership([remove(leader)]))
+        asyncio.get_running_loop().resume(leader)

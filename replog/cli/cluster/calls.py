@@ -27,6 +27,7 @@ from replog.validation import parsing
 _T = TypeVar("_T")
 STATUS_SECONDS_MAX: Final = 2.0
 """A node that does not respond within this time is reported as unreachable."""
+_CONNECT_SECONDS_MAX: Final = 10.0
 _POLL_SECONDS: Final = 0.1
 _PROGRESS_SECONDS: Final = 1.0
 
@@ -114,11 +115,13 @@ class ClusterCalls:
         untried = list(addresses)
         refused: set[str] = set()
         why = "no node was contacted"
+        connect_seconds = STATUS_SECONDS_MAX  # it doubles in each round, for a busy node or a slow link
         while (seconds := self._remaining()) > 0:
             address = untried.pop(0)
             try:
                 # Behind a load balancer, only a new connection can reach another node.
                 async with AdminClient(address, timeout=seconds, tls=self._tls, forward=True) as admin:
+                    admin._channel.connect_seconds_max = connect_seconds
                     return await call(admin)
             except NotLeader as elsewhere:
                 why = f"{address} is {elsewhere}"
@@ -137,7 +140,7 @@ class ClusterCalls:
                 why = str(error)
             if not untried:
                 addresses = await self._addresses()
-                untried = list(addresses)
+                untried, connect_seconds = list(addresses), min(2 * connect_seconds, _CONNECT_SECONDS_MAX)
                 await asyncio.sleep(max(0.0, min(_POLL_SECONDS, self._remaining())))
         raise Unavailable(f"timed out waiting for a leader: {why}")
 

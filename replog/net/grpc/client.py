@@ -8,6 +8,7 @@ simulator's network, and tells an unsent call from an unanswered one.
 from __future__ import annotations
 
 import asyncio
+import math
 import ssl
 from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import aclosing, contextmanager, suppress
@@ -82,6 +83,8 @@ class NodeChannel:
         self.address = address
         self.certificates = certificates
         self.is_closed = False
+        self.connect_seconds_max = math.inf
+        """A caller that can turn to another node limits its wait for one that may be frozen."""
         self._reply_bytes_max = reply_bytes_max
         self._connecting = asyncio.Lock()
         self._connections: list[_GrpcConnection] = []
@@ -99,13 +102,14 @@ class NodeChannel:
     async def stream(
         self, path: str, requests: Sequence[bytes], seconds: float | None, metadata: Metadata = ()
     ) -> AsyncGenerator[bytes, None]:
-        limit = _CONNECT_SECONDS_MAX if seconds is None else seconds
+        limit = min(_CONNECT_SECONDS_MAX if seconds is None else seconds, self.connect_seconds_max)
+        deadline = None if seconds is None else asyncio.get_running_loop().time() + seconds
         try:
-            async with asyncio.timeout(limit) as timeout:
+            async with asyncio.timeout(limit):
                 connection = await self._connection()
         except TimeoutError:
             raise ConnectFailed(f"{self.address}: no answer within {limit:g} s") from None
-        with connection.open(path, requests, None if seconds is None else timeout.when(), metadata) as call:
+        with connection.open(path, requests, deadline, metadata) as call:
             while (prefix := await connection.read(call, PREFIX_BYTES)) is not None:
                 is_compressed, length = PREFIX.unpack(prefix)
                 if length > self._reply_bytes_max:

@@ -20,6 +20,8 @@ from replog.rpc import admin_pb2 as pb
 
 _SECONDS_MAX: Final = 24 * 3600.0
 """The timeout of a call whose caller has set none."""
+_CONNECT_SECONDS_MAX: Final = 10.0
+"""A leader that is silent for longer may be frozen, and have a successor."""
 _REDIRECTS_MAX: Final = 4
 _NOT_SERVED: Final = (streams.UNIMPLEMENTED, streams.PERMISSION_DENIED, streams.UNAUTHENTICATED)
 """The leader runs an earlier release with a separate peer address, or has removed this node."""
@@ -27,7 +29,7 @@ _NOT_SERVED: Final = (streams.UNIMPLEMENTED, streams.PERMISSION_DENIED, streams.
 
 class _Leader(AdminClient):
     async def call(self, method: str, request: Message) -> pb.AdminReply:
-        reply = pb.AdminReply()
+        reply, self._channel.connect_seconds_max = pb.AdminReply(), _CONNECT_SECONDS_MAX
         await self._ask(method, request, reply, harmless=False)
         return reply
 
