@@ -16,6 +16,7 @@ from replog.objects.replicated import Replicated
 from replog.text.source import nested_code
 
 _STORES: Final = frozenset({"STORE_ATTR", "STORE_SUBSCR", "STORE_SLICE", "DELETE_ATTR", "DELETE_SUBSCR"})
+_ATTRIBUTE_LOADS: Final = frozenset({"LOAD_ATTR", "LOAD_METHOD", "IMPORT_FROM"})
 _WRITERS: Final = frozenset(
     {"append", "appendleft", "extend", "insert", "add", "update", "setdefault", "sort", "reverse", "rotate", "clear"}
     | {"pop", "popleft", "popitem", "remove", "discard", "move_to_end", "heappush", "heappop", "setattr", "__setattr__"}
@@ -50,10 +51,11 @@ _SOURCE_MODULES: Final = ("time", "datetime", "uuid", "os", "posix", "nt")
 _RANDOM_MODULES: Final = ("random", "secrets")
 
 
-def may_vary(function: object, cls: type) -> bool:
+def may_vary(function: object, cls: type, *, tells_attributes: bool) -> bool:
     """Whether a method of `cls`, or application code that it names, refers to a clock or chance.
 
-    That is no error, since the value may only be logged. It selects the costly checks.
+    That is no error, since the value may only be logged. It selects the costly checks. Without
+    `tells_attributes`, as before cluster version 14, `time.sleep` is taken to name `time.time` too.
     """
     members = _own_members(cls)
     pending: list[Any] = [function]
@@ -69,19 +71,25 @@ def may_vary(function: object, cls: type) -> bool:
             pending += [it.factory for it in records.defaults_of(each).values()] if records.is_record(each) else []
         for inner in _functions(each):
             if is_application(inner.__globals__.get("__name__", "")):
-                pending += _named_values(inner, members)
+                pending += _named_values(inner, members, tells_attributes=tells_attributes)
     return False
 
 
-def _named_values(function: FunctionType, members: dict[str, Any]) -> Iterator[Any]:
+def _named_values(function: FunctionType, members: dict[str, Any], *, tells_attributes: bool = False) -> Iterator[Any]:
     """What the names in `function` may stand for, also as attributes of the modules among them."""
     names = {name for code in nested_code(function.__code__) for name in code.co_names}
     found = [scope[name] for scope in (function.__globals__, members) for name in names if name in scope]
     yield from found
     for module in (each for each in found if type(each) is ModuleType):
-        yield from (vars(module)[name] for name in names if name in vars(module))
+        attributes = _attribute_names(function.__code__) if tells_attributes else names
+        yield from (vars(module)[name] for name in attributes if name in vars(module))
     if not names.isdisjoint({"datetime", "date"}):
         yield from (getattr(datetime, name) for name in names & {"now", "utcnow", "today"})
+
+
+def _attribute_names(code: CodeType) -> set[str]:
+    instructions = (each for inner in nested_code(code) for each in dis.get_instructions(inner))
+    return {each.argval for each in instructions if each.opname in _ATTRIBUTE_LOADS}
 
 
 def is_source(value: Any) -> bool:

@@ -99,6 +99,7 @@ class Hosted:
         self._catches_up = 0
         self._differed: set[str] = set()
         """The attributes, commands and messages that were already logged."""
+        self._suspects_by_rule: dict[bool, set[str]] = {}
         self._prepared: dict[str, int] = {}
         """By command, the last count for which `prepare_check` has done its work."""
         instance._replog = Binding(name, self.methods, by)
@@ -210,12 +211,18 @@ class Hosted:
                 ADVICE,
             )
 
-    @cached_property
+    @property
     def _suspects(self) -> set[str]:
         """The commands whose code refers to a clock or to randomness, and `advance` if its does."""
-        cls = type(self.instance)
-        functions = {each.name: function for function, each in self.methods.items() if each.kind == "command"}
-        return {name for name, each in {**functions, _ADVANCE: cls.advance}.items() if may_vary(each, cls)}
+        cls, is_exact = type(self.instance), self._by.cluster_version >= VERSION_14
+        if is_exact not in self._suspects_by_rule:
+            commands = {each.name: function for function, each in self.methods.items() if each.kind == "command"}
+            self._suspects_by_rule[is_exact] = {
+                name
+                for name, each in {**commands, _ADVANCE: cls.advance}.items()
+                if may_vary(each, cls, tells_attributes=is_exact)
+            }
+        return self._suspects_by_rule[is_exact]
 
     @cached_property
     def _classes(self) -> set[type]:

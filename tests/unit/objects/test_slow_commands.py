@@ -6,6 +6,7 @@ import time
 import pytest
 
 import replog
+from replog.objects.machine import ObjectMachine
 from tests.unit.objects.samples import apply
 from tests.unit.objects.test_rejections import hosted
 
@@ -30,6 +31,12 @@ class Ledger(replog.Replicated):
         self.rows.append(len(self.rows))
 
     @replog.command
+    def close_sleeping(self, seconds: float) -> None:
+        time.sleep(0)
+        RUNS.append(seconds)
+        self.rows.append(len(self.rows))
+
+    @replog.command
     def close_randomly(self, seconds: float) -> None:
         RUNS.append(seconds)
         self.rows.append(random.getrandbits(60))
@@ -43,7 +50,7 @@ def ledger():
     return instance, machine
 
 
-@pytest.mark.parametrize(("name", "checks"), [("close", 0), ("close_timed", 1)])
+@pytest.mark.parametrize(("name", "checks"), [("close", 0), ("close_sleeping", 0), ("close_timed", 1)])
 def test_a_slow_command_runs_once_and_survives_a_later_rollback(ledger, name, checks):
     instance, machine = ledger
     for _ in range(120):
@@ -74,3 +81,11 @@ def test_a_quick_command_is_still_checked(ledger):
     instance, machine = ledger
     apply(machine, instance.close, 0.001)
     assert len(RUNS) == 3
+
+
+@pytest.mark.parametrize(("version", "suspects"), [(13, {"close_sleeping"}), (14, set())])
+def test_the_name_of_the_time_module_counts_as_a_clock_only_before_version_14(version, suspects):
+    machine = ObjectMachine(Ledger())
+    machine.set_cluster_version(version)
+    found = {name.rpartition(".")[2] for name in machine.hosted["Ledger"]._suspects}
+    assert found == {"close_timed", "close_randomly"} | suspects
