@@ -131,9 +131,12 @@ def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:
     best = newest(statuses.values())
     silent = {address: why for address, why in statuses.items() if isinstance(why, str)}
     if best is None:
+        notes = [f"{address}: no answer: {_cause(why, address)}" for address, why in silent.items()]
+        if any("no answer within" in why for why in silent.values()):
+            notes.append("the nodes may be running a slow command or query: see their logs, or raise --timeout")
         return ClusterReport(
             nodes=tuple(NodeRow(node="?", address=at, member="?", why_silent=why) for at, why in silent.items()),
-            notes=tuple(f"{address}: no answer: {_cause(why, address)}" for address, why in silent.items()),
+            notes=tuple(notes),
         )
     responses = {address: status for address, status in statuses.items() if not isinstance(status, str)}
     # A test cluster has the id of the node that it was copied from, which takes precedence.

@@ -40,6 +40,8 @@ class ClusterCalls:
 
     def __init__(self, endpoints: Sequence[str], timeout: float, *, tls: Tls = None) -> None:
         """`tls`: as for `AdminClient`."""
+        self.is_patient = False
+        """If no node responds promptly, `statuses` waits for all of the remaining time."""
         self._endpoints = list(endpoints)
         self._tls = tls
         self._deadline = asyncio.get_running_loop().time() + timeout
@@ -77,7 +79,9 @@ class ClusterCalls:
         found: dict[str, Status | str] = {}
         pending, has_gathered = await self._addresses(), False
         while pending:
-            responses = await asyncio.gather(*(self._status(address) for address in pending))
+            responses = await asyncio.gather(*(self._status(each, self._status_seconds()) for each in pending))
+            if self.is_patient and not found and newest(responses) is None and (seconds := self._remaining()) > 0:
+                responses = await asyncio.gather(*(self._status(each, seconds) for each in pending))
             found.update(zip(pending, responses, strict=True))
             if not has_gathered and (missing := _missing(found)):
                 best, has_gathered = newest(found.values()), True
@@ -95,9 +99,9 @@ class ClusterCalls:
     def _status_seconds(self) -> float:
         return max(0.05, min(STATUS_SECONDS_MAX, self._remaining()))
 
-    async def _status(self, address: str) -> Status | str:
+    async def _status(self, address: str, seconds: float) -> Status | str:
         try:
-            return await self._client(address, self._status_seconds()).status()
+            return await self._client(address, seconds).status()
         except ReplogError as error:
             return str(error)
 
@@ -203,7 +207,12 @@ def show_report(request: Request, show: Callable[..., None], *, checks_progress:
 
     Exits with 1 if there is no leader or, with `checks_progress`, if a node is stuck.
     """
-    statuses = ask(request, ClusterCalls.statuses)
+
+    async def gather(calls: ClusterCalls) -> dict[str, Status | str]:
+        calls.is_patient = True
+        return await calls.statuses()
+
+    statuses = ask(request, gather)
     report = report_of(statuses)
     for advice in ("`replog cert renew`", "`replog cert rotate`"):
         complete = f"{advice[:-1]}{dir_option(request.directory)}`"

@@ -9,6 +9,7 @@ from functools import partial
 
 import pytest
 
+from replog.cli.cluster.calls import ClusterCalls
 from replog.client import AdminClient
 from replog.client.cluster_report import is_stuck, report_of
 from replog.errors import DeadlineExceeded, Unavailable
@@ -180,3 +181,17 @@ async def test_the_status_fails_while_the_leader_is_too_busy_to_answer():
         assert is_stuck(statuses, leader.config.node_id)
         assert not is_stuck(statuses, statuses[0]["node_id"])
         await query
+
+
+@virtual
+async def test_the_status_waits_for_its_whole_timeout_while_all_nodes_run_a_slow_command():
+    async with connected() as (cluster, client, leader):
+        slow = asyncio.ensure_future(client.propose(b"slow="))
+        await asyncio.sleep(1)
+        async with ClusterCalls([*cluster.addresses.values()], 5, tls="") as calls:
+            calls.is_patient = True
+            assert "slow command" in report_of(await calls.statuses()).notes[-1]
+        async with ClusterCalls([*cluster.addresses.values()], 15, tls="") as calls:
+            calls.is_patient = True
+            assert report_of(await calls.statuses()).leader == leader.config.node_id
+        await slow
