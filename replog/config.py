@@ -314,16 +314,17 @@ class NodeConfig:
     """Found a new cluster once this many empty nodes, at most 7, have met through `join`.
 
     They must also be a majority of the seed addresses, and know of no existing cluster. With 0 this
-    node never initiates that. Once the cluster has this many voters, `auto_replace` keeps them.
+    node never initiates that. Once the cluster has this many voters, `auto_replace` keeps them, and
+    this node joins as a standby, which votes only when it takes another node's place.
     """
     accept_joins: bool = True
     """Whether this node, as leader, adds nodes that ask to `join`. Set it on all nodes."""
     auto_replace: bool = True
     """Whether this node, as leader, replaces absent members of a cluster that nodes `join`.
 
-    A new node then takes the place of a voter that does not answer, and may reuse its id or its
-    address. Dead members are removed, but never below the intended size. If false, all of that
-    needs an operator. Set it on all nodes.
+    A new node then takes the place of a voter that stops or does not answer, and may reuse its id
+    or its address. Dead members are removed, but never below the intended size. If false, all of
+    that needs an operator. Set it on all nodes.
     """
     dead_member_seconds: float = 600.0
     """How long a member is silent before `auto_replace` removes it; `inf` disables removals.

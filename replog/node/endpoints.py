@@ -282,6 +282,7 @@ class Endpoints:
         ours = machine_name(machine)
         is_alike = not theirs or are_alike(ours, theirs)
         peers.fitness.connected(node, theirs, other_kind=other_kind(machine, theirs), is_alike=is_alike)
+        peers.intents.forget(node)
         peers.announcer.commands_seen(node, commands)
         if not is_alike and theirs != self._state_machines.get(node):
             logger.warning(

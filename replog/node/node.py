@@ -211,6 +211,9 @@ class Node(ObjectAccess):
     async def stop(self) -> None:
         """Transfer leadership, finish the work in flight, and close everything.
 
+        If the cluster has a standby, a voter first gives it its vote, for which it waits up to
+        three election timeouts.
+
         Stopping twice is harmless. The shutdown completes even if the caller is cancelled.
         """
         if self._stop is None:
@@ -225,6 +228,8 @@ class Node(ObjectAccess):
             await self._start_is_over.wait()
         try:
             await self._joiner.stop()
+            if self._group.is_running:
+                await operations.give_up_vote(self._group)
             if self._group.objects is not None:
                 self._group.objects.stop()
             if self._shipper is not None:

@@ -20,10 +20,15 @@ from replog.query_deadline import run_query
 from replog.raft.rules.membership import MembershipChange, RemoveNode
 from replog.replica.application.queries import start_answers
 from replog.replica.clock import grace_ms
+from replog.text.loggers import named_logger
 from replog.types import EntryId, Membership, NodeId
 from replog.validation.arguments import check_sequence, check_timeout, check_type
 
+logger = named_logger("replog")
+
 _READS_BETWEEN_PAUSES: Final = 64
+_HANDOVER_TIMEOUTS: Final = 3
+"""In maximum election timeouts. It allows for an election, and fits the 10 s that Docker grants."""
 _SUCCESSOR_SECONDS_MAX: Final = 20.0
 """How long the last node with the exact state delays its stop while no transfer advances."""
 
@@ -50,6 +55,21 @@ async def transfer_leadership(group: Group, target: NodeId | None, timeout: floa
         )
     if target is not None and core.leader != target:
         raise Unavailable(f"{core.leader} became leader instead of {target}; request the transfer there")
+
+
+async def give_up_vote(group: Group) -> None:
+    """Announce the stop, and keep serving while the leader gives this node's vote away."""
+    replica, clock = group.started().replica, asyncio.get_running_loop().time
+    replacement = replica.peers.replacement
+    if not replacement.is_enabled:
+        return
+    replica.peers.intents.begin_stop()
+    ends = clock() + _HANDOVER_TIMEOUTS * group.election_seconds_max
+    while group.is_running and replica.admission.fence is None and replacement.awaits_handover():
+        if clock() >= ends:
+            logger.warning("%s: stopping although no other node has taken over its vote", group.config.node_id)
+            return
+        await asyncio.sleep(group.cluster.tick_ms / 1000)
 
 
 async def hand_over(group: Group) -> None:
@@ -128,10 +148,16 @@ async def change_membership(
         if clock() + pause >= deadline:
             raise MembershipRefused(objection)
         await asyncio.sleep(pause)
+
+    def append() -> EntryId:
+        entry = core.change_membership(changes, force=force)
+        group.started().replica.peers.replacement.commanded(changes)
+        return entry
+
     while True:
         seconds = None if timeout is None else max(pause, deadline - clock())
         try:
-            return await group.commit_change(lambda: core.change_membership(changes, force=force), seconds)
+            return await group.commit_change(append, seconds)
         except (MembershipChangePending, Busy):
             if clock() + pause >= deadline:
                 raise

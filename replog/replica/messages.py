@@ -182,6 +182,18 @@ class LeadershipRequest(PeerMessage, frozen=True, kw_only=True):
     priority: int
 
 
+class MemberIntent(PeerMessage, frozen=True, kw_only=True):
+    """The sender is a learner, or is stopping (`replog.replica.peers.intents`). It is repeated."""
+
+    expected_size: int
+    """The sender's setting; 0 if it states no size."""
+    is_stopping: bool
+
+
+class StandbyAccepted(PeerMessage, frozen=True, kw_only=True):
+    """The leader's reply to a learner that has caught up, and that it does not promote for now."""
+
+
 class RepairRequest(PeerMessage, frozen=True, kw_only=True):
     """Asks any member for entries that are corrupt here. Sent only at cluster version 4."""
 
@@ -245,6 +257,8 @@ ReplicaMessage = (
     | RepairReply
     | RepairRequest
     | LowSpace
+    | MemberIntent
+    | StandbyAccepted
     | SnapshotChunk
     | SnapshotChunkReply
     | SnapshotRequest

@@ -56,6 +56,7 @@ from replog.replica.messages import (
     ClaimMessage,
     LeadershipRequest,
     LowSpace,
+    MemberIntent,
     Message,
     RepairReply,
     RepairRequest,
@@ -63,6 +64,7 @@ from replog.replica.messages import (
     SnapshotChunk,
     SnapshotChunkReply,
     SnapshotRequest,
+    StandbyAccepted,
 )
 from replog.replica.peers.peers import Peers
 from replog.replica.peers.preferred_leader import PreferredLeader
@@ -315,6 +317,8 @@ class Replica:
                 self.corruption.receive(message)
             case LeadershipRequest():
                 self._preferred_leader.receive(message)
+            case MemberIntent() | StandbyAccepted():
+                yield from self.peers.replacement.receive(message)
             case LowSpace():
                 self.space.peer_is_low(message.source)
                 self.peers.fitness.complained(message.source, "is low on disk space or memory")

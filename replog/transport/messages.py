@@ -224,6 +224,8 @@ _KINDS: Final = (
     ),
     _Kind("leadership_request", replica.LeadershipRequest),
     _Kind("low_space", replica.LowSpace),
+    _Kind("member_intent", replica.MemberIntent),
+    _Kind("standby_accepted", replica.StandbyAccepted),
     _ClaimKind("claim", replica.ClaimMessage),
 )
 """The other members of `pb.Message` come only from earlier releases, and are ignored."""

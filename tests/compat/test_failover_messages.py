@@ -1,4 +1,4 @@
-"""The frozen encodings of the peer messages that cluster version 4 adds for leadership."""
+"""The frozen encodings of the peer messages by which nodes hand over leadership and votes."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 
 from replog.config import ClusterConfig
 from replog.raft.messages import Heartbeat
-from replog.replica.messages import LeadershipRequest
+from replog.replica.messages import LeadershipRequest, MemberIntent, StandbyAccepted
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.transport.limits import WireLimits
 from replog.transport.messages import Gateway, encode_envelope, encode_one
@@ -33,6 +33,10 @@ def envelope(message):
         pytest.param(WAIVER, compact, "05" + FIELDS, id="compact waiver"),
         pytest.param(WAIVER, envelope, "120a 0803 2206 0804 1002 3001", id="waiver"),
         pytest.param(LeadershipRequest(**HEAD, priority=7), envelope, "1207 0803 ea0102 0807", id="request"),
+        pytest.param(
+            MemberIntent(**HEAD, expected_size=5, is_stopping=True), envelope, "1209 0803 920204 0805 1001", id="intent"
+        ),
+        pytest.param(StandbyAccepted(**HEAD), envelope, "1205 0803 9a0200", id="standby"),
     ],
 )
 def test_the_bytes_do_not_change(message, encode, frozen):

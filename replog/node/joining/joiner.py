@@ -120,7 +120,12 @@ class Joiner:
         member = membership.members.get(config.node_id)
         has_vote = config.node_id in (membership.voters_outgoing or membership.voters)
         is_spare = len(membership.voters) >= VOTERS_MAX and all(map(self._is_connected, membership.all_voters))
-        if has_vote or is_spare or (member is not None and member.stays_learner):
+        if (
+            has_vote
+            or is_spare
+            or self._replica.peers.intents.is_standby
+            or (member is not None and member.stays_learner)
+        ):
             self._learner_since = None
             return ""
         now = self._group.clock()

@@ -37,7 +37,7 @@ from replog.node.services.interfaces import ServedForOperators
 from replog.node.status import NodeStatus
 from replog.raft.rules.membership import AddLearner, AddVoter, MembershipChange, RemoveNode, UpdateMember
 from replog.text.escaping import quote
-from replog.types import Index, NodeId
+from replog.types import Index, Membership, NodeId
 from replog.validation.arguments import WrongArgument, check_number, check_timeout, check_type
 
 STEP_SECONDS_MAX: Final = 30.0
@@ -184,7 +184,7 @@ class MembershipPlan:
                 return PlanResult(
                     message=f"{node_id} is a voter, with its current data directory", index=status.membership_index
                 )
-            elif member.stays_learner or not self._node.config.auto_promote:
+            elif member.stays_learner or not self._node.config.auto_promote or (not changed and _is_full(membership)):
                 await self._caught_up(node_id)
                 return PlanResult(
                     message=f"{node_id} is a learner, with its current data directory", index=status.membership_index
@@ -258,6 +258,11 @@ class MembershipPlan:
         if not address:
             raise MalformedMessage(f"address: found '', allowed: host:port, because {node_id} is not a member yet")
         check_address("address", address)
+
+
+def _is_full(membership: Membership) -> bool:
+    """Whether no vote is vacant, as when a standby has taken that of a readmitted node."""
+    return len(membership.voters) == membership.intended_voters
 
 
 def check_change(change: MembershipChange, members: Collection[NodeId]) -> None:

@@ -11,6 +11,7 @@ from replog.replica.admission.announcer import Announcer
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect
 from replog.replica.peers.fitness import Fitness
+from replog.replica.peers.intents import Intents
 from replog.replica.peers.members import Members, Relocation
 from replog.replica.peers.replacement import Replacement
 from replog.replica.peers.settings import PeerSettings
@@ -45,7 +46,8 @@ class Peers:
         self.admission = Admission(context, self.announcer, recovered, random_bits)
         self.relocation = Relocation(context, state.applier)
         self.fitness = Fitness(context, self.announcer.is_connected)
-        self.replacement = Replacement(context, self.announcer)
+        self.intents = Intents(context, self.announcer)
+        self.replacement = Replacement(context, self.announcer, self.intents, self.fitness)
         self.members = Members(context, self.admission, state.reads, recovered)
         self.admission.routes.moved = lambda: self.relocation.addresses
         proposals.address_of = self.admission.routes.address_of
@@ -89,6 +91,7 @@ class Peers:
             text = f"{readmitted} has returned with a new or restored data directory; readmitted it as a learner."
             self._journal.report(RepairKind.MEMBER_READMITTED, text)
         self.fitness.tick()
+        yield from self.intents.tick()
         self.replacement.tick()
 
     def log_changes(self) -> None:

@@ -4,15 +4,16 @@ Such a cluster loses machines for good without being told. If joiners were promo
 voters, the quorum would grow until the next loss stops the cluster. So the leader makes the first
 of these changes that is due, one at a time:
 
-=======  =========================================================  ==============================
-step     when                                                       change
-=======  =========================================================  ==============================
-resize   the cluster has grown on purpose                           record `intended_voters`
-promote  a learner has caught up, and a voter is absent             swap the two by joint consensus
-promote  a learner has caught up, and every voter has answered      promote it
-demote   a voter is silent, and there are more than intended        make it a learner
-retire   a learner is dead, and there are more than intended        remove it, and record that
-=======  =========================================================  ==============================
+========  ========================================================  ==============================
+step      when                                                      change
+========  ========================================================  ==============================
+resize    the voters have reached a size that an operator stated    record `intended_voters`
+handover  voters are stopping, and others can continue for them     swap or demote them at once
+promote   a learner has caught up, and a voter is absent            swap the two by joint consensus
+promote   a learner has caught up, and has a seat                   promote it
+demote    a voter is silent, and there are more than intended       make it a learner
+retire    a learner is dead, and there are more than intended       remove it, and record that
+========  ========================================================  ==============================
 
 Each is an ordinary membership change, so a wrong guess about a silent node is safe. It is also
 undone: a demoted voter is promoted when it returns, and a retired member may join again with its
@@ -20,15 +21,18 @@ data (`replog.node.joining.returning`). No step lowers the number of failures th
 voters tolerate.
 
 **The intended size** is in the membership, from cluster version 10 on. Before that there are only
-promotions. A node that starts before the one it replaces looks like growth, so the number of voters
-alone does not tell the size. It rises to an `expected_size` that the voters have reached, and to an
-odd number of voters that have all been up for `dead_member_seconds`. Only an operator lowers it, by
-removing or demoting a voter (`replog.raft.rules.membership`).
+promotions. A node that starts before the one it replaces looks like growth, so neither the number
+of voters nor their uptime tells the size. It rises only through an `expected_size` or a command,
+and falls only when an operator removes or demotes a voter (`replog.raft.rules.membership`).
+
+**A standby** is a learner without a seat: the voters already number its `expected_size`. A learner
+that states no size may be meant to grow the cluster, so it is promoted. That leaves the intended
+size as it is, so the extra voters are demoted again when they stop.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from replog.cluster_version import VERSION_10
@@ -38,6 +42,10 @@ from replog.raft.quorum import failures_tolerated
 from replog.raft.rules.membership import AddLearner, AddVoter, AnyChange, IntendVoters, RetireNode
 from replog.replica.admission.announcer import Announcer
 from replog.replica.context import ReplicaContext
+from replog.replica.effects import Send
+from replog.replica.messages import MemberIntent, StandbyAccepted
+from replog.replica.peers.fitness import Fitness
+from replog.replica.peers.intents import Intents
 from replog.text.loggers import named_logger
 from replog.types import Index, NodeId, Term
 
@@ -59,26 +67,28 @@ class _Step(NamedTuple):
 class Replacement:
     """Silence is measured by the current leader, so an election restarts every wait."""
 
-    def __init__(self, context: ReplicaContext, announcer: Announcer) -> None:
+    def __init__(self, context: ReplicaContext, announcer: Announcer, intents: Intents, fitness: Fitness) -> None:
         config, cluster = context.config, context.cluster
         self._config = config
         self._core = context.core
         self._announcer = announcer
+        self._intents = intents
+        self._fitness = fitness
         self._report_ticks = 2 * cluster.heartbeat_ticks
         """In this time, a peer answers and reports its health (`replog.replica.peers.fitness`)."""
         self._absent_ticks = cluster.election_timeout_ticks_max
         self._gone_ticks = GONE_TIMEOUTS * cluster.election_timeout_ticks_max
         self._dead_ticks = max(self._gone_ticks, config.dead_member_seconds * 1000 / cluster.tick_ms)
         self._joins_by_address = bool(config.join)
-        self._expected_sizes = {config.expected_size}
-        """This node's, and those of the nodes that it has added."""
+        self._stated_sizes: set[int] = set()
+        """The sizes above the recorded one that learners and commands have asked for."""
+        self._invited: set[NodeId] = set()
+        """The learners that an operator has added. They get a vote whatever size they state."""
         self._term: Term = 0
         self._committed_index: Index = 0
         """As of the previous tick. Under load, a follower always lacks the latest entries."""
         self._caught_up_ticks: dict[NodeId, int] = {}
         """For how long each learner has been fit for a promotion."""
-        self._complete: tuple[tuple[NodeId, ...], int] = ((), 0)
-        """The voters, and for how many ticks none of them has been absent."""
 
     @property
     def is_enabled(self) -> bool:
@@ -88,8 +98,47 @@ class Replacement:
     def joined(self, expected_size: int) -> None:
         """This leader has added a node that asked to join."""
         self._joins_by_address = True
-        self._expected_sizes.add(min(expected_size, VOTERS_MAX))
+        self._stated_sizes.add(expected_size)
         self._core.defer_promotions(is_deferred=self.is_enabled)
+
+    def commanded(self, changes: Sequence[AnyChange]) -> None:
+        """This leader has appended an operator's changes."""
+        self._invited.update(each.node for each in changes if isinstance(each, AddVoter | AddLearner))
+
+    def receive(self, message: MemberIntent | StandbyAccepted) -> Iterator[Send]:
+        core, source = self._core, message.source
+        if isinstance(message, StandbyAccepted):
+            self._intents.is_standby |= source == core.leader
+            return
+        self._intents.receive(message)
+        if core.is_leader and source in core.membership.learners and not message.is_stopping:
+            self._stated_sizes.add(message.expected_size)
+            if self._is_standby(source):
+                yield Send([StandbyAccepted(source=self._config.node_id, target=source, term=core.term)])
+
+    def awaits_handover(self) -> bool:
+        """Whether this stopping node should stay, because the leader is about to take its vote.
+
+        It judges by its own connections as the leader does by its followers' answers. It stays
+        until the change is committed, since the old voters are needed for that.
+        """
+        core, intents, node_id = self._core, self._intents, self._config.node_id
+        membership, committed = core.membership, core.membership_at(core.committed_index)
+        if not (self._config.auto_promote and intents.takes_part(core.leader or node_id)):
+            return False
+        if node_id not in membership.all_voters | committed.all_voters:
+            return False
+        connected = [voter for voter in membership.voters if intents.is_connected(voter)]
+        if 2 * len(connected) <= len(membership.voters):
+            return False  # no change can be committed
+        stopping = intents.stopping()
+        if membership.is_joint or membership != committed:
+            return True
+        if self._surplus() and stopping[node_id] <= self._report_ticks:
+            return True  # others may have got the same signal, which would make a demotion due
+        learners = [node for node in membership.learners if not membership.members[node].stays_learner]
+        successors = [node for node in learners if intents.is_connected(node) and node not in stopping]
+        return bool(self._handover_changes(connected, successors))
 
     def is_absent(self, node: NodeId) -> bool:
         """Whether this leader misses a member. One that is connected may only be slow."""
@@ -103,7 +152,10 @@ class Replacement:
     def tick(self) -> None:
         core = self._core
         core.defer_promotions(is_deferred=self.is_enabled)
-        if not (core.is_leader and self.is_enabled):
+        if not self.is_enabled:
+            return
+        self._follow_commands()
+        if not core.is_leader:
             return
         self._observe()
         if core.membership.is_joint:
@@ -116,10 +168,20 @@ class Replacement:
             logger.info("%s: %s", self._config.node_id, step.text)
             return
 
+    def _follow_commands(self) -> None:
+        """Every node does this, so that a later leader completes what an operator has begun."""
+        membership = self._core.membership
+        # A node that joins by itself has an incarnation from the start.
+        self._invited.update(node for node in membership.learners if not membership.members[node].incarnation)
+        if not self._invited.isdisjoint(membership.voters):
+            self._stated_sizes.add(_odd(len(membership.voters)))
+        self._invited.intersection_update(membership.learners)
+        self._stated_sizes = {size for size in self._stated_sizes if membership.intended_voters < size <= VOTERS_MAX}
+
     def _observe(self) -> None:
         core, membership = self._core, self._core.membership
         if self._term != core.term:
-            self._term, self._caught_up_ticks, self._complete = core.term, {}, ((), 0)
+            self._term, self._caught_up_ticks = core.term, {}
         index_min = max(1, self._committed_index - self._config.promote_lag_entries)
         self._committed_index = core.committed_index
         self._caught_up_ticks = {
@@ -128,15 +190,13 @@ class Replacement:
             if peer.node in membership.learners and not membership.members[peer.node].stays_learner
             if peer.recently_active and peer.match_index >= index_min and self._announcer.is_connected(peer.node)
         }
-        voters, ticks = self._complete
-        is_complete = voters == membership.voters and not any(map(self.is_absent, voters))
-        self._complete = membership.voters, ticks + 1 if is_complete else 0
 
     def _due_steps(self) -> Iterator[_Step]:
         is_recording = self._announcer.required_version() >= VERSION_10
         if is_recording:
             yield from self._resize()
         if self._config.auto_promote:
+            yield from self._hand_over()
             yield from self._promote()
         if is_recording and self._core.membership.intended_voters:
             yield from self._demote()
@@ -144,28 +204,97 @@ class Replacement:
 
     def _resize(self) -> Iterator[_Step]:
         count, recorded = len(self._core.membership.voters), self._core.membership.intended_voters
-        size = max(each for each in (0, *self._expected_sizes) if each <= count)
-        if not recorded or self._complete[1] >= self._dead_ticks:
-            size = max(size, count if count % 2 else count - 1)
+        size = max(each for each in (0, self._config.expected_size, *self._stated_sizes) if each <= count)
+        size = max(size, _odd(min(count, _VOTERS_MIN) if recorded else count))
         if size > recorded:
             yield _Step(f"the intended number of voters is {size}", [IntendVoters(count=size)])
 
+    def _surplus(self) -> int:
+        """How many voters may be demoted without a successor."""
+        membership = self._core.membership
+        size = membership.intended_voters
+        return max(0, len(membership.voters) - max(size, _VOTERS_MIN)) if size else 0
+
+    def _answering_voters(self) -> list[NodeId]:
+        core = self._core
+        return [voter for voter in core.membership.voters if core.silent_ticks(voter) <= self._report_ticks]
+
+    def _successors(self) -> list[NodeId]:
+        """The learners that could take a vote now."""
+        stopping = self._intents.stopping()
+        return [
+            learner
+            for learner, ticks in self._caught_up_ticks.items()
+            if ticks > self._report_ticks and learner not in stopping and not self._fitness.objection(learner)
+        ]
+
+    def _hand_over(self) -> Iterator[_Step]:
+        # When all nodes are signalled at once, the successors stop too, and nothing is to change.
+        if min(self._intents.stopping().values(), default=0) <= self._report_ticks:
+            return
+        if changes := self._handover_changes(self._answering_voters(), self._successors()):
+            demoted = ", ".join(each.node for each in changes if isinstance(each, AddLearner))
+            promoted = ", ".join(each.node for each in changes if isinstance(each, AddVoter)) or "none"
+            yield _Step(f"demoting the stopping voters {demoted}; their successors: {promoted}", changes)
+
+    def _handover_changes(self, running: Collection[NodeId], successors: Sequence[NodeId]) -> list[AnyChange]:
+        """The change that takes the votes of stopping nodes; empty if none would help.
+
+        `running` are the voters that run now, including those that are stopping.
+        """
+        voters, stopping = self._core.membership.voters, self._intents.stopping()
+        leaving = [voter for voter in voters if voter in stopping]
+        successors = successors[: len(leaving)]
+        spare = sum(voter not in stopping for voter in running) + len(successors) - (len(voters) // 2 + 1)
+        # As in `_is_demotion_due`, an odd number of voters shrinks only if it tolerates no failure.
+        shrinks = len(voters) % 2 == 0 or spare <= 0
+        demoted = leaving[: len(successors) + (self._surplus() if shrinks else 0)]
+        remaining = {*voters, *successors}.difference(demoted)
+        staying = {*running, *successors}.difference(stopping)
+        if 2 * len(staying) <= len(remaining):
+            return []
+        return [*(AddVoter(node=node) for node in successors), *(AddLearner(node=node) for node in demoted)]
+
     def _promote(self) -> Iterator[_Step]:
-        core, membership = self._core, self._core.membership
+        membership = self._core.membership
         count = len(membership.voters)
-        for learner, ticks in self._caught_up_ticks.items():
-            if ticks <= self._report_ticks:
-                continue
+        for learner in self._successors():
             promotion, absent = AddVoter(node=learner), self._absent_voters(membership.members[learner].address)
             # One more than an even number of voters needs no larger quorum.
             fills_vacancy = count % 2 == 0 and count < membership.intended_voters
-            # A voter that was stopped a moment ago is not absent yet, but it has not answered.
-            have_answered = all(core.silent_ticks(voter) < ticks - 1 for voter in membership.voters)
-            if fills_vacancy or (have_answered and not absent):
+            if fills_vacancy or (self._have_answered(learner) and not absent and self._has_seat(learner)):
                 yield _Step(f"promoting {learner}, which has caught up", [promotion])
             elif absent:
                 text = f"{learner} takes the place of the voter {absent[0]}, which does not answer"
                 yield _Step(text, [promotion, AddLearner(node=absent[0])])
+
+    def _have_answered(self, learner: NodeId) -> bool:
+        """Whether all voters have answered since `learner` caught up.
+
+        A voter that was stopped a moment ago is not absent yet, but it has not answered.
+        """
+        core, ticks = self._core, self._caught_up_ticks[learner]
+        return all(core.silent_ticks(voter) < ticks - 1 for voter in core.membership.voters)
+
+    def _has_seat(self, learner: NodeId) -> bool:
+        """Whether `learner` is to vote in addition to the present voters."""
+        membership, intents = self._core.membership, self._intents
+        count = len(membership.voters)
+        if not membership.intended_voters or count < membership.intended_voters or learner in self._invited:
+            return True
+        # A voter of an earlier release stops without a handover, so its successor must vote before.
+        if any(intents.is_connected(node) and not intents.takes_part(node) for node in (learner, *membership.voters)):
+            return True
+        if (size := intents.stated_sizes.get(learner)) is None:
+            return False  # it has yet to report to this leader
+        return not size or count < size
+
+    def _is_standby(self, learner: NodeId) -> bool:
+        """Whether `learner` stays one for now, and would get the vote of any voter that stops."""
+        if learner not in self._successors() or self._has_seat(learner):
+            return False
+        voters = self._core.membership.voters
+        return len(self._answering_voters()) == len(voters) and all(map(self._intents.takes_part, voters))
 
     def _absent_voters(self, address: str = "") -> list[NodeId]:
         """The one that is recorded at `address` comes first, and then the longest silent."""
@@ -175,10 +304,9 @@ class Replacement:
 
     def _demote(self) -> Iterator[_Step]:
         core, membership = self._core, self._core.membership
-        count = len(membership.voters)
-        if count <= max(membership.intended_voters, _VOTERS_MIN) or not self._config.auto_promote:
+        if not (self._surplus() and self._config.auto_promote):
             return
-        answering = [voter for voter in membership.voters if core.silent_ticks(voter) <= self._report_ticks]
+        count, answering = len(membership.voters), self._answering_voters()
         if len(answering) <= (count - 1) // 2:
             return  # the voters that remain might not commit the change
         for voter in sorted(membership.voters, key=lambda node: -core.silent_ticks(node)):
@@ -217,3 +345,8 @@ class Replacement:
             is_displaced = any(each.address == address and not self.is_absent(other) for other, each in members.items())
             if is_displaced or core.silent_ticks(node) >= self._dead_ticks or len(membership.members) >= MEMBERS_MAX:
                 yield _Step(f"removing {node}, which does not answer; it may join again", [RetireNode(node=node)])
+
+
+def _odd(count: int) -> int:
+    """Round down to an odd number, since a single extra voter is a replacement in progress."""
+    return count if count % 2 else count - 1

@@ -84,9 +84,15 @@ class Fleet(SeededCluster):
 
         await until(lambda: found() == [wanted], f"the membership is {wanted}", seconds)
 
-    async def settles(self):
+    async def grow(self, *machines):
+        """Start nodes that state no size, and so become voters beyond the intended ones."""
+        for machine in machines:
+            await self.launch(machine, expected_size=0)
+        await self.settles()
+
+    async def settles(self, standbys=()):
         """The running nodes become the only members, and have every acknowledged write."""
-        await self.becomes(map(self.id_of, self.nodes))
+        await self.becomes({*map(self.id_of, self.nodes)} - {*standbys}, standbys)
         for machine, node in self.nodes.items():
             await self.ready(machine)
             await node.read_barrier(timeout=10)
@@ -154,7 +160,8 @@ def test_machines_are_replaced_in_any_way_while_leadership_moves(seed):
                 new = chance.choice(sorted({*fleet.names} - {*fleet.nodes})) if way["new_address"] else old
                 node_id = f"m{number}" if way["new_id"] else fleet.id_of(old)
                 await fleet.replace(old, new, node_id, starts_first=way["starts_first"], power=chance.random() < 0.5)
-                await until(lambda: len(fleet.memberships[-1].all_voters) == 3, "three voters")
+                running = {*map(fleet.id_of, fleet.nodes)}
+                await until(lambda ids=running: fleet.memberships[-1].all_voters == ids, "the running nodes vote")
                 await asyncio.sleep(chance.choice((0.1, 1, DEAD)))
                 if chance.random() < 0.5:
                     await fleet.restart(restarted := await fleet.leader())
@@ -168,7 +175,7 @@ def test_machines_are_replaced_in_any_way_while_leadership_moves(seed):
     "mutant",
     [
         edit(Replacement._promote, "[promotion, AddLearner(node=absent[0])]", "[promotion]"),
-        edit(Replacement._promote, "have_answered and not absent", "not absent"),
+        edit(Replacement._promote, "self._have_answered(learner) and not absent", "not absent"),
     ],
     ids=["keeps the absent voter", "does not wait for answers"],
 )
@@ -178,21 +185,23 @@ def test_mutant_that_promotes_beside_a_dead_voter(mutant):
 
 
 def test_mutant_that_is_ready_without_a_vote():
-    mutant = edit(service.Joiner.awaited_promotion, "if has_vote or", "if True or")
+    mutant = edit(service.Joiner.awaited_promotion, "has_vote = ", "has_vote = True or ")
     with edited(mutant), pytest.raises(AssertionError, match="never"):
-        run(all_machines_are_replaced(), seed=1)
+        run(all_machines_are_replaced(power=True), seed=1)
 
 
 async def voters_are_swapped():
     async with Fleet() as fleet:
         await fleet.stop("n1")
-        await fleet.launch("n4")
+        await fleet.launch("n4", expected_size=0)
         await fleet.becomes(["n2", "n3", "n4"], ["n1"])
         assert {each.voters for each in fleet.memberships} == {THREE, ("n2", "n3", "n4")}, "the quorum grew"
 
         await fleet.start("n1")
 
-        await fleet.settles()
+        await fleet.settles(standbys=["n1"])
+        await fleet.stop("n2")
+        await fleet.becomes(["n1", "n3", "n4"], ["n2"])
 
 
 def test_one_joint_change_swaps_the_voters_and_the_absent_one_can_vote_again():
@@ -218,31 +227,29 @@ def test_a_surplus_voter_is_demoted_so_that_the_next_machine_may_stop_first(lead
     run(next_machine_stops_a_second_later(leader_first=leader_first))
 
 
-async def surplus_voter_stops():
+async def surplus_voter_is_killed():
     async with Fleet() as fleet:
-        await fleet.start("n4")
-        await fleet.settles()
+        await fleet.grow("n4")
 
-        await fleet.stop(name := await fleet.follower())
+        fleet.kill(name := await fleet.follower())
         await asyncio.sleep(0.25)
 
         assert (await fleet.membership()).learners == (name,), "it still votes"
 
 
-def test_a_surplus_voter_is_demoted_within_a_few_heartbeats_of_its_stop():
-    run(surplus_voter_stops())
+def test_a_surplus_voter_is_demoted_within_a_few_heartbeats_of_its_crash():
+    run(surplus_voter_is_killed())
 
 
 def test_mutant_that_ignores_the_closed_connection_of_a_surplus_voter():
     mutant = edit(Replacement._is_demotion_due, " or not self._announcer.is_connected(voter)", "")
     with edited(mutant), pytest.raises(AssertionError, match="it still votes"):
-        run(surplus_voter_stops())
+        run(surplus_voter_is_killed())
 
 
 async def surplus_voter_freezes():
     async with Fleet(5) as fleet:
-        await fleet.start("n4")
-        await fleet.settles()
+        await fleet.grow("n4")
 
         asyncio.get_running_loop().pause(name := await fleet.follower())  # its connections stay open
         await asyncio.sleep(0.8)
@@ -267,8 +274,7 @@ def test_mutant_that_waits_for_a_surplus_voter_with_an_open_connection():
 @virtual
 async def test_a_cluster_that_has_doubled_tolerates_a_failure_soon_after_its_old_machines_stop():
     async with Fleet(6, dead_member_seconds=600) as fleet:
-        await fleet.start("n4", "n5", "n6")
-        await fleet.settles()
+        await fleet.grow("n4", "n5", "n6")
         for name in ("n1", "n2"):
             await fleet.stop(name)
             await asyncio.sleep(GONE)
@@ -295,19 +301,18 @@ def test_a_cluster_never_shrinks_below_its_intended_size(size):
 
 
 def test_mutant_that_ignores_the_intended_size():
-    mutant = edit(Replacement._demote, "max(membership.intended_voters, _VOTERS_MIN)", "_VOTERS_MIN")
+    mutant = edit(Replacement._surplus, "max(size, _VOTERS_MIN)", "_VOTERS_MIN")
     with edited(mutant), pytest.raises(AssertionError, match="it has shrunk"):
         run(dead_voter_has_no_replacement(4))
 
 
-@pytest.mark.parametrize(("expected_size", "seconds"), [(5, 0.5), (0, DEAD + 1)])
 @virtual
-async def test_a_cluster_grows_and_keeps_its_new_size(expected_size, seconds):
+async def test_a_cluster_grows_and_keeps_its_stated_size():
     async with Fleet(5) as fleet:
         for name in ("n4", "n5"):
-            await fleet.launch(name, expected_size=expected_size)
+            await fleet.launch(name, expected_size=5)
         await fleet.settles()
-        await asyncio.sleep(seconds)
+        await asyncio.sleep(0.5)
 
         fleet.kill(await fleet.leader())
         await asyncio.sleep(DEAD + 3)
@@ -317,10 +322,22 @@ async def test_a_cluster_grows_and_keeps_its_new_size(expected_size, seconds):
 
 
 @virtual
+async def test_a_cluster_that_has_grown_without_a_stated_size_regains_a_voter_after_a_long_outage():
+    async with Fleet(5) as fleet:
+        fleet.options["n1"]["expected_size"] = 0
+        await fleet.grow("n4", "n5")
+        await fleet.stop("n1")
+        await fleet.settles()
+
+        await fleet.start("n1")
+
+        await fleet.settles()
+
+
+@virtual
 async def test_two_nodes_that_start_before_two_others_stop_are_no_growth():
     async with Fleet(5) as fleet:
-        await fleet.start("n4", "n5")
-        await fleet.settles()
+        await fleet.grow("n4", "n5")
 
         await fleet.stop("n1")
         await fleet.stop("n2")
@@ -345,14 +362,13 @@ async def test_an_operator_lowers_the_intended_size_by_removing_voters():
 @virtual
 async def test_a_rolling_restart_demotes_only_from_an_even_surplus_and_each_voter_once(count):
     async with Fleet(count) as fleet:
-        for name in fleet.names[3:]:
-            await fleet.start(name)
-        await fleet.settles()
+        await fleet.grow(*fleet.names[3:])
         fleet.memberships.clear()
 
         for name in fleet.names:
             await fleet.stop(name)
             await asyncio.sleep(2)
+            fleet.options[name]["expected_size"] = 0
             await fleet.start(name)
             await fleet.settles()
         await asyncio.sleep(GONE)
@@ -365,8 +381,7 @@ async def test_a_rolling_restart_demotes_only_from_an_even_surplus_and_each_vote
 @virtual
 async def test_new_leaders_demote_no_voter_that_runs():
     async with Fleet() as fleet:
-        await fleet.start("n4")
-        await fleet.settles()
+        await fleet.grow("n4")
         fleet.memberships.clear()
 
         for _ in range(4):
@@ -455,7 +470,7 @@ async def removed_member_returns():
         await fleet.settles()
 
         await fleet.start("n1")  # it knows none of the members
-        await fleet.settles()
+        await fleet.settles(standbys=["n1"])
 
         fleet.kill("n1")
         await fleet.change(RemoveNode(node="n1"))
@@ -486,7 +501,7 @@ async def test_a_member_that_was_removed_during_a_partition_returns_when_that_en
 
         fleet.heal()
 
-        await fleet.becomes(fleet.names, seconds=60)
+        await fleet.becomes({*fleet.names} - {name}, [name], seconds=60)
 
 
 @virtual
@@ -513,7 +528,7 @@ async def member_moves_under_a_leader_that_it_does_not_know():
 
         await fleet.start("n5")
 
-        await fleet.settles()
+        await fleet.settles(standbys=["n1"])
 
 
 def test_a_member_that_has_moved_finds_a_leader_that_joined_in_its_absence():
@@ -645,7 +660,7 @@ async def test_a_removed_member_does_not_take_back_an_id_that_was_reused():
         await fleet.replace("n1", "n4", "n4", starts_first=False)
         await fleet.settles()
         await fleet.launch("n5", "n1")
-        await fleet.settles()
+        await fleet.settles(standbys=["n1"])
         successor = (await fleet.membership()).members["n1"]
 
         await fleet.stop("n5")

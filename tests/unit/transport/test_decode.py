@@ -31,11 +31,13 @@ from replog.raft.messages import (
 from replog.replica.messages import (
     AuditReport,
     LowSpace,
+    MemberIntent,
     Message,
     Point,
     SnapshotChunk,
     SnapshotChunkReply,
     SnapshotRequest,
+    StandbyAccepted,
     StateReport,
 )
 from replog.rpc import raft_pb2 as pb
@@ -103,6 +105,8 @@ MESSAGES: list[Message] = [
     SnapshotRequest(**HEAD, snapshot_index=10),
     AuditReport(**HEAD, report=StateReport(points=(Point(7, {"part": 1}, 5, is_digest=True),), wanted_index=3)),
     LowSpace(**HEAD),
+    MemberIntent(**HEAD, expected_size=3, is_stopping=True),
+    StandbyAccepted(**HEAD),
     VoteReply(**HEAD, granted=False, conditional=True),
     PreVoteReply(**HEAD, granted=False, conditional=True),
 ]

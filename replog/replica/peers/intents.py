@@ -1,0 +1,90 @@
+"""What the members tell each other about their votes, so that the leader can assign them.
+
+A learner tells its leader the size that its operator has stated, and the leader replies once it
+keeps that learner as a standby. A node that is about to stop tells all its peers, so that the
+leader can give its vote away first, and so that no other stopping node waits for it.
+
+Nothing here is durable. Each message is repeated with every heartbeat, which informs a new leader.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from replog.cluster_version import VERSION_14
+from replog.replica.admission.announcer import Announcer
+from replog.replica.context import ReplicaContext
+from replog.replica.effects import Send
+from replog.replica.messages import MemberIntent
+from replog.types import NodeId
+
+
+class Intents:
+    """Sends this node's intent, and keeps the latest one of each peer's running process."""
+
+    def __init__(self, context: ReplicaContext, announcer: Announcer) -> None:
+        self.stated_sizes: dict[NodeId, int] = {}
+        """The `expected_size` of each peer that has reported one; 0 if it states none."""
+        self.is_standby = False
+        """A leader has accepted this learner as a standby."""
+        self._config = context.config
+        self._core = context.core
+        self._announcer = announcer
+        self._heartbeat_ticks = context.cluster.heartbeat_ticks
+        self._ticks = 0
+        self._stop_ticks: dict[NodeId, int] = {}
+        """When each stopping node, which may be this one, was first known to stop."""
+
+    def is_connected(self, node: NodeId) -> bool:
+        """Whether `node` is this node, or is connected to it."""
+        return node == self._config.node_id or self._announcer.is_connected(node)
+
+    def takes_part(self, node: NodeId) -> bool:
+        """Whether `node` is connected, and knows these messages. It may be this node."""
+        if self._announcer.supported_version() < VERSION_14:
+            return False
+        return node == self._config.node_id or self._announcer.knows_version(node, VERSION_14)
+
+    def stopping(self) -> dict[NodeId, int]:
+        """The connected nodes that are stopping, each with the ticks since that became known."""
+        return {node: self._ticks - since for node, since in self._stop_ticks.items() if self.is_connected(node)}
+
+    def begin_stop(self) -> None:
+        self._stop_ticks[self._config.node_id] = self._ticks
+
+    def forget(self, node: NodeId) -> None:
+        """`node` has connected, perhaps as a new process with other settings."""
+        self.stated_sizes.pop(node, None)
+        self._stop_ticks.pop(node, None)
+
+    def receive(self, intent: MemberIntent) -> None:
+        self.stated_sizes[intent.source] = intent.expected_size
+        if intent.is_stopping:
+            self._stop_ticks.setdefault(intent.source, self._ticks)
+
+    def tick(self) -> Iterator[Send]:
+        config, core, membership = self._config, self._core, self._core.membership
+        self._ticks += 1
+        for node in self.stated_sizes.keys() - membership.members.keys():
+            self.forget(node)
+        member = membership.members.get(config.node_id)
+        is_learner = member is not None and not (member.stays_learner or config.node_id in membership.voters)
+        self.is_standby &= is_learner
+        stop_tick = self._stop_ticks.get(config.node_id)
+        if (self._ticks - 1 - (stop_tick or 0)) % self._heartbeat_ticks:
+            return
+        if stop_tick is not None:
+            targets = sorted(membership.members)
+        elif is_learner and core.leader is not None and (config.join or membership.intended_voters):
+            targets = [core.leader]
+        else:
+            return
+        size, is_stopping = config.expected_size if config.auto_replace else 0, stop_tick is not None
+        if intents := [
+            MemberIntent(
+                source=config.node_id, target=node, term=core.term, expected_size=size, is_stopping=is_stopping
+            )
+            for node in targets
+            if node != config.node_id and self.takes_part(node)
+        ]:
+            yield Send(intents)

@@ -1,0 +1,245 @@
+"""New machines run beside the old ones for any length of time, and then take over their votes."""
+
+from __future__ import annotations
+
+import asyncio
+from itertools import permutations
+
+import pytest
+
+from replog.cluster_version import VERSION_13
+from replog.node import operations
+from replog.raft.rules.membership import AddLearner, AddVoter
+from replog.replica.peers.replacement import Replacement
+from replog.testing.mutants.planting import edit, edited
+from replog.testing.shell import run
+from tests.simulation.disks.support import until, virtual
+from tests.simulation.joining.test_joining import THREE
+from tests.simulation.joining.test_replacement import DEAD, GONE, Fleet
+
+GREEN = ("n4", "n5", "n6")
+STATED = pytest.mark.parametrize("expected_size", [3, 0], ids=["stated", "unstated"])
+
+
+async def add(fleet, *names, **options):
+    for name in names:
+        await fleet.launch(name, **options)
+    for name in names:
+        await fleet.ready(name)
+
+
+async def by_role(fleet):
+    """The running old machines, of which the leader is the first."""
+    leader = await fleet.leader()
+    return sorted(THREE, key=lambda name: name != leader)
+
+
+async def stop_in_order(fleet, names, pause):
+    """Signal each node `pause` seconds after the previous one, whether or not that has exited."""
+    async with asyncio.TaskGroup() as stops:
+        for name in names:
+            stops.create_task(fleet.stop(name))
+            await asyncio.sleep(pause)
+
+
+async def seconds_of(work):
+    clock = asyncio.get_running_loop().time
+    began = clock()
+    await work
+    return clock() - began
+
+
+# -- the size ------------------------------------------------------------------------------------
+
+
+async def surplus_nodes_wait():
+    async with Fleet(6) as fleet:
+        await add(fleet, *GREEN)
+        await fleet.nodes[await fleet.leader()].transfer_leadership()
+
+        await asyncio.sleep(2 * DEAD)
+
+        assert {each.voters for each in fleet.memberships} == {THREE}, "it has grown"
+        assert (await fleet.membership()).intended_voters == 3
+        assert not any(node.not_ready_reason() for node in fleet.nodes.values())
+
+
+def test_nodes_beyond_the_stated_size_are_ready_standbys_under_every_leader():
+    run(surplus_nodes_wait())
+
+
+def test_mutant_that_promotes_beyond_the_stated_size():
+    mutant = edit(Replacement._has_seat, "return not size or count < size", "return True")
+    with edited(mutant), pytest.raises(AssertionError, match="it has grown"):
+        run(surplus_nodes_wait())
+
+
+@STATED
+@virtual
+async def test_a_long_overlap_leaves_no_dead_voters(expected_size):
+    async with Fleet(6) as fleet:
+        await add(fleet, *GREEN, expected_size=expected_size)
+        await asyncio.sleep(2 * DEAD)
+
+        for name in THREE:
+            fleet.kill(name)
+            await asyncio.sleep(GONE)
+
+        await fleet.settles()
+        assert (await fleet.membership()).intended_voters == 3
+
+
+@virtual
+async def test_standbys_become_voters_when_they_restart_with_a_larger_size():
+    async with Fleet(5) as fleet:
+        await add(fleet, "n4", "n5")
+
+        for name in ("n4", "n5"):
+            fleet.options[name]["expected_size"] = 5
+            await fleet.restart(name)
+
+        await fleet.settles()
+        await until(lambda: fleet.memberships[-1].intended_voters == 5, "the size is 5")
+
+
+@pytest.mark.parametrize("expected_size", [3, 0])
+@pytest.mark.parametrize("leader_changes", [False, True])
+@virtual
+async def test_learners_that_an_operator_adds_become_voters_and_raise_the_size(expected_size, leader_changes):
+    async with Fleet(5) as fleet:
+        await fleet.change(*(AddLearner(node=name, address=f"{name}:7000") for name in ("n4", "n5")))
+        if leader_changes:
+            await fleet.restart(await fleet.leader())
+
+        await add(fleet, "n4", "n5", expected_size=expected_size)
+
+        await fleet.settles()
+        await until(lambda: fleet.memberships[-1].intended_voters == 5, "the size is 5")
+
+
+@virtual
+async def test_an_operator_raises_the_size_by_promoting_standbys():
+    async with Fleet(6) as fleet:
+        await add(fleet, *GREEN)
+
+        await fleet.change(AddVoter(node="n4"), AddVoter(node="n5"))
+
+        await until(lambda: fleet.memberships[-1].intended_voters == 5, "the size is 5")
+        await fleet.becomes([*THREE, "n4", "n5"], ["n6"])
+
+
+@virtual
+async def test_a_single_node_grows_to_three_without_a_stated_size():
+    async with Fleet(3, 1) as fleet:
+        await add(fleet, "n2", "n3", expected_size=0)
+
+        await fleet.settles()
+        await until(lambda: fleet.memberships[-1].intended_voters == 3, "the size is 3")
+
+
+@virtual
+async def test_readmitting_a_node_whose_vote_a_standby_has_taken_ends():
+    async with Fleet() as fleet:
+        await add(fleet, "n4")
+        await fleet.stop(name := next(each for each in THREE if each not in fleet.leaders()))
+        await add(fleet, name)
+
+        await fleet.nodes[await fleet.leader()].readmit_member(name, timeout=10)
+
+        assert (await fleet.membership()).learners == (name,)
+
+
+# -- the handover --------------------------------------------------------------------------------
+
+
+async def blue_stops(order=(0, 1, 2), pause=0.0, expected_size=3):
+    async with Fleet(6) as fleet:
+        await add(fleet, *GREEN, expected_size=expected_size)
+        blue = await by_role(fleet)
+
+        await stop_in_order(fleet, [blue[each] for each in order], pause)
+
+        await fleet.becomes(GREEN, THREE, seconds=1)
+        fleet.kill(await fleet.leader())
+        await fleet.write()
+
+
+@STATED
+@pytest.mark.parametrize("pause", [0, 0.05, 0.15, 0.5])
+@pytest.mark.parametrize("order", [*permutations(range(3))][::2], ids=str)
+def test_the_old_machines_stop_together_or_in_any_order(order, pause, expected_size):
+    run(blue_stops(order, pause, expected_size), seed=1)
+
+
+@STATED
+def test_mutant_that_stops_without_handing_over_its_vote(expected_size):
+    mutant = edit(operations.give_up_vote, "and replacement.awaits_handover()", "and False")
+    with edited(mutant), pytest.raises(AssertionError, match="never: the membership is"):
+        run(blue_stops(expected_size=expected_size), seed=1)
+
+
+@pytest.mark.parametrize("size", [1, 5])
+@virtual
+async def test_clusters_of_other_sizes_are_replaced_at_once(size):
+    async with Fleet(2 * size, size) as fleet:
+        blue, green = fleet.names[:size], fleet.names[size:]
+        await add(fleet, *green)
+
+        await fleet.stop(*blue)
+
+        await fleet.becomes(green, blue, seconds=1)
+        await fleet.settles()
+
+
+@pytest.mark.parametrize(("count", "expected_size"), [(3, 3), (6, 3), (4, 0), (5, 0), (6, 0)])
+@virtual
+async def test_a_restart_of_all_nodes_changes_no_membership_and_is_not_delayed(count, expected_size):
+    async with Fleet(count) as fleet:
+        await add(fleet, *fleet.names[3:], expected_size=expected_size)
+        await asyncio.sleep(1)
+        before = await fleet.membership()
+
+        assert await seconds_of(fleet.stop()) < 0.6
+        await fleet.start(*fleet.names)
+        await fleet.write()
+        await asyncio.sleep(GONE)
+
+        assert await fleet.membership() == before
+
+
+@virtual
+async def test_the_wait_for_a_successor_is_bounded():
+    async with Fleet() as fleet:
+        await add(fleet, "n4")
+        asyncio.get_running_loop().pause("n4")  # its connections stay open
+        await asyncio.sleep(0.5)
+
+        assert await seconds_of(fleet.stop((await by_role(fleet))[1])) < 2.5
+
+        assert (await fleet.membership()).voters == THREE
+        fleet.kill("n4")
+
+
+@virtual
+async def test_standbys_never_take_over_from_a_killed_majority_and_it_can_return():
+    async with Fleet(6) as fleet:
+        await add(fleet, *GREEN)
+
+        for name in THREE:
+            fleet.kill(name)
+        await asyncio.sleep(DEAD)
+
+        assert not fleet.leaders()
+        assert all(fleet.nodes[name].not_ready_reason().startswith("no leader") for name in GREEN)
+        await fleet.start("n1", "n2")
+        await fleet.write()
+        await fleet.stop("n1", "n2")
+        await fleet.settles()
+
+
+@virtual
+async def test_there_are_no_standbys_while_a_voter_cannot_hand_over():
+    async with Fleet(cluster_version_max=VERSION_13) as fleet:
+        await add(fleet, "n4", cluster_version_max=14)
+
+        await fleet.becomes(fleet.names)
