@@ -138,7 +138,7 @@ class Replica:
         self.receiver = IncomingSnapshots(context, state, space, self.corruption, self._deliver)
         self.rollout = Rollout(context, state, self._proposals)
         self.read_rounds = ReadRounds(core, state, peers.admission)
-        self._preferred_leader = PreferredLeader(context, may_request=self._may_lead)
+        self._preferred_leader = PreferredLeader(context, peers.newcomer, may_request=self._may_lead)
         if application.start_problem:
             self.repairs.report(RepairKind.STATE_REBUILT, f"{application.start_problem}.")
 

@@ -26,7 +26,6 @@ from replog.node.joining.search import search_members
 from replog.node.joining.seeds import Seeds
 from replog.node.status import machine_name
 from replog.replica.log.entries import range_with_memberships
-from replog.replica.peers.replacement import GONE_TIMEOUTS
 from replog.replica.replica import Replica
 from replog.rpc import methods
 from replog.storage.data_directory import data_directory_of
@@ -35,7 +34,7 @@ from replog.storage.interface import Storage
 from replog.storage.join_record import NO_RECORD, JoinRecord, JoinRecordFile, Pledge
 from replog.system import random
 from replog.text.loggers import named_logger
-from replog.types import EntryKind, Membership, NodeId
+from replog.types import EntryKind, Membership
 
 logger = named_logger("replog")
 
@@ -77,8 +76,6 @@ class Joiner:
         self._outcome = "asking the seeds"
         self._task: asyncio.Task[None] | None = None
         self._search: asyncio.Task[None] | None = None
-        self._learner_since: float | None = None
-        """When this node was first found to be ready but for its promotion."""
 
     def open(self, storage: Storage, address: Callable[[], str]) -> None:
         """`address` returns the advertised address. Raises `StorageError` or `ConfigError`."""
@@ -111,31 +108,20 @@ class Joiner:
         """Why this node, which is otherwise ready, does not count as ready yet; empty if it does.
 
         A supervisor stops the next machine once this one is ready. If this one had no vote by then,
-        two voters would be missing. The wait is bounded, since the leader may never promote it.
+        and no promise of one, two voters would be missing.
         """
-        config, core = self._config, self._replica.core
+        config, core, peers = self._config, self._replica.core, self._replica.peers
         if not (config.join and config.auto_promote and config.auto_replace):
             return ""
         membership = core.membership_at(core.committed_index)
         member = membership.members.get(config.node_id)
         has_vote = config.node_id in (membership.voters_outgoing or membership.voters)
-        is_spare = len(membership.voters) >= VOTERS_MAX and all(map(self._is_connected, membership.all_voters))
-        if (
-            has_vote
-            or is_spare
-            or self._replica.peers.intents.is_standby
-            or (member is not None and member.stays_learner)
-        ):
-            self._learner_since = None
+        if has_vote:
+            return peers.newcomer.obstacle and f"joining: {peers.newcomer.obstacle}"
+        is_spare = len(membership.voters) >= VOTERS_MAX and all(map(peers.intents.is_connected, membership.all_voters))
+        if is_spare or peers.intents.is_standby or (member is not None and member.stays_learner):
             return ""
-        now = self._group.clock()
-        if self._learner_since is None or self._replica.space.is_low:  # no leader promotes it meanwhile
-            self._learner_since = now
-        is_overdue = now - self._learner_since > 2 * GONE_TIMEOUTS * self._group.election_seconds_max
-        return "" if is_overdue else "joining: this node has caught up, and waits to become a voter"
-
-    def _is_connected(self, node: NodeId) -> bool:
-        return node == self._config.node_id or self._replica.peers.announcer.is_connected(node)
+        return "joining: this node has caught up, and waits to become a voter or a standby"
 
     @property
     def _replica(self) -> Replica:
@@ -270,6 +256,7 @@ class Joiner:
         return await self._propose(founding.founders(self.profile(), view))
 
     async def _join(self, leader_address: str) -> str:
+        self._replica.peers.newcomer.begin()
         leader, refusal = await self.seeds.call(leader_address, methods.JOIN, self.profile())
         self._is_confirmed = not refusal
         return refusal or f"{leader.node_id} has added this node; waiting for the log"

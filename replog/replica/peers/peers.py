@@ -13,6 +13,7 @@ from replog.replica.effects import Effect
 from replog.replica.peers.fitness import Fitness
 from replog.replica.peers.intents import Intents
 from replog.replica.peers.members import Members, Relocation
+from replog.replica.peers.newcomer import Newcomer
 from replog.replica.peers.replacement import Replacement
 from replog.replica.peers.settings import PeerSettings
 from replog.replica.proposals import Proposals
@@ -48,6 +49,7 @@ class Peers:
         self.fitness = Fitness(context, self.announcer.is_connected)
         self.intents = Intents(context, self.announcer)
         self.replacement = Replacement(context, self.announcer, self.intents, self.fitness)
+        self.newcomer = Newcomer(context, self.announcer, self.intents)
         self.members = Members(context, self.admission, state.reads, recovered)
         self.admission.routes.moved = lambda: self.relocation.addresses
         proposals.address_of = self.admission.routes.address_of
@@ -93,6 +95,7 @@ class Peers:
         self.fitness.tick()
         yield from self.intents.tick()
         self.replacement.tick()
+        self.newcomer.tick()
 
     def log_changes(self) -> None:
         """As the leader, record the members' versions, incarnations and addresses in the log."""

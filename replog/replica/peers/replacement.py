@@ -20,8 +20,8 @@ undone: a demoted voter is promoted when it returns, and a retired member may jo
 data (`replog.node.joining.returning`). No step lowers the number of failures that the running
 voters tolerate.
 
-**The intended size** is in the membership, from cluster version 10 on. Before that there are only
-promotions. A node that starts before the one it replaces looks like growth, so neither the number
+**The intended size** is in the membership, from cluster version 10 on. Before that, no member is
+removed. A node that starts before the one it replaces looks like growth, so neither the number
 of voters nor their uptime tells the size. It rises only through an `expected_size` or a command,
 and falls only when an operator removes or demotes a voter (`replog.raft.rules.membership`).
 
@@ -198,22 +198,23 @@ class Replacement:
         if self._config.auto_promote:
             yield from self._hand_over()
             yield from self._promote()
-        if is_recording and self._core.membership.intended_voters:
             yield from self._demote()
+        if is_recording and self._core.membership.intended_voters:
             yield from self._retire()
 
-    def _resize(self) -> Iterator[_Step]:
+    def _size(self) -> int:
+        """The intended size, including what is about to be recorded, or cannot be recorded yet."""
         count, recorded = len(self._core.membership.voters), self._core.membership.intended_voters
-        size = max(each for each in (0, self._config.expected_size, *self._stated_sizes) if each <= count)
-        size = max(size, _odd(min(count, _VOTERS_MIN) if recorded else count))
-        if size > recorded:
+        stated = [size for size in (self._config.expected_size, *self._stated_sizes) if size <= count]
+        return max(recorded, *stated, _odd(min(count, _VOTERS_MIN) if recorded else count))
+
+    def _resize(self) -> Iterator[_Step]:
+        if (size := self._size()) > self._core.membership.intended_voters:
             yield _Step(f"the intended number of voters is {size}", [IntendVoters(count=size)])
 
     def _surplus(self) -> int:
         """How many voters may be demoted without a successor."""
-        membership = self._core.membership
-        size = membership.intended_voters
-        return max(0, len(membership.voters) - max(size, _VOTERS_MIN)) if size else 0
+        return max(0, len(self._core.membership.voters) - max(self._size(), _VOTERS_MIN))
 
     def _answering_voters(self) -> list[NodeId]:
         core = self._core
@@ -291,10 +292,13 @@ class Replacement:
 
     def _is_standby(self, learner: NodeId) -> bool:
         """Whether `learner` stays one for now, and would get the vote of any voter that stops."""
+        if not self._config.auto_promote:
+            return True  # an operator assigns the votes, so the learner has nothing to wait for
         if learner not in self._successors() or self._has_seat(learner):
             return False
         voters = self._core.membership.voters
-        return len(self._answering_voters()) == len(voters) and all(map(self._intents.takes_part, voters))
+        are_running = self._have_answered(learner) and len(self._answering_voters()) == len(voters)
+        return are_running and all(map(self._intents.takes_part, voters))
 
     def _absent_voters(self, address: str = "") -> list[NodeId]:
         """The one that is recorded at `address` comes first, and then the longest silent."""
@@ -304,7 +308,7 @@ class Replacement:
 
     def _demote(self) -> Iterator[_Step]:
         core, membership = self._core, self._core.membership
-        if not (self._surplus() and self._config.auto_promote):
+        if not self._surplus():
             return
         count, answering = len(membership.voters), self._answering_voters()
         if len(answering) <= (count - 1) // 2:

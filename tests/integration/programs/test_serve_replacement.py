@@ -1,7 +1,8 @@
 """All machines of a cluster with TLS are replaced under traffic, as `replog serve` processes."""
 
 import asyncio
-from itertools import count
+from contextlib import asynccontextmanager
+from itertools import count, pairwise
 
 import pytest
 
@@ -10,6 +11,7 @@ from replog.client.admin import AdminClient
 from replog.errors import ReplogError
 from replog.kv import KeyValueClient
 from replog.server.local import free_ports
+from tests.compat.releases import extract
 from tests.integration.programs.test_serve_joining import has_voters, processes
 
 pytestmark = [pytest.mark.long, pytest.mark.slow]
@@ -92,6 +94,96 @@ async def test_all_machines_are_replaced_twice_without_a_command_or_a_lost_write
         assert status["membership"]["voters"] == ["n4", "n5", "n8"]
         stored = {each.key: (each.value, each.version) async for each in store.scan()}
     assert [key for key in acknowledged if stored.get(key) != (key, 1)] == []
+
+
+def launch_group(processes, names, seeds, **options):
+    for name in names:
+        join = ",".join(processes.addresses[each] for each in seeds)
+        processes.serve(name, join=join, expected_size="3", poll_us="0", **options)
+
+
+async def terminate(processes, *names):
+    for name in names:
+        processes.running[name].terminate()
+    for name in names:
+        assert await asyncio.to_thread(processes.running[name].wait, 60) == 0
+        processes.kill(name)
+
+
+@asynccontextmanager
+async def traffic(processes, machines):
+    """Write and read through a client that knows only `machines`. No call may fail.
+
+    Yields a function that waits for some more calls.
+    """
+    acknowledged = []
+
+    async def call(store, writer):
+        for number in count():
+            key = b"%d-%d" % (writer, number)
+            await store.put(key, key)
+            acknowledged.append(key)
+            assert (await store.get(key)).value == key
+            await asyncio.sleep(0.05)
+
+    async def advances():
+        before = len(acknowledged)
+        async with asyncio.timeout(60):
+            while len(acknowledged) < before + 30:
+                await asyncio.sleep(0.1)
+
+    async with KeyValueClient(
+        ReplogClient([processes.addresses[each] for each in machines], tls=processes.admin)
+    ) as store:
+        async with asyncio.TaskGroup() as tasks:
+            callers = [tasks.create_task(call(store, writer)) for writer in range(3)]
+            await advances()
+            yield advances
+            await advances()
+            for caller in callers:
+                caller.cancel()
+        stored = {each.key: (each.value, each.version) async for each in store.scan()}
+    assert [key for key in acknowledged if stored.get(key) != (key, 1)] == []
+
+
+async def test_two_blue_green_replacements_fail_no_call(processes):
+    processes.addresses = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(free_ports(9), 1)}
+    groups = [["n1", "n2", "n3"], ["n4", "n5", "n6"], ["n7", "n8", "n9"]]
+    launch_group(processes, groups[0], groups[0], dead_member_seconds="10")
+    for name in groups[0]:
+        await until_ready(processes, name)
+
+    async with traffic(processes, groups[0]) as advances:
+        for blue, green in pairwise(groups):
+            launch_group(processes, green, blue + green, dead_member_seconds="10")
+            for name in green:
+                await until_ready(processes, name)
+            await advances()
+            assert (await processes.until(green[0], bool))["membership"]["voters"] == blue
+
+            await terminate(processes, *blue)
+
+            assert (await processes.until(green[0], bool))["membership"]["voters"] == green
+
+    await processes.until("n9", lambda status: sorted(status["membership"]["members"]) == groups[2])
+
+
+@pytest.mark.parametrize("release", ["eaf9726b", "270eda3a"], ids=["0.10.3", "0.15.2"])
+async def test_an_upgrade_by_replacing_machines_leaves_three_running_voters(processes, release):
+    processes.addresses = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(free_ports(6), 1)}
+    old, new = ["n1", "n2", "n3"], ["n4", "n5", "n6"]
+    launch_group(processes, old, old, tree=extract(release, processes.directory / "release", ["replog"]))
+    for name in old:
+        await until_ready(processes, name)
+    leader = (await processes.until("n1", lambda status: status["leader"]))["leader"]
+
+    async with traffic(processes, old + new):  # a node of an earlier release announces no new member
+        for outgoing, incoming in zip(sorted(old, key=lambda name: name == leader), new, strict=True):
+            launch_group(processes, [incoming], old + new)
+            await until_ready(processes, incoming)
+            await terminate(processes, outgoing)
+
+    await processes.until("n6", lambda status: status["membership"]["voters"] == new)
 
 
 async def test_a_flag_turns_replacement_off(processes):

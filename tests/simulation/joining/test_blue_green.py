@@ -13,7 +13,7 @@ from replog.raft.rules.membership import AddLearner, AddVoter
 from replog.replica.peers.replacement import Replacement
 from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell import run
-from tests.simulation.disks.support import until, virtual
+from tests.simulation.disks.support import Pairs, until, virtual
 from tests.simulation.joining.test_joining import THREE
 from tests.simulation.joining.test_replacement import DEAD, GONE, Fleet
 
@@ -176,6 +176,30 @@ def test_mutant_that_stops_without_handing_over_its_vote(expected_size):
     mutant = edit(operations.give_up_vote, "and replacement.awaits_handover()", "and False")
     with edited(mutant), pytest.raises(AssertionError, match="never: the membership is"):
         run(blue_stops(expected_size=expected_size), seed=1)
+
+
+class Shouting(Pairs):
+    """A release whose commands have other outcomes."""
+
+    def apply(self, entry):
+        return super().apply(entry._replace(payload=entry.payload.replace(b"=1", b"=ONE")))
+
+
+@STATED
+@pytest.mark.parametrize("pause", [0, 0.5])
+@virtual
+async def test_new_machines_with_other_code_keep_the_acknowledged_state(expected_size, pause):
+    async with Fleet(6, code_version="old") as fleet:
+        acknowledged = dict(fleet.nodes[await fleet.leader()].state_machine.pairs)
+        fleet.machine_type = type("Pairs", (Shouting,), {"__module__": Pairs.__module__})
+        await add(fleet, *GREEN, expected_size=expected_size, code_version="new")
+
+        await stop_in_order(fleet, await by_role(fleet), pause)
+
+        await fleet.write()
+        await fleet.settles()
+        for node in fleet.nodes.values():
+            assert node.state_machine.pairs == acknowledged | {"k1": "ONE"}
 
 
 @pytest.mark.parametrize("size", [1, 5])

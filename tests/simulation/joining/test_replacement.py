@@ -301,7 +301,7 @@ def test_a_cluster_never_shrinks_below_its_intended_size(size):
 
 
 def test_mutant_that_ignores_the_intended_size():
-    mutant = edit(Replacement._surplus, "max(size, _VOTERS_MIN)", "_VOTERS_MIN")
+    mutant = edit(Replacement._surplus, "max(self._size(), _VOTERS_MIN)", "_VOTERS_MIN")
     with edited(mutant), pytest.raises(AssertionError, match="it has shrunk"):
         run(dead_voter_has_no_replacement(4))
 
@@ -724,10 +724,9 @@ async def test_before_version_10_voters_are_swapped_and_nothing_is_recorded():
 
 
 @virtual
-async def test_a_joiner_that_is_not_promoted_becomes_ready_in_the_end():
+async def test_a_joiner_is_ready_if_its_leader_promotes_nobody():
     async with Fleet(auto_promote=False) as fleet:
         await fleet.launch("n4", auto_promote=True)
-        await until(lambda: "waits to become a voter" in fleet.nodes["n4"].not_ready_reason())
 
         await fleet.ready("n4")
 
