@@ -42,11 +42,11 @@ async def ask_to_return(seeds: Seeds, view: View, own: Profile, admission: Admis
     return refusal
 
 
-async def tell_address(seeds: Seeds, leaders: Sequence[str], own: Profile, admission: Admission) -> None:
-    """Tell the leaders where this member has moved. One that it does not know gets no hello."""
+async def tell_address(seeds: Seeds, addresses: Sequence[str], own: Profile, admission: Admission) -> None:
+    """Tell these nodes where this member has moved. One that it does not know gets no hello."""
     if admission.history is not None:
         own = replace(own, member_of=_encode(admission.history.id, admission.committed()))
-        for address in leaders:
+        for address in addresses:
             with suppress(ReplogError):
                 await seeds.call(address, methods.DISCOVER, own)
 

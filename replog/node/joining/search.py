@@ -1,7 +1,8 @@
 """A node that has data but no leader asks its seeds for the members that cannot find it.
 
-If this node has moved, it learns the members' addresses, and tells the leader its own. If the
-leader has removed this node as dead, it asks to return (`replog.node.joining.returning`).
+If this node has moved, it learns the members' addresses, and tells its own to the leader, or else
+to the members that it does not know. If the leader has removed this node as dead, it asks to return
+(`replog.node.joining.returning`).
 
 It does either only towards the cluster that its seeds mean. The seeds of a staging copy name other
 copies, while its log still names the real members.
@@ -67,8 +68,15 @@ async def search_members(group: Group, profile: Callable[[], Profile]) -> None:
                 if not replica.peers.announcer.is_connected(found.node_id):
                     routes.offer(found.node_id, found.address, Standing.UNKNOWN)
             if not routes.is_duplicate and replica.admission.fence is None:
-                leaders = [*filter(routes.may_tell, await seeds.leaders(profile(), view))]
-                await tell_address(seeds, leaders, profile(), replica.admission)
+                # Without a leader, a voter that joined in this node's absence may need its vote.
+                addresses = await seeds.leaders(profile(), view) or _strangers(view, replica)
+                await tell_address(seeds, [*filter(routes.may_tell, addresses)], profile(), replica.admission)
+
+
+def _strangers(view: View, replica: Replica) -> list[str]:
+    """The addresses of the nodes in `view` that this node's membership lacks."""
+    members = replica.core.membership.members
+    return sorted({found.address for found in view.profiles.values() if found.node_id not in members})
 
 
 def _at_seeds(view: View) -> dict[str, Profile]:

@@ -535,6 +535,24 @@ def test_a_member_that_has_moved_finds_a_leader_that_joined_in_its_absence():
     run(member_moves_under_a_leader_that_it_does_not_know())
 
 
+@virtual
+async def test_a_member_that_has_moved_elects_a_voter_that_joined_in_its_absence():
+    async with Fleet(5, auto_replace=False) as fleet:
+        await fleet.stop("n1")
+        await fleet.launch("n4")
+        await fleet.becomes([*THREE, "n4"])
+        await fleet.change(RemoveNode(node="n3"))
+        await fleet.stop("n3")
+        await fleet.write()
+        fleet.kill("n2")
+        fleet.disks["n5"], fleet.options["n5"]["node_id"] = fleet.disks["n1"], "n1"
+
+        await fleet.start("n5")
+
+        await fleet.ready("n5")
+        await fleet.write()
+
+
 def test_mutant_that_ignores_the_address_in_a_members_call():
     mutant = edit(service.JoinService._discover, "if sender.member_of:", "if False:")
     with edited(mutant), pytest.raises(AssertionError, match="never: the membership is"):
