@@ -250,11 +250,11 @@ class Opened:
         if stored.is_copy and voters == {stored.node_id}:
             # It would elect itself immediately, even if the cluster has grown since.
             raise DirectoryCopied(self._directory, stored.node_id)
+        if member is not None and member.incarnation == stored.incarnation:
+            stored = replace(stored, copied_from=0, reclaimable=0)  # readmitted under its new incarnation
         if stored.is_copy:
             original = stored.copied_from or stored.incarnation
             stored = hard_state_file.renumbered(stored, self._draw_incarnation(), copied_from=original)
-        elif member is not None and member.incarnation == stored.incarnation:
-            stored = replace(stored, copied_from=0, reclaimable=0)  # readmitted under its new incarnation
         try:
             self._store(replace(stored, is_copy=False))
         except DiskFull:
@@ -279,14 +279,16 @@ def _is_used(fs: FileSystem, path: str) -> bool:
     )
 
 
-def claim_copy(fs: FileSystem, directory: str) -> StoredHardState:
+def claim_copy(fs: FileSystem, directory: str, *, is_readmitted: bool = False) -> StoredHardState:
     """Give a copied directory the incarnation of its original.
 
     Only an operator can know that the copy is current, and that the original will never run again.
+    `is_readmitted` says that `copied_from` is outdated (`replog.storage.copies`).
     The caller holds the lock. Raises `HardStateCorrupt`, `DiskFull` or `StorageFailed`.
     """
     stored = hard_state_file.load(fs, directory)
-    stored = replace(stored, incarnation=stored.copied_from or stored.incarnation, copied_from=0, is_copy=False)
+    original = stored.incarnation if is_readmitted else stored.copied_from or stored.incarnation
+    stored = replace(stored, incarnation=original, copied_from=0, is_copy=False)
     hard_state_file.store(fs, directory, stored)
     return stored
 

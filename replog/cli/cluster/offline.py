@@ -38,11 +38,12 @@ from replog.filesystem import LOCK_NAME, OS_FILE_SYSTEM, join
 from replog.server.reset import parts_of, reset_directory
 from replog.storage import hard_state as hard_state_file
 from replog.storage import migration
+from replog.storage.copies import confirm_copy, load_identity
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import DATA_BYTES_MAX
 from replog.storage.files import storage_error
 from replog.storage.new_cluster import describe_new_cluster, make_new_cluster
-from replog.storage.opening import claim_copy, lock_directory
+from replog.storage.opening import lock_directory
 from replog.storage.quorum_recovery import (
     LostQuorumPlan,
     execute_lost_quorum_recovery,
@@ -411,10 +412,10 @@ def moved(
     """
     moves = _move_addresses(directory, addresses, yes=yes) if addresses is not None else None
     with _stopped(directory):
-        stored, is_format_1 = migration.load_hard_state(_FS, directory), migration.is_format_1(_FS, directory)
+        stored, is_format_1 = load_identity(_FS, directory), migration.is_format_1(_FS, directory)
         is_copy = stored.is_copy or bool(stored.copied_from)
         if is_copy and yes:
-            stored = claim_copy(_FS, directory)
+            stored = confirm_copy(_FS, directory)
     if is_format_1:
         message = f"{directory}: data format 1 does not detect copies, so it needs no confirmation; nothing was changed"
     elif not is_copy:

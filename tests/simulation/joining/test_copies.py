@@ -14,8 +14,8 @@ from replog.replica.admission.admission import Admission
 from replog.replica.admission.processes import Processes
 from replog.replica.admission.routes import Routes
 from replog.storage import hard_state
+from replog.storage.copies import confirm_copy
 from replog.storage.new_cluster import make_new_cluster
-from replog.storage.opening import claim_copy
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery, record_move
 from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell import run
@@ -323,10 +323,34 @@ async def test_a_cluster_whose_files_were_all_copied_names_the_command_that_conf
 
         await cluster.stop(*machines)
         for machine in machines:
-            claim_copy(cluster.disks[machine], "data")
+            confirm_copy(cluster.disks[machine], "data")
         await cluster.start(*machines)
 
         assert await cluster.nodes["n4"].propose(b"k=moved", timeout=30) == b"ok"
+
+
+@pytest.mark.parametrize("second_move", ["confirmed", "confirmed after a start", "none"])
+@virtual
+async def test_a_directory_that_was_readmitted_keeps_its_new_incarnation_when_it_is_confirmed(monkeypatch, second_move):
+    monkeypatch.setattr(hard_state, "file_number", file_number)
+    async with Production() as cluster:
+        await cluster.stop("n3")
+        cluster.disks["n3"] = files_of(cluster.disks["n3"])
+        await cluster.start("n3")
+        await cluster.formed()
+        readmitted = cluster.nodes["n3"].status().incarnation
+        await cluster.stop("n2", "n3")
+        if second_move != "none":
+            cluster.disks["n3"] = files_of(cluster.disks["n3"])
+        if second_move == "confirmed after a start":
+            await cluster.start("n3")
+            await cluster.stop("n3")
+
+        confirm_copy(cluster.disks["n3"], "data")
+        await cluster.start("n3")
+
+        assert cluster.nodes["n3"].status().incarnation == readmitted
+        assert await cluster.nodes["n3"].propose(b"k=moved", timeout=30) == b"ok"
 
 
 RECORDS_A_CALLER = "self.processes.called(peer); self.directories.accepted(peer)"
