@@ -21,7 +21,8 @@ jobs:
       fail-fast: false
       matrix:
         family: [disks, machines]
-        shard: [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16]
+        shard: [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16,
+                17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32]
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v5
@@ -33,4 +34,4 @@ jobs:
       - run: pip install -e '.[speed,test]'
       - run: >-
           python -m tests.simulation.sequences --depth 3 --seed "$GITHUB_RUN_ID"
-          --family ${{ matrix.family }} --shard ${{ matrix.shard }}/16
+          --family ${{ matrix.family }} --shard ${{ matrix.shard }}/32

@@ -73,6 +73,8 @@ class Cluster(VirtualCluster):
         """The `initial_members` of each node that is in use."""
         self.seeds: dict[str, tuple[str, ...]] = {}
         """By node: its setting `join`, which takes the place of its `initial_members`."""
+        self.sizes: dict[str, int] = {}
+        """By node: its setting `expected_size`, if it has one."""
 
     def new_address(self) -> str:
         """The address of a new host."""
@@ -94,7 +96,7 @@ class Cluster(VirtualCluster):
         return self.addresses[name].rpartition(":")[0]
 
     def _node_config(self, name):
-        return replace(super()._node_config(name), join=self.seeds.get(name, ()))
+        return replace(super()._node_config(name), join=self.seeds.get(name, ()), expected_size=self.sizes.get(name, 0))
 
     def _make(self, name):
         self.config = self.config_with(() if name in self.seeds else self.initial[name])

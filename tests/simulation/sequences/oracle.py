@@ -28,7 +28,7 @@ EXCEPTIONS = {
     "disk of a former cluster": "a member of a new cluster returns with an older cluster's disk, and is refused",
     "older branch continues": "the write is from a branch that began later, under one of these exceptions",
     "commit never learned": "no node with a copy of the write had learned that it was committed",
-    "a copy stood in": "no majority of the real members was intact and connected, and copies of the others ran",
+    "a copy stood in": "no majority of the real members was intact and connected, and a copy took part in their place",
 }
 
 

@@ -29,14 +29,16 @@ MACHINE_KINDS = {
     "join-copy": "start empty nodes with these ids at other addresses, with the copies as seeds",
     "replace": "one at a time, destroy each member, and then let a node with a new id and address join",
     "replace-id": "as replace, but the new node has the old one's id",
+    "replace-address": "as replace, but the new node has the old one's address",
+    "overlap": "as replace, but the new node starts before the old one is destroyed",
+    "blue-green": "start a standby for each member, and a round later stop the members gracefully and together",
+    "reboot": "stop the nodes gracefully and together, and start them again",
 }
 """What operators do to healthy machines. Copies keep running until the end of the sequence."""
 SAMPLED_MACHINE_KINDS = {
     "copy": "as clone, but with file-level copies",
     "new-cluster": "as recover-copy, but with `--as-new-cluster`",
-    "replace-address": "as replace, but the new node has the old one's address",
     "replace-both": "as replace, but the new node has the old one's id and address",
-    "overlap": "as replace, but the new node starts before the old one is destroyed",
     "overlap-id": "as overlap, but the new node has the old one's id",
 }
 SAMPLED_KINDS = {

@@ -122,6 +122,16 @@ STOPPING_MUTANTS = {
         "3: replace n1, crash n2",
         "unavailable",
     ),
+    "a voter stops without a handover": (
+        partial(patch.object, Replacement, "awaits_handover", new=lambda _self: False),
+        "3: blue-green n1 n2 n3",
+        "dead voter",
+    ),
+    "a standby is promoted": (
+        partial(edited, edit(Replacement._has_seat, "return not size or count < size", "return True")),
+        "3: blue-green n2",
+        "surplus voter",
+    ),
     "no id is reused": (
         partial(edited, edit(JoinService._replaceable, "config.auto_replace", "False")),
         "3: replace-id n2",
@@ -146,6 +156,14 @@ def test_an_undetectable_case_is_counted_and_caught_at_the_first_contact(excepti
     outcome = replay(Sequence.parse(NEEDING_EXCEPTIONS[exception]))
     assert outcome.violation == ""
     assert exception in outcome.exceptions
+
+
+@pytest.mark.long
+def test_a_copy_that_takes_no_part_excuses_no_missing_write():
+    outcome = replay(Sequence.parse("3: new-cluster n1, crash n1 n2 n3, rollback n2 n3"))
+    assert outcome.violation == ""
+    assert "rolled back in isolation" in outcome.exceptions
+    assert "a copy stood in" not in outcome.exceptions
 
 
 @pytest.mark.long

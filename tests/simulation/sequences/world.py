@@ -157,6 +157,10 @@ class World:
         """The nodes that start with the members' addresses as their seeds."""
         self._copied: dict[str, Memory] = {}
         """By copy that could take its original's place: what its disk knew at first."""
+        self._first_ends: dict[str, tuple[int, int]] = {}
+        """By copy: the term and the index at which its log ended when it first started."""
+        self._has_copy_taken_part = False
+        """A copy and a real member have replicated the same entries."""
         self._drilled: set[str] = set()
         """The copies whose seeds name only copies. A working majority must not admit them."""
         self._absent: set[str] = set()
@@ -195,6 +199,7 @@ class World:
         has_leader = bool(self._serving.keys() & self._members)
         candidates = {
             "crash": running,
+            "reboot": running,
             "start": used - running - self._refusals.keys(),
             "wipe": used,
             "rollback": {name for name in used if self._older_images(name)},
@@ -218,6 +223,8 @@ class World:
             candidates["join-copy"] = {*self._members, self._spare[-1]} if self.copies.nodes else ()
         if len(self._members) >= 3 and len(self._spare) > len(self._members) + 1 and self._majority():
             candidates |= dict.fromkeys(_REPLACING, self._members)
+        if len(self._spare) > len(self._members) + 1 and self._majority() == self._members:
+            candidates["blue-green"] = self._members
         steps = [Step("heal")] if self._side else []
         for kind in kinds:
             for nodes in subsets({name: self._past[name] for name in sorted(candidates.get(kind, ()))}):
@@ -238,6 +245,8 @@ class World:
         elif step.kind in _REPLACING:
             for name in step.nodes:
                 await self._replace(name, step.kind)
+        elif step.kind == "blue-green":
+            await self._hand_over(step.nodes)
         else:
             restarted = await self._inject(step)
             self._begin()
@@ -296,6 +305,12 @@ class World:
                 return ()
             case "shrink":
                 return ()
+            case "reboot":
+                if not self.cluster.nodes.keys() >= {*names}:
+                    raise NoEffect
+                await self.cluster.stop(*names)
+                self._absent.update(names)
+                return names
         self._kill(names)
         if kind == "restore":
             self._restore(names)
@@ -511,6 +526,8 @@ class World:
         for name in sorted(names):
             with suppress(ReplogError):
                 await self.copies.start(name)
+                replica = self.copies.nodes[name]._group.started().replica
+                self._first_ends.setdefault(name, (replica.log.timeline.last_term, replica.core.last_index))
             await asyncio.sleep(self._chance.random() * 0.02)
 
     def _standing(self, names: Iterable[str]) -> dict[str, tuple[int, int]]:
@@ -589,6 +606,38 @@ class World:
                 cluster.addresses[new] = address
             await self._join(new, beside=min(others))
 
+    async def _hand_over(self, olds: tuple[str, ...]) -> None:
+        """Replace members by standbys, which must get their votes before the members exit."""
+        cluster, before = self.cluster, {*self._members}
+        if self._majority() != before or not before.issuperset(olds):
+            raise NoEffect
+        news = [self._spare.pop(0) for _ in olds]
+        self._partition(self._side | {*news} if min(before) in self._side else self._side)
+        self._seeded |= before | {*news}
+        for name in news:
+            cluster.initial[name], cluster.sizes[name], self._faults[name] = (), len(before), {"new"}
+        await self._start(news)
+        cluster.sizes.clear()  # an empty node with a size could found a cluster in a later step
+        deadline = self._now() + HEAL_SECONDS
+        while unready := [name for name in news if self._reason(name)]:
+            if self._now() > deadline:
+                raise Violation("cannot add a node", f"{unready[0]} says: {self._reason(unready[0])}")
+            await asyncio.sleep(_POLL_SECONDS)
+        await self.round()
+        if early := [name for name in news if self._is_voter(name)]:
+            raise Violation("surplus voter", f"{early[0]} votes, although the cluster has its stated size")
+        await cluster.stop(*olds)
+        self._members = before - {*olds} | {*news}
+        for name in olds:
+            self._wipe(name)
+            cluster.addresses[name] = cluster.new_address()
+            del cluster.initial[name]
+            self._growable.discard(name)
+        await self.round()
+        for name in news:
+            if not self._is_voter(name):
+                raise Violation("dead voter", f"{name} has no vote, although {' '.join(olds)} have stopped")
+
     async def _await_demotion(self, old: str, new: str) -> None:
         """Until then the cluster has four voters, and tolerates no further failure."""
         deadline = self._now() + HEAL_SECONDS
@@ -665,7 +714,7 @@ class World:
         history = tuple(map(self._element, re.findall(r"<(\w+)>", response.decode())))
         if not all(extends(history, tip) for tip in earlier):
             self._update_views()
-            if self.copies.nodes and not self._majority():
+            if self._has_copy_taken_part and not self._majority():
                 raise Undecidable("a copy stood in")
         self.oracle.served(name, history, earlier, self._now(), is_settled=is_settled, is_local=not writes)
         if writes != is_settled:  # the second of the two requests
@@ -682,6 +731,18 @@ class World:
             status = node.status()
             conflicts = frozenset(each.node for each in status.history_conflicts)
             views[name] = View(frozenset(status.membership.members), frozenset(status.membership.voters), conflicts)
+        self._has_copy_taken_part |= any(map(self._shares_new_entry, self.copies.nodes))
+
+    def _shares_new_entry(self, copy: str) -> bool:
+        """Whether a copy has appended an entry of a term that a real node has in its log too.
+
+        The nonce tells that term from one of the same number that the copies began by themselves.
+        """
+        replica = self.copies.nodes[copy]._group.started().replica
+        last = replica.log.timeline.last_term, replica.core.last_index
+        if last == self._first_ends.get(copy) or not (nonce := replica.nonce_of(last[0])):
+            return False
+        return any(node._group.started().replica.nonce_of(last[0]) == nonce for node in self.cluster.nodes.values())
 
     def _is_whole(self, names: Iterable[str]) -> bool:
         """Whether these nodes serve one history as voters, so that waiting changes nothing."""
@@ -762,7 +823,10 @@ class World:
             name for name in self._members & self.cluster.nodes.keys() if self.cluster.nodes[name].status().fenced
         }
         if self.copies.names and fenced:
-            if not majority:
+            witnesses = {word for name in fenced for word in re.findall(r"\w+", self._reason(name))}
+            # Once the history has branched, the real members have reason to fence each other.
+            names_copy = not (self.oracle.has_branched or witnesses.isdisjoint(self.copies.ids.values()))
+            if not majority and (self._has_copy_taken_part or names_copy):
                 raise Undecidable("a copy stood in")
             for name in sorted(fenced & majority):
                 raise Violation("fenced by a copy", f"{name} says: {self._reason(name)}")
