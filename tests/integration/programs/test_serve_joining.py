@@ -87,7 +87,7 @@ async def test_three_nodes_found_a_cluster_and_a_fourth_joins_it(processes):
         processes.serve(name, join=seeds, expected_size="3")
     await processes.until("n1", has_voters(3))
 
-    processes.serve("n4", join=seeds, expected_size="3")
+    processes.serve("n4", join=seeds, expected_size="4")
     await processes.until("n1", has_voters(4))
 
     processes.kill("n1")
@@ -120,7 +120,7 @@ async def test_a_node_waits_for_the_upgrade_of_its_seed(processes):
     processes.kill("n1")
     processes.serve("n1", join=seed)
 
-    await processes.until("n2", has_voters(2))
+    await processes.until("n2", lambda status: "n2" in status["membership"]["members"] and status["leader"] == "n1")
 
 
 async def test_an_empty_node_on_a_random_port_warns(processes):

@@ -66,7 +66,10 @@ class SeededCluster(VirtualCluster):
         return self.nodes[await self.leader()].status().membership
 
     async def formed(self, *names):
-        """Wait until exactly `names`, by default all running nodes, are one cluster."""
+        """Wait until exactly `names`, by default all running nodes, are one cluster.
+
+        All of them vote, except for those beyond seven voters or beyond the size that they state.
+        """
         names = names or tuple(self.nodes)
 
         def is_formed():
@@ -74,7 +77,10 @@ class SeededCluster(VirtualCluster):
             membership = statuses[0].membership
             return (
                 set(membership.nodes) == set(names)
-                and len(membership.voters) == min(7, len(names))
+                and all(
+                    len(membership.voters) >= (self.nodes[name].config.expected_size or 7)
+                    for name in {*names} - {*membership.voters}
+                )
                 and all(each.membership == membership and not each.bootstrap_pending for each in statuses)
                 and all(membership.members[each.node_id].incarnation == each.incarnation for each in statuses)
                 and not any(self.nodes[name].not_ready_reason() for name in names)
