@@ -16,9 +16,9 @@ retire    a learner is dead, and there are more than intended       remove it, a
 ========  ========================================================  ==============================
 
 Each is an ordinary membership change, so a wrong guess about a silent node is safe. It is also
-undone: a demoted voter is promoted when it returns, and a retired member may join again with its
-data (`replog.node.joining.returning`). No step lowers the number of failures that the running
-voters tolerate.
+undone: a demoted voter that returns is promoted or becomes a standby, and a retired member may join
+again with its data (`replog.node.joining.returning`). No step lowers the number of failures that
+the running voters tolerate.
 
 **The intended size** is in the membership, from cluster version 10 on. Before that, no member is
 removed. A node that starts before the one it replaces looks like growth, so neither the number

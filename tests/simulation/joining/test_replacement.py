@@ -185,7 +185,7 @@ def test_mutant_that_promotes_beside_a_dead_voter(mutant):
 
 
 def test_mutant_that_is_ready_without_a_vote():
-    mutant = edit(service.Joiner.awaited_promotion, "has_vote = ", "has_vote = True or ")
+    mutant = edit(service.Joiner.awaited_promotion, "if not (config.join", "if True or not (config.join")
     with edited(mutant), pytest.raises(AssertionError, match="never"):
         run(all_machines_are_replaced(power=True), seed=1)
 
@@ -555,7 +555,7 @@ async def test_a_member_that_has_moved_elects_a_voter_that_joined_in_its_absence
 
 def test_mutant_that_ignores_the_address_in_a_members_call():
     mutant = edit(service.JoinService._discover, "if sender.member_of:", "if False:")
-    with edited(mutant), pytest.raises(AssertionError, match="never: the membership is"):
+    with edited(mutant), pytest.raises(AssertionError, match="never: n5 is ready"):
         run(member_moves_under_a_leader_that_it_does_not_know())
 
 
