@@ -119,7 +119,8 @@ class Joiner:
         if has_vote:
             return peers.newcomer.obstacle and f"joining: {peers.newcomer.obstacle}"
         is_spare = len(membership.voters) >= VOTERS_MAX and all(map(peers.intents.is_connected, membership.all_voters))
-        if is_spare or peers.intents.is_standby or (member is not None and member.stays_learner):
+        is_standby = peers.intents.is_standby and not self._replica.space.is_low
+        if is_spare or is_standby or (member is not None and member.stays_learner):
             return ""
         return "joining: this node has caught up, and waits to become a voter or a standby"
 

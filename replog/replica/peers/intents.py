@@ -25,15 +25,23 @@ class Intents:
     def __init__(self, context: ReplicaContext, announcer: Announcer) -> None:
         self.stated_sizes: dict[NodeId, int] = {}
         """The `expected_size` of each peer that has reported one; 0 if it states none."""
-        self.is_standby = False
-        """A leader has accepted this learner as a standby."""
         self._config = context.config
         self._core = context.core
         self._announcer = announcer
         self._heartbeat_ticks = context.cluster.heartbeat_ticks
         self._ticks = 0
+        self._standby_until = 0
         self._stop_ticks: dict[NodeId, int] = {}
         """When each stopping node, which may be this one, was first known to stop."""
+
+    @property
+    def is_standby(self) -> bool:
+        """Whether a leader has recently accepted this learner as a standby."""
+        return self._ticks < self._standby_until
+
+    def accept_as_standby(self, ticks: int) -> None:
+        """The acceptance lapses after `ticks`, since the leader may find this node unfit later."""
+        self._standby_until = self._ticks + ticks
 
     def is_connected(self, node: NodeId) -> bool:
         """Whether `node` is this node, or is connected to it."""
@@ -69,7 +77,8 @@ class Intents:
             self.forget(node)
         member = membership.members.get(config.node_id)
         is_learner = member is not None and not (member.stays_learner or config.node_id in membership.voters)
-        self.is_standby &= is_learner
+        if not is_learner:
+            self._standby_until = 0
         stop_tick = self._stop_ticks.get(config.node_id)
         if (self._ticks - 1 - (stop_tick or 0)) % self._heartbeat_ticks:
             return

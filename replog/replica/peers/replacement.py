@@ -108,7 +108,8 @@ class Replacement:
     def receive(self, message: MemberIntent | StandbyAccepted) -> Iterator[Send]:
         core, source = self._core, message.source
         if isinstance(message, StandbyAccepted):
-            self._intents.is_standby |= source == core.leader
+            if source == core.leader:
+                self._intents.accept_as_standby(self._gone_ticks)
             return
         self._intents.receive(message)
         if core.is_leader and source in core.membership.learners and not message.is_stopping:
@@ -206,7 +207,9 @@ class Replacement:
         """The intended size, including what is about to be recorded, or cannot be recorded yet."""
         count, recorded = len(self._core.membership.voters), self._core.membership.intended_voters
         stated = [size for size in (self._config.expected_size, *self._stated_sizes) if size <= count]
-        return max(recorded, *stated, _odd(min(count, _VOTERS_MIN) if recorded else count))
+        # The first record adopts the voters as they are. Until then, some may be replacements.
+        is_first = not recorded and self._announcer.required_version() >= VERSION_10
+        return max(recorded, *stated, _odd(count if is_first else min(count, _VOTERS_MIN)))
 
     def _resize(self) -> Iterator[_Step]:
         if (size := self._size()) > self._core.membership.intended_voters:

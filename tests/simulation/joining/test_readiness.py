@@ -131,3 +131,32 @@ def test_mutant_that_accepts_a_standby_beside_a_silent_voter():
     mutant = edit(Replacement._is_standby, "return are_running and ", "return ")
     with edited(mutant), pytest.raises(AssertionError, match="would end the quorum"):
         run(voter_freezes_while_a_node_joins())
+
+
+@STATED
+@virtual
+async def test_surplus_voters_are_demoted_before_a_size_can_be_recorded(expected_size):
+    async with Fleet(6, cluster_version_max=VERSION_9) as fleet:
+        await add(fleet, "n4", "n5", expected_size=expected_size, **NEW)
+        for name in ("n1", "n2"):
+            await fleet.stop(name)
+            await asyncio.sleep(1)
+        await add(fleet, "n6", expected_size=expected_size, **NEW)
+        await fleet.stop("n3")
+
+        await fleet.becomes(GREEN, THREE)
+
+
+@virtual
+async def test_a_standby_is_ready_only_while_its_leader_would_give_it_a_vote():
+    async with Fleet() as fleet:
+        await add(fleet, "n4")
+        standby, disk = fleet.nodes["n4"], fleet.disks["n4"]
+
+        disk.space = lambda _path: (30_000, 1 << 20)
+        await until(standby.not_ready_reason, "it is not ready", 1)
+        del disk.space
+        await fleet.ready("n4")
+
+        fleet.nodes[await fleet.leader()]._group.owner.replica.peers.fitness.objection = lambda _node: "is unfit"
+        await until(standby.not_ready_reason, "it is not ready", 2 * GONE)
