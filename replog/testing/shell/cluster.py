@@ -73,6 +73,11 @@ class VirtualNode(Node):
         for future in tuple(self._futures):
             if not future.done():
                 future.set_exception(self._was_killed())
+        # The forwarder retries such a call in its caller's context, which the crash does not stop.
+        if (forwarder := self._group._client) is not None:
+            forwarder._attempts.closed = True
+            for retry in forwarder._attempts._calls:
+                retry.cancel()
 
     def _was_killed(self) -> NodeStopped:
         return NodeStopped(f"the process of {self.config.node_id} was killed")

@@ -384,8 +384,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
     def tasks_left(self) -> list[asyncio.Task[Any]]:
         """Tasks that have not ended, oldest first, without those of hosts that crashed."""
-        left = asyncio.all_tasks(self) - set(self._crashed_tasks)
-        return sorted(left, key=hash)
+        hosts = {task: getattr(task, "host", None) for task in asyncio.all_tasks(self)}
+        return sorted((task for task, host in hosts.items() if host is None or not host.crashed), key=hash)
 
     def cancel_all(self) -> list[asyncio.Task[Any]]:
         """Cancel every task, and return them.
@@ -397,7 +397,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
             self._ready.extend(handle for handle in waiting if not host.crashed or is_step(handle))
         self._suspended.clear()
         self._crashed_tasks.clear()
-        tasks = self.tasks_left()
+        tasks = sorted(asyncio.all_tasks(self), key=hash)
         for task in tasks:
             task.cancel()
         return tasks
