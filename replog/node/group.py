@@ -411,8 +411,8 @@ class Group:
             cause = self.failure
             error = NodeStopped("the node is not running" if cause is None else f"the node has failed: {cause}")
             raise error from cause
-        if owner.replica.admission.fence is not None:
-            raise NodeStopped(f"{self.config.node_id}: {owner.replica.admission.fenced}; use another node")
+        if owner.replica.admission.identity.fence is not None:
+            raise NodeStopped(f"{self.config.node_id}: {owner.replica.admission.identity.fenced}; use another node")
         if owner.replica.peers.members.removed:
             raise NodeStopped(
                 f"{self.config.node_id} was removed from the membership and is no longer serving; use another node"
@@ -596,7 +596,7 @@ class Group:
         """The receiver cannot compare ids if it or this node has none, as after a restore."""
         if not self.started().replica.admission.routes.is_admitted():
             return "no leader has reached this node since its start"
-        conflict = self.started().replica.admission.conflicts().get(node)
+        conflict = self.started().replica.admission.status.conflicts().get(node)
         return f"{node} does not share this node's history ({conflict[1]})" if conflict else ""
 
     # -- reading ----------------------------------------------------------------------------------
@@ -772,7 +772,7 @@ class Group:
 
     def history_id(self) -> str:
         """The id of this node's history; empty if it has none yet."""
-        history = self.started().replica.admission.history
+        history = self.started().replica.admission.identity.history
         return history.id if history is not None else ""
 
 

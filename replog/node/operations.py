@@ -65,7 +65,7 @@ async def give_up_vote(group: Group) -> None:
         return
     replica.peers.intents.begin_stop()
     ends = clock() + _HANDOVER_TIMEOUTS * group.election_seconds_max
-    while group.is_running and replica.admission.fence is None and replacement.awaits_handover():
+    while group.is_running and replica.admission.identity.fence is None and replacement.awaits_handover():
         if clock() >= ends:
             logger.warning("%s: stopping although no other node has taken over its vote", group.config.node_id)
             return

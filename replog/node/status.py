@@ -225,8 +225,10 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
     hint = owner.disk.not_leader() if owner.disk.has_abdicated else replica.not_leader()
     leader, address = hint.leader, hint.address
     repairs = _repairs(replica, core.membership)
-    admission, history = replica.admission, replica.admission.history
-    conflicts = [(node, kind, text) for node, (kind, text) in admission.conflicts().items()] + admission.copies()
+    admission, identity = replica.admission, replica.admission.identity
+    history = identity.history
+    conflicts = [(node, kind, text) for node, (kind, text) in admission.status.conflicts().items()]
+    conflicts += admission.status.copies()
     return NodeStatus(
         node_id=replica.config.node.node_id,
         cluster_id=replica.config.cluster.cluster_id,
@@ -263,12 +265,12 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
         turn_bytes_max=owner.inbox.turn_bytes_max,
         transfer_target=core.transfer_target,
         removed=replica.peers.members.removed,
-        fenced_by_epoch=admission.durable_fence.epoch if admission.durable_fence is not None else 0,
-        fenced=admission.fenced if admission.durable_fence is not None else "",
+        fenced_by_epoch=identity.durable_fence.epoch if identity.durable_fence is not None else 0,
+        fenced=identity.fenced if identity.durable_fence is not None else "",
         history_conflicts=tuple(
             HistoryConflict(node=node, kind=kind, difference=text) for node, kind, text in conflicts
         ),
-        bootstrap_pending=admission.bootstrap_pending(),
+        bootstrap_pending=admission.status.bootstrap_pending(),
         diverged_since=replica.state.repair.diverged_since,
         disputed_since=replica.state.auditor.verdicts.disputes.since,
         divergences=replica.state.repair.divergences,
@@ -330,8 +332,8 @@ def not_ready_reason(owner: Owner, transport: PeerTransport) -> str:
         return f"disk full: {owner.disk.full}"
     if owner.disk.stalls:
         return "disk stalled: a write has taken longer than an election timeout"
-    if replica.admission.fenced:
-        return replica.admission.fenced
+    if replica.admission.identity.fenced:
+        return replica.admission.identity.fenced
     if replica.peers.members.removed:
         return "removed from the membership; stop this node, or add it again"
     if replica.corruption.problem:
@@ -342,8 +344,8 @@ def not_ready_reason(owner: Owner, transport: PeerTransport) -> str:
     if replica.core.leader is None or replica.core.is_cut_off:  # a learner never forgets its leader
         refusals = [error for error in _peer_errors(replica, transport).values() if "refused" in error]
         is_explained = any("refused this node" in error or error.startswith("refused ") for error in refusals)
-        missing = "" if is_explained else replica.admission.missing_commit()
-        causes = (_copy_or_move(replica), replica.admission.bootstrap_pending(), *refusals[:1], missing)
+        missing = "" if is_explained else replica.admission.status.missing_commit()
+        causes = (_copy_or_move(replica), replica.admission.status.bootstrap_pending(), *refusals[:1], missing)
         return "; ".join(filter(None, ("no leader is known", *causes)))
     forwards_reads = replica.rollout.reader is not None and not replica.rollout.is_stopping
     if not forwards_reads and (refusal := owner.gate.refusal()) is not None:

@@ -23,12 +23,12 @@ def cluster_view(owner: Owner, referrals: Sequence[str]) -> pb.Welcome:
         term=core.term,
         origin=core.membership.origin,
     )
-    if (history := admission.history) is not None:
+    if (history := admission.identity.history) is not None:
         view.history, view.parent_history = history.id, history.parent
     for node, activity in owner.pulses.busy_peers().items():
         view.busy.add(node=node, activity=activity, runs_query=activity.startswith(A_QUERY))
     node_id = replica.config.node.node_id
-    if core.leader is not None and (own := core.membership.members.get(node_id)) and admission.fence is None:
+    if core.leader is not None and (own := core.membership.members.get(node_id)) and admission.identity.fence is None:
         others = admission.routes.others()
         view.members.update({node: address for node, address in others.items() if address in referrals})
         view.members[node_id] = admission.routes.new_address() or own.address

@@ -51,4 +51,4 @@ class ReadRounds:
     def _needs_turn(self) -> bool:
         """Whether a claim has shown something that only a turn takes into account."""
         admission = self._admission
-        return admission.is_due or admission.fence is not None or bool(admission.refused)
+        return admission.identity.is_due or admission.identity.fence is not None or bool(admission.leaders.refused)

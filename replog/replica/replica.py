@@ -151,18 +151,18 @@ class Replica:
 
     def turn(self, inputs: Inputs) -> Iterator[Effect]:
         """Process `inputs`, and yield the effects in the order in which they must be executed."""
-        state, admission, agenda = self.state, self.admission, self._agenda
+        state, identity, claims, agenda = self.state, self.admission.identity, self.admission.claims, self._agenda
         self._unstarted = inputs
         if agenda.before_inputs:
             yield from agenda.before_inputs.run(inputs)
-        if admission.is_due:
+        if identity.is_due:
             yield from self._await_appends()  # no acknowledgement may be held while the identity changes
             yield from self.peers.settle(self.read_rounds.now_ticks)
-        if admission.fence is None:
+        if identity.fence is None:
             self._observe(inputs)
             if inputs.messages:
                 yield from self._receive(inputs.messages)
-        if admission.fence is not None:
+        if identity.fence is not None:
             yield from self._stay_fenced(inputs)
             return
         if inputs.pulses or inputs.peers_lost or inputs.peers_down or inputs.snapshots_done:
@@ -181,10 +181,10 @@ class Replica:
             yield from self._run_after_writes(inputs)
         if state.applier.unapplied_entries:
             yield from state.apply_some()
-        if admission.has_notes:
-            yield Persist(admission.take_notes())
-        if admission.recipients:
-            yield admission.send_claims()
+        if identity.has_notes:
+            yield Persist(identity.take_notes())
+        if claims.recipients:
+            yield claims.send_claims()
         if self.log.is_too_full:
             self.log.evict()
         if state.reads:
@@ -195,25 +195,26 @@ class Replica:
 
     def _carry_out(self) -> Iterator[Effect]:
         """Process each `Ready` in field order, so that acknowledgements follow their write."""
-        core, log, state, admission = self.core, self.log, self.state, self.admission
+        core, log, state = self.core, self.log, self.state
+        identity, claims = self.admission.identity, self.admission.claims
         unsynced = log.unsynced
         if unsynced:
             yield from self._finish_appends()
         while core.has_ready():
-            if unsynced and (core.needs_barrier or admission.has_notes):
+            if unsynced and (core.needs_barrier or identity.has_notes):
                 yield from self._await_appends()
             ready = core.ready()
             write, write_end = log.prepare_write(ready), core.last_index
-            if admission.recipients and ready.hard_state is None:
-                yield admission.send_claims()  # a new leader's must precede its appends
+            if claims.recipients and ready.hard_state is None:
+                yield claims.send_claims()  # a new leader's must precede its appends
             if ready.messages_before_sync:
                 yield Send(log.attach(ready.messages_before_sync))
             if ready.snapshots_to_send:
                 yield from state.snapshots.start(ready.snapshots_to_send)
             if write is None:
                 pass
-            elif write.hard_state or write.install or write.discard_from is not None or admission.has_notes:
-                yield Persist(replace(write, notes=admission.take_notes()) if admission.has_notes else write)
+            elif write.hard_state or write.install or write.discard_from is not None or identity.has_notes:
+                yield Persist(replace(write, notes=identity.take_notes()) if identity.has_notes else write)
                 if ready.snapshot is not None:
                     yield from state.installed(ready.snapshot)
                 core.persisted(write_end)
@@ -223,8 +224,8 @@ class Replica:
                     core.persisted(write_end)
                 else:
                     unsynced.append(append)
-            if admission.recipients:
-                yield admission.send_claims()
+            if claims.recipients:
+                yield claims.send_claims()
             if messages := unsynced.hold(ready.messages_after_sync) if unsynced else ready.messages_after_sync:
                 yield Send(log.attach(messages))
             if ready.committed is not None:
@@ -272,19 +273,19 @@ class Replica:
                 self.core.limit_in_flight(node, bytes_max)
 
     def _receive(self, messages: Sequence[Message]) -> Iterator[Effect]:
-        admission = self.admission
+        admission, leaders = self.admission, self.admission.leaders
         for message in messages:
             if type(message) is ClaimMessage:
-                admission.sample_for(message.claim)
-                admission.receive(message)
+                admission.claims.sample_for(message.claim)
+                admission.judge.receive(message)
                 continue
-            if (message.term != admission.verified_term or admission.refused) and not admission.admits(message):
+            if (message.term != leaders.verified_term or leaders.refused) and not leaders.admits(message):
                 continue
             if self.rollout.is_draining and type(message) is AppendEntries:
                 continue
             if type(message) is AppendEntries and message.prev_index < self.log.timeline.last_index:
-                admission.check_overlap(message, self.log)
-            if admission.fence is not None:
+                leaders.check_overlap(message, self.log)
+            if admission.identity.fence is not None:
                 return
             if isinstance(message, REPLICA_MESSAGES):
                 yield from self._dispatch(message)
@@ -326,8 +327,8 @@ class Replica:
     def _take_reports(self, inputs: Inputs) -> Iterator[Effect]:
         for peer, pulse in (inputs.pulses or {}).items():
             # Like its messages, a leader's pulses count only once its history has been verified.
-            is_verified = pulse.leader != peer or pulse.term == self.admission.verified_term
-            if is_verified and peer not in self.admission.refused:
+            is_verified = pulse.leader != peer or pulse.term == self.admission.leaders.verified_term
+            if is_verified and peer not in self.admission.leaders.refused:
                 self.core.peer_busy(peer, pulse.term, pulse.leader, pulse.committed_index)
             if pulse.is_receiving:
                 self.state.snapshots.streams.peer_is_receiving(peer)
@@ -398,23 +399,23 @@ class Replica:
         yield from self._agenda.after_writes.run(inputs)
         yield from self._carry_out()
         if (self.log.timeline.last_term, self.corruption.is_rebuilding) != before:
-            self.admission.verify_again()  # a repair has changed the log that the leader's was compared with
+            self.admission.leaders.verify_again()  # a repair has changed the log that the leader's was compared with
 
     def _stay_fenced(self, inputs: Inputs) -> Iterator[Effect]:
         """Fail all requests, and drop peers' messages. New handshakes tell the peers."""
-        admission = self.admission
-        if admission.is_due:
+        identity = self.admission.identity
+        if identity.is_due:
             yield from self.peers.settle(self.read_rounds.now_ticks)
         if not self._is_fence_reported:
             self._is_fence_reported = True
             yield from self._carry_out()
-            yield from self.state.reads.fail(NodeStopped(admission.fenced))
-            yield from self._proposals.release(NodeStopped(admission.fenced))
-            yield Observe((Fenced(reason=admission.fenced),), self.applied_index)
+            yield from self.state.reads.fail(NodeStopped(identity.fenced))
+            yield from self._proposals.release(NodeStopped(identity.fenced))
+            yield Observe((Fenced(reason=identity.fenced),), self.applied_index)
         for meta, failure in inputs.snapshots_done:
             yield from self.state.snapshots.on_done(meta, failure)
         if waiters := inputs.all_waiters():
-            yield Fail(waiters, NodeStopped(admission.fenced))
+            yield Fail(waiters, NodeStopped(identity.fenced))
 
     # -- while a turn waits for the disk: nothing here may depend on that write --------------------
 
@@ -439,7 +440,7 @@ class Replica:
     @property
     def has_work(self) -> bool:
         """Whether another turn is due immediately, even without new inputs."""
-        if self.admission.fence is not None:
+        if self.admission.identity.fence is not None:
             return False
         applier = self.state.applier
         if applier.unapplied_entries and not applier.is_stalled and self.state.quarantine.restore_error is None:
@@ -459,8 +460,8 @@ class Replica:
 
     def refusal(self) -> ReplogError | None:
         """Why this node serves no reads at all, whatever a leader confirms; None if it does."""
-        if self.admission.fence is not None:
-            return NodeStopped(self.admission.fenced)
+        if self.admission.identity.fence is not None:
+            return NodeStopped(self.admission.identity.fenced)
         if self.peers.members.removed:
             return NodeStopped(f"{self.config.node.node_id} was removed from the membership")
         if self.peers.members.rejection:

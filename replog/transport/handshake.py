@@ -100,8 +100,8 @@ class ReplicaHandshake:
         if target in self._insisting:
             self._insisting.remove(target)
             self._not_shown.add(target)
-        self._admission.dialling(target)
-        own, fingerprint = self._admission.claim(target), self._cluster.fingerprint()
+        self._admission.judge.dialling(target)
+        own, fingerprint = self._admission.claims.claim(target), self._cluster.fingerprint()
         return pb.Hello(
             version=PROTOCOL_VERSION,
             oldest_version=OLDEST_VERSION,
@@ -128,7 +128,7 @@ class ReplicaHandshake:
                 f"refused {target}: its data directory is new, and its initial_members differ from this node's; "
                 "start it without initial_members"
             )
-        if (refusal := self._admission.decide(peer, is_dialled=True)) is not None:
+        if (refusal := self._admission.judge.decide(peer, is_dialled=True)) is not None:
             raise _refusing(target, refusal)
 
     def refused_by(self, node: NodeId, refused: pb.Refused) -> None:
@@ -137,17 +137,17 @@ class ReplicaHandshake:
             return
         if refused.field == "target":  # another node has that address
             if refused.claim and history.decode(refused.claim, Claim).has_data:
-                admission.cluster_seen(check_peer_name("refused.expected", refused.expected))
+                admission.identity.cluster_seen(check_peer_name("refused.expected", refused.expected))
             return
         peer = self._claim(refused.claim, node)
         if peer is None:
-            peer = version_4_peers.claim_in_refusal(refused, node, admission.claim(node))
+            peer = version_4_peers.claim_in_refusal(refused, node, admission.claims.claim(node))
             check_claim(peer, node, ProgressBounds(self.reach))
         if refused.field not in _OF_DIRECTORY or (refused.field == "source" and not peer.has_data):
-            admission.overhear(peer, is_dialled=True)
+            admission.judge.overhear(peer, is_dialled=True)
             if refused.field.startswith(OF_INITIAL_MEMBERS) and self.expected_incarnation(node) == peer.incarnation:
                 self._insisting.add(node)
-        elif admission.refused_by(peer, refused.field):
+        elif admission.judge.refused_by(peer, refused.field):
             self._replica.peers.members.on_rejected(node, describe(refused))
 
     # -- accepting --------------------------------------------------------------------------------
@@ -155,18 +155,18 @@ class ReplicaHandshake:
     def validate_hello(self, hello: pb.Hello, certified: NodeId | None = None) -> pb.Refused | None:
         admission, source = self._admission, hello.source
         if (refusal := check_hello(hello, certified, self._cluster.cluster_id)) is not None:
-            return encode_refusal(refusal, admission.incarnation)
+            return encode_refusal(refusal, admission.identity.incarnation)
         fingerprint, _, origin = hello.fingerprint.partition(f" {ORIGIN}=")
         peer = self._claim(hello.claim, source) or version_4_peers.claim_in(hello, source, origin[:200])
-        own = admission.claim(source)  # before the verdict, which the peer must reach by itself
+        own = admission.claims.claim(source)  # before the verdict, which the peer must reach by itself
         if hello.target != self.node_id:
             refusal = FieldMismatch("target", hello.target, self.node_id)
         elif source == self.node_id:
             refusal = FieldMismatch("source", source, "an id other than this node's")
         elif (refusal := self._settings_conflict(hello, fingerprint, own, peer)) is not None:
-            admission.overhear(peer, is_dialled=False)
+            admission.judge.overhear(peer, is_dialled=False)
         else:
-            refusal = admission.decide(peer, is_dialled=False)
+            refusal = admission.judge.decide(peer, is_dialled=False)
         if refusal is not None:
             refused = encode_refusal(refusal, own.incarnation)
             if hello.claim and source != self.node_id:
@@ -182,7 +182,7 @@ class ReplicaHandshake:
         return None
 
     def accepted(self, source: NodeId = "") -> pb.Accepted:
-        own = self._admission.claim(source)
+        own = self._admission.claims.claim(source)
         fields = version_4_peers.fields_of(own)
         return pb.Accepted(version=PROTOCOL_VERSION, node=self.node_id, claim=history.encode(own), **fields)
 
@@ -208,7 +208,7 @@ class ReplicaHandshake:
         if not data:
             return None
         peer = check_claim(history.decode(data, Claim), node, ProgressBounds(self.reach))
-        self._admission.sample_for(peer)
+        self._admission.claims.sample_for(peer)
         return peer
 
 

@@ -61,7 +61,7 @@ inline take_term(n, peer) {
     WHEN(term[peer] > term[n], term[n] = term[peer]; REMOVE(leaders, n))
 }
 
-/* Admission._compare and Admission.settle. */
+/* ClaimJudge._compare and Admission.settle. */
 inline act(n, peer) {
     WHEN(IS_BLANK(n) && !IGNORES(n, peer) &&
          (log[peer] || bound[peer] && !salvage[peer] || salvage[peer] && !NO_CORRUPT_EVIDENCE),
@@ -89,7 +89,7 @@ inline bind(n, minted_by) {
     EACH(j, link[n]) WHEN(!NO_CLAIM_ON_BINDING && DIFFER(n, j), disconnect(n, BIT(j))) END
 }
 
-/* Admission._accept: an unbound node binds to the first bound leader that it accepts. */
+/* Identity.adopt_history: an unbound node binds to the first bound leader that it accepts. */
 inline follow(n, peer) {
     if
     :: !bound[n] && bound[peer] && WOULD_LEAD(peer, n) && ACCEPTS(n, peer) ->

@@ -300,14 +300,14 @@ class Exporter:
         replica, cluster = self._replica, self._group.cluster
         membership = replica.core.membership
         incarnations = {replica.storage.recovered.incarnation, *(m.incarnation for m in membership.members.values())}
-        history = replica.admission.history if replica.application.cluster_version >= VERSION_5 else None
+        history = replica.admission.identity.history if replica.application.cluster_version >= VERSION_5 else None
         return Source(
             cluster_id=cluster.cluster_id,
             node_id=self._group.config.node_id,
             epoch=membership.epoch,
             history=membership.history,
             history_id=history.id if history is not None else "",
-            ancestry=replica.admission.ancestry() if history is not None else (),
+            ancestry=replica.admission.identity.ancestry() if history is not None else (),
             incarnations=tuple(sorted(incarnations - {0})),
             state_machine=machine_name(replica.application.state_machine),
             cluster_version=replica.application.cluster_version,

@@ -84,7 +84,7 @@ class Pulses:
         leader = core.leader
         if leader is None and self._disk.is_blocking and core.vote != self._replica.config.node.node_id:
             leader = core.vote
-        self._view = core.term, (leader or "") if self._replica.admission.fence is None else ""
+        self._view = core.term, (leader or "") if self._replica.admission.identity.fence is None else ""
 
     def on_tick(self, due: int) -> None:
         """Once per heartbeat interval, repeat the pulses that hold, and look for large messages."""

@@ -50,7 +50,7 @@ _START_OVER: Final = "if it is lost for good, stop all empty nodes and run `repl
 
 def _knows_cluster(replica: Replica) -> bool:
     """Whether the node has or had data, or has had a handshake with a peer that does."""
-    return replica.admission.knows_cluster
+    return replica.admission.identity.knows_cluster
 
 
 def _has_data(replica: Replica) -> bool:

@@ -21,16 +21,16 @@ from replog.errors import MalformedMessage, ReplogError
 from replog.history import Stamp
 from replog.node.joining.profile import Profile, View
 from replog.node.joining.seeds import Seeds
-from replog.replica.admission.admission import Admission
+from replog.replica.admission.identity import Identity
 from replog.rpc import methods
 
 
-async def ask_to_return(seeds: Seeds, view: View, own: Profile, admission: Admission) -> str:
+async def ask_to_return(seeds: Seeds, view: View, own: Profile, identity: Identity) -> str:
     """Ask the leader that `view` names, if any. Returns its refusal; empty if it has none."""
-    if admission.history is None:
+    if identity.history is None:
         return ""
     leaders = await seeds.leaders(own, view)
-    own, refusal = replace(own, member_of=_encode(admission.history.id, admission.committed())), ""
+    own, refusal = replace(own, member_of=_encode(identity.history.id, identity.committed())), ""
     for address in leaders:
         try:
             leader, _ = await seeds.call(address, methods.DISCOVER, own)
@@ -42,10 +42,10 @@ async def ask_to_return(seeds: Seeds, view: View, own: Profile, admission: Admis
     return refusal
 
 
-async def tell_address(seeds: Seeds, addresses: Sequence[str], own: Profile, admission: Admission) -> None:
+async def tell_address(seeds: Seeds, addresses: Sequence[str], own: Profile, identity: Identity) -> None:
     """Tell these nodes where this member has moved. One that it does not know gets no hello."""
-    if admission.history is not None:
-        own = replace(own, member_of=_encode(admission.history.id, admission.committed()))
+    if identity.history is not None:
+        own = replace(own, member_of=_encode(identity.history.id, identity.committed()))
         for address in addresses:
             with suppress(ReplogError):
                 await seeds.call(address, methods.DISCOVER, own)

@@ -34,7 +34,7 @@ _PAUSE_SECONDS_MAX: Final = 30.0
 async def search_members(group: Group, profile: Callable[[], Profile]) -> None:
     """Ask the seeds and the known members while they cannot dial this node. Runs until it stops."""
     replica, seeds = group.started().replica, Seeds(group.config)
-    routes = replica.admission.routes
+    routes, identity = replica.admission.routes, replica.admission.identity
     pause, logged = _PAUSE_SECONDS_MIN, ""
 
     async def discover(*addresses: str) -> View:
@@ -51,7 +51,7 @@ async def search_members(group: Group, profile: Callable[[], Profile]) -> None:
             view = await discover(*(member.address for member in replica.core.peers.values()))
             if _has_rival(view):
                 view = replace(view, profiles=_at_seeds(view))
-            refusal = await ask_to_return(seeds, view, profile(), replica.admission)
+            refusal = await ask_to_return(seeds, view, profile(), identity)
             if refusal and refusal != logged:
                 logger.info("%s: cannot rejoin: %s", group.config.node_id, refusal)
             logged = refusal
@@ -67,10 +67,10 @@ async def search_members(group: Group, profile: Callable[[], Profile]) -> None:
                     seeds.add(found.leader_address)
                 if not replica.peers.announcer.is_connected(found.node_id):
                     routes.offer(found.node_id, found.address, Standing.UNKNOWN)
-            if not routes.is_duplicate and replica.admission.fence is None:
+            if not routes.is_duplicate and identity.fence is None:
                 # Without a leader, a voter that joined in this node's absence may need its vote.
                 addresses = await seeds.leaders(profile(), view) or _strangers(view, replica)
-                await tell_address(seeds, [*filter(routes.may_tell, addresses)], profile(), replica.admission)
+                await tell_address(seeds, [*filter(routes.may_tell, addresses)], profile(), identity)
 
 
 def _strangers(view: View, replica: Replica) -> list[str]:
@@ -124,4 +124,4 @@ def _may_return(replica: Replica) -> bool:
     in a restore drill would become voters, and take the quorum with them when the drill ends.
     """
     may_be_removed = replica.peers.members.removed or (bool(replica.config.node.join) and replica.core.is_cut_off)
-    return may_be_removed and replica.admission.fence is None and not replica.admission.routes.new_address()
+    return may_be_removed and replica.admission.identity.fence is None and not replica.admission.routes.new_address()

@@ -18,7 +18,7 @@ from replog.node.joining.profile import Profile
 from replog.node.joining.returning import decode_member_of
 from replog.node.services.unary_calls import UnaryCalls
 from replog.raft.rules.membership import AddLearner
-from replog.replica.admission.admission import Admission
+from replog.replica.admission.identity import Identity
 from replog.replica.admission.routes import Standing
 from replog.replica.peers.replacement import MEMBERS_MAX
 from replog.rpc import admin_pb2 as pb
@@ -84,11 +84,11 @@ class JoinService:
         """Treat the call of a member with data like its hello, which offers its address."""
         replica = self._group.running().replica
         admission, (history_id, committed) = replica.admission, decode_member_of(member.member_of)
-        recorded = replica.core.membership.members.get(member.node_id)
-        if recorded is None or admission.history is None or admission.history.id != history_id:
+        identity, recorded = admission.identity, replica.core.membership.members.get(member.node_id)
+        if recorded is None or identity.history is None or identity.history.id != history_id:
             return
         is_former = member.incarnation != recorded.incarnation and member.incarnation in admission.directories.known
-        if not (is_former or replica.peers.announcer.is_connected(member.node_id)) and admission.holds(committed):
+        if not (is_former or replica.peers.announcer.is_connected(member.node_id)) and identity.holds(committed):
             admission.routes.offer(member.node_id, member.address, Standing.BEHIND)
 
     async def _pledge(self, proposer: Profile, audit: Callable[[str], None]) -> None:
@@ -130,7 +130,8 @@ class JoinService:
         replica = self._group.running().replica
         if not replica.core.is_leader:
             raise replica.not_leader()
-        if joiner.member_of and (refusal := return_refusal(joiner, replica.core.membership, replica.admission)):
+        identity = replica.admission.identity
+        if joiner.member_of and (refusal := return_refusal(joiner, replica.core.membership, identity)):
             raise MembershipRefused(refusal)
         refusal = join_refusal(
             joiner,
@@ -183,17 +184,17 @@ def is_member(joiner: Profile, membership: Membership) -> bool:
     return member is not None and (member.incarnation, member.address) == (joiner.incarnation, joiner.address)
 
 
-def return_refusal(joiner: Profile, membership: Membership, admission: Admission) -> str:
+def return_refusal(joiner: Profile, membership: Membership, identity: Identity) -> str:
     """Why `joiner`, which has data, does not join again; empty if it may."""
     node = joiner.node_id
-    (theirs, committed), ours = decode_member_of(joiner.member_of), admission.history.id if admission.history else ""
+    (theirs, committed), ours = decode_member_of(joiner.member_of), identity.history.id if identity.history else ""
     if theirs != ours:
         return f"{node} has the data of history {theirs}, but the cluster's history is {ours}"
     if (member := membership.members.get(node)) is not None:
         return f"{node} is a member at {member.address}"
     if joiner.incarnation not in membership.retired:
         return f"{node} was removed; to add it again, run `replog member add-learner {node} {quote(joiner.address)}`"
-    if not admission.holds(committed):
+    if not identity.holds(committed):
         return f"{node} has committed entries that this cluster lacks, so it belongs to a copy; give it other seeds"
     return ""
 

@@ -53,7 +53,7 @@ class Peers:
         self.members = Members(context, self.admission, state.reads, recovered)
         self.admission.routes.moved = lambda: self.relocation.addresses
         proposals.address_of = self.admission.routes.address_of
-        self.announcer.history = lambda: self.admission.history
+        self.announcer.history = lambda: self.admission.identity.history
         state.trust.verification.takes_part = self._takes_part_in_audits
         state.snapshots.streams.can_decompress = lambda node: self.announcer.knows_version(node, VERSION_14)
         context.log.begin_term = self.admission.begin_term
@@ -69,25 +69,24 @@ class Peers:
 
     def settle(self, now_ticks: int) -> Iterator[Effect]:
         """Act on what peers' claims have shown, before any more of their messages is processed."""
-        admission = self.admission
+        admission, identity = self.admission, self.admission.identity
         yield from admission.settle()
-        if admission.fence is None and admission.is_rolled_back:
-            yield from admission.renumber()
+        if identity.fence is None and identity.is_rolled_back:
+            yield from identity.renumber()
             self._state.floor.forget(now_ticks)
-        elif admission.fence is None and (reclaimed := admission.resumption()) is not None:
-            yield from admission.resume(reclaimed)
+        elif identity.fence is None and (reclaimed := identity.resumption()) is not None:
+            yield from identity.resume(reclaimed)
             text = f"no leader could readmit this node; with the members' consent it resumes in term {reclaimed.term}."
             self._journal.report(RepairKind.MEMBER_READMITTED, text)
-        if admission.must_reconnect:
-            admission.must_reconnect = False
+        if identity.must_reconnect:
+            identity.must_reconnect = False
             admission.generation += 1
             yield from self.members.reconnect()
 
     def tick(self, now_ticks: int) -> Iterator[Effect]:
         application = self._state.application
         self.members.tick()
-        self.admission.tick(now_ticks, application.cluster_version, application.sessions.time)
-        yield from self.admission.record_progress()
+        yield from self.admission.tick(now_ticks, application.cluster_version, application.sessions.time)
         yield from self.members.announce()
         if (readmitted := self.admission.readmission.tick(now_ticks)) is not None:
             text = f"{readmitted} has returned with a new or restored data directory; readmitted it as a learner."

@@ -205,7 +205,7 @@ def test_a_hint_may_be_stored_in_the_turn_that_receives_committed_entries():
 
         def drain_with_a_due_hint():
             if (inputs := drain()).messages:
-                inputs.ticks, late.replica.admission._note_tick = 1, 0
+                inputs.ticks, late.replica.admission.identity._note_tick = 1, 0
             return inputs
 
         late._owner.inbox.drain = drain_with_a_due_hint

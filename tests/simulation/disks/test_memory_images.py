@@ -163,7 +163,7 @@ def test_its_log_is_never_taken_for_the_original(case):
     ("module", "function", "old", "new", "case"),
     [
         ("table", "_first_difference", "a != b", "False", "a shorter log"),
-        ("admission", "Admission._follow", "not self._has_sample(peer)", "False", PASSED_ON),
+        ("leaders", "LeaderVerifier.follow", "not self._has_sample(peer)", "False", PASSED_ON),
     ],
 )
 def test_it_is_without_the_samples(module, function, old, new, case):

@@ -419,15 +419,15 @@ def _edit(module, function, old, new):
     return Edit(f"replog.replica.admission.{module}", function, old, new)
 
 
-NO_EVIDENCE = _edit("admission", "Admission.cluster_seen", "if not self._has_data and", "if False and")
+NO_EVIDENCE = _edit("identity", "Identity.cluster_seen", "if not self.has_data and", "if False and")
 MUTANTS = {
     wiped_founder_that_is_reached: NO_EVIDENCE,
-    wiped_founder_that_is_cut_off: _edit("admission", "Admission._mint", "founders=founders", "founders=()"),
-    wiped_majority_that_restarts_alone: _edit("admission", "Admission._compare", "if is_listed and", "if False and"),
+    wiped_founder_that_is_cut_off: _edit("identity", "Identity._mint", "founders=founders", "founders=()"),
+    wiped_majority_that_restarts_alone: _edit("judge", "ClaimJudge._compare", "if is_listed and", "if False and"),
     removed_nodes_that_return_empty: NO_EVIDENCE,
     corrupt_survivor: NO_EVIDENCE,
     rolled_back_majority_beside_the_intact_node: _edit(
-        "admission", "Admission._compare", "if is_news and", "if False and"
+        "judge", "ClaimJudge._compare", "if is_news and", "if False and"
     ),
     branches_that_meet: _edit("table", "_is_fork", "m.is_forked", "False"),
     conflict_that_only_a_follower_sees: _edit("table", "fork", "reason=reason", "reason=reason, spreads=False"),

@@ -189,7 +189,7 @@ RULES = {
         "replog.replica.admission.directories", "Directories.presented", "if peer.recorded_at > newest", "if False"
     ),
     a_second_cluster_neither_admits_nor_leads_a_survivor: Edit(
-        "replog.replica.admission.admission", "Admission._compare", "table.OF_HISTORY", "()"
+        "replog.replica.admission.judge", "ClaimJudge._compare", "table.OF_HISTORY", "()"
     ),
 }
 

@@ -262,13 +262,13 @@ async def test_it_resumes_again_if_a_member_undoes_it():
     admission = cluster.nodes["n2"]._group.owner.replica.admission
 
     for count in (2, 3):
-        before = admission.claim("n3")
-        claim = cluster.nodes["n3"]._group.owner.replica.admission.claim("n2")
-        admission.decide(replace(claim, refused_run=before.run.latest), is_dialled=False)
+        before = admission.claims.claim("n3")
+        claim = cluster.nodes["n3"]._group.owner.replica.admission.claims.claim("n2")
+        admission.judge.decide(replace(claim, refused_run=before.run.latest), is_dialled=False)
 
         await until(lambda count=count: repairs(cluster.nodes["n2"])["member_readmitted"] == count, "it resumes again")
-        assert admission.incarnation == before.incarnation
-        assert admission.claim("n3").run.number > before.run.number
+        assert admission.identity.incarnation == before.incarnation
+        assert admission.claims.claim("n3").run.number > before.run.number
     await asyncio.sleep(LONG_ENOUGH)
     await ends_with_everything(cluster)
 
@@ -283,12 +283,12 @@ async def test_a_member_that_joined_after_it_can_report_a_rollback():
     await asyncio.sleep(LONG_ENOUGH)
     await grow(cluster, await cluster.leader(), "n3")
     admission = cluster.nodes["n2"]._group.owner.replica.admission
-    before = admission.claim("n3")
-    claim = cluster.nodes["n3"]._group.owner.replica.admission.claim("n2")
+    before = admission.claims.claim("n3")
+    claim = cluster.nodes["n3"]._group.owner.replica.admission.claims.claim("n2")
 
-    admission.decide(replace(claim, refused_run=before.run.latest), is_dialled=False)
+    admission.judge.decide(replace(claim, refused_run=before.run.latest), is_dialled=False)
 
-    await until(lambda: admission.incarnation != before.incarnation, "it takes a new incarnation", seconds=5)
+    await until(lambda: admission.identity.incarnation != before.incarnation, "it takes a new incarnation", seconds=5)
     await cluster.stop()
 
 

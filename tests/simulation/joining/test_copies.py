@@ -10,7 +10,7 @@ from prometheus_client import generate_latest
 
 from replog import ReplogError
 from replog.raft.rules.membership import AddLearner, RemoveNode, UpdateMember
-from replog.replica.admission.admission import Admission
+from replog.replica.admission.judge import ClaimJudge
 from replog.replica.admission.processes import Processes
 from replog.replica.admission.routes import Routes
 from replog.storage import hard_state
@@ -353,7 +353,7 @@ async def test_a_directory_that_was_readmitted_keeps_its_new_incarnation_when_it
         assert await cluster.nodes["n3"].propose(b"k=moved", timeout=30) == b"ok"
 
 
-RECORDS_A_CALLER = "self.processes.called(peer); self.directories.accepted(peer)"
+RECORDS_A_CALLER = "self._processes.called(peer); self._directories.accepted(peer)"
 
 
 @pytest.mark.parametrize(
@@ -361,16 +361,16 @@ RECORDS_A_CALLER = "self.processes.called(peer); self.directories.accepted(peer)
     [
         ((Processes.is_rival, "return is_taken and", "return False and"), clones_run_during_a_rolling_restart),
         (
-            (Admission.decide, "self.processes.called(peer)", RECORDS_A_CALLER),
+            (ClaimJudge.decide, "self._processes.called(peer)", RECORDS_A_CALLER),
             a_clone_starts_while_its_original_restarts,
         ),
         ((Routes.tick, "offer.first_tick <= oldest", "True"), a_clone_starts_while_its_original_restarts),
         (
-            (Admission._meet, "is_sole_voter=core", "is_sole_voter=False and core"),
+            (ClaimJudge._meet, "is_sole_voter=core", "is_sole_voter=False and core"),
             a_clone_of_the_only_voter_reaches_its_read_replica_first,
         ),
         (
-            (Admission._meet, "is_former_member=peer", "is_former_member=False and peer"),
+            (ClaimJudge._meet, "is_former_member=peer", "is_former_member=False and peer"),
             a_moved_copy_outlives_the_members_that_it_was_made_from,
         ),
         ((Routes.is_elsewhere, "return bool(same)", "return False"), a_moved_copy_still_lists_an_original),

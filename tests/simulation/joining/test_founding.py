@@ -280,7 +280,7 @@ SCENARIOS = {
     late_seed_is_awaited: [("founding", "shortfall", "waited_timeouts < _SEEDS_TIMEOUTS", "False")],
     wiped_sole_seed_hears_from_later_members: [
         ("founding", "shortfall", "waited_timeouts < _MEMBERS_TIMEOUTS", "False"),
-        ("joiner", "_knows_cluster", "replica.admission.knows_cluster", "_has_data(replica)"),
+        ("joiner", "_knows_cluster", "replica.admission.identity.knows_cluster", "_has_data(replica)"),
     ],
 }
 

@@ -313,7 +313,7 @@ GUARDS = {
         Never,
     ),
     "the origin is not compared": (
-        Edit("replog.replica.admission.admission", "Admission.claim", "core.membership.origin", '""'),
+        Edit("replog.replica.admission.own_claims", "OwnClaims.claim", "core.membership.origin", '""'),
         test_a_node_that_is_restored_to_another_point_is_refused,
         Never,
     ),

@@ -12,8 +12,9 @@ import pytest
 
 from replog.node.joining.service import JoinService
 from replog.replica.admission import table
-from replog.replica.admission.admission import Admission
+from replog.replica.admission.judge import ClaimJudge
 from replog.replica.admission.routes import Routes
+from replog.replica.admission.status import AdmissionStatus
 from replog.replica.peers.replacement import Replacement
 from replog.testing.mutants.planting import Edit, edit, edited
 from tests.simulation.sequences.search import replay
@@ -105,9 +106,9 @@ NEEDING_RULES = {
 }
 _BELIEVE_CALLERS = partial(
     edited,
-    edit(Admission._meet, "processes.has_answered(peer)", "True"),
-    edit(Admission._compare, "table.OF_COPY", "()"),
-    edit(Admission.decide, "if contact.is_dialled:", "if True:"),
+    edit(ClaimJudge._meet, "processes.has_answered(peer)", "True"),
+    edit(ClaimJudge._compare, "table.OF_COPY", "()"),
+    edit(ClaimJudge.decide, "if contact.is_dialled:", "if True:"),
 )
 STOPPING_MUTANTS = {
     "no new address is tried": (
@@ -176,13 +177,13 @@ def test_a_recovery_from_another_history_is_reported_by_both_sides(name):
 
 @pytest.mark.parametrize("name", sweep(RIVAL_RECOVERIES, always=(), in_ci=1))
 def test_the_oracle_notices_a_conflict_that_is_not_reported(name, monkeypatch):
-    monkeypatch.setattr(Admission, "conflicts", lambda _self: {})
+    monkeypatch.setattr(AdmissionStatus, "conflicts", lambda _self: {})
     assert replay(Sequence.parse(RIVAL_RECOVERIES[name])).violation.startswith("conflict not reported")
 
 
 @pytest.mark.long
 def test_the_oracle_notices_if_a_forgotten_member_passes_for_a_removed_one():
-    edit = Edit("replog.replica.admission.admission", "Admission._was_removed", " and not is_ahead", "")
+    edit = Edit("replog.replica.admission.identity", "Identity._was_removed", " and not is_ahead", "")
     with edited(edit):
         assert replay(Sequence.parse(REGRESSIONS["only a node that it does not list can prove a rollback"])).violation
 

@@ -85,21 +85,21 @@ def test_a_refusal_names_the_field_and_shows_that_the_cluster_exists(
     refused = dial(side(caller), side(cluster["n1"]), target)
     assert refused.field.startswith(field)
     assert repr(refused.found) in describe(refused)
-    assert caller.replica.admission.knows_cluster is is_evidence
+    assert caller.replica.admission.identity.knows_cluster is is_evidence
 
 
 @pytest.mark.parametrize("expected", [2, None])
 def test_the_refusal_of_an_earlier_release_is_evidence_too(cluster, expected):
     caller = empty("n2", cluster["n1"].cluster)
     assert dial(side(caller), earlier_release(cluster["n1"], expected_incarnation=lambda _: expected))
-    assert caller.replica.admission.knows_cluster
+    assert caller.replica.admission.identity.knows_cluster
 
 
 def test_empty_nodes_are_no_evidence_for_each_other(cluster):
     one, other = empty("n1", cluster["n1"].cluster), empty("n2", replace(cluster["n1"].cluster, initial_members=EDITED))
     assert dial(side(one), side(other))
-    assert not one.replica.admission.knows_cluster
-    assert not other.replica.admission.knows_cluster
+    assert not one.replica.admission.identity.knows_cluster
+    assert not other.replica.admission.identity.knows_cluster
 
 
 def test_a_certificate_is_good_for_its_own_node_and_a_refusal_of_it_reveals_nothing(cluster):

@@ -35,7 +35,7 @@ def without(cluster: LocalCluster, name: str) -> None:
 def test_a_higher_epoch_is_durable_first_and_then_everybody_is_sent_away_and_nothing_leaves() -> None:
     cluster = LocalCluster()
     leader = cluster.elect()
-    leader.replica.admission.raise_fence(superseded(0, 3))
+    leader.replica.admission.identity.raise_fence(superseded(0, 3))
     leader.effects.clear()
     leader.inputs.payloads, leader.inputs.waiters = [b"x"], ["proposal"]
     leader.inputs.reads = ["read"]
@@ -63,11 +63,11 @@ def test_a_node_that_is_shut_out_neither_votes_nor_acknowledges_nor_campaigns_in
     cluster = LocalCluster()
     cluster.elect()
     for name in ("n2", "n3"):
-        cluster[name].replica.admission.raise_fence(superseded(0, 1))
+        cluster[name].replica.admission.identity.raise_fence(superseded(0, 1))
     cluster.stabilize()
     for name in ("n2", "n3"):
         cluster[name].start()
-        assert cluster[name].replica.admission.fence.epoch == 1
+        assert cluster[name].replica.admission.identity.fence.epoch == 1
 
     waiter = cluster.propose("n1", b"x")[0]
     cluster.tick(15)
@@ -132,10 +132,10 @@ def test_only_a_leader_of_an_earlier_release_is_followed_without_a_sample(versio
     cluster.passes = lambda message: message.target != "n3"
     cluster["n1"].replica.core.transfer_leadership("n2")
     cluster.tick(2)
-    claim = dataclasses.replace(cluster["n2"].replica.admission.claim("n3"), samples=(), version_max=version)
+    claim = dataclasses.replace(cluster["n2"].replica.admission.claims.claim("n3"), samples=(), version_max=version)
     cluster["n3"].inputs.messages = [ClaimMessage(source="n2", target="n3", term=2, claim=claim)]
     cluster["n3"].turn()
-    assert (cluster["n3"].replica.admission.verified_term == 2) == is_followed
+    assert (cluster["n3"].replica.admission.leaders.verified_term == 2) == is_followed
 
 
 def test_a_leader_that_has_just_disconnected_is_not_taken_for_an_earlier_release() -> None:
@@ -165,13 +165,13 @@ def test_a_sample_does_not_cover_entries_that_arrive_in_the_same_turn() -> None:
     late = [each for each in sent if type(each) is AppendEntries]
     cluster["n1"].replica.core.transfer_leadership("n2")
     cluster.tick(2)
-    leader.admission.sample_for(follower.admission.claim("n2"))
-    claim = ClaimMessage(source="n2", target="n3", term=2, claim=leader.admission.claim("n3"))
+    leader.admission.claims.sample_for(follower.admission.claims.claim("n2"))
+    claim = ClaimMessage(source="n2", target="n3", term=2, claim=leader.admission.claims.claim("n3"))
     before = follower.core.last_index
     cluster["n3"].inputs.messages = [*late, claim]
     cluster["n3"].turn()
     assert (follower.core.last_index > before, claim.claim.is_leader) == (True, True)
-    assert follower.admission.verified_term == 1
+    assert follower.admission.leaders.verified_term == 1
 
 
 def test_a_log_that_has_passed_a_committed_entry_without_it_never_leads() -> None:
@@ -180,14 +180,14 @@ def test_a_log_that_has_passed_a_committed_entry_without_it_never_leads() -> Non
     cluster["n1"].replica.core.transfer_leadership("n2")
     cluster.tick(3)
     node = cluster["n3"]
-    own = node.replica.admission.claim("n1")
+    own = node.replica.admission.claims.claim("n1")
     longer = dataclasses.replace(own.timeline.upto(1), last_index=50)
     witness = dataclasses.replace(own, node="n1", term=1, timeline=Timeline(), committed=longer.stamp(50))
-    node.replica.admission.overhear(witness, is_dialled=False)
+    node.replica.admission.judge.overhear(witness, is_dialled=False)
     cluster.passes = lambda message: type(message) is not ClaimMessage and "n2" not in (message.source, message.target)
     cluster.tick(60, only=["n3"])
     assert node.replica.core.role is Role.FOLLOWER
-    assert "entry 50 is committed" in node.replica.admission.missing_commit()
+    assert "entry 50 is committed" in node.replica.admission.status.missing_commit()
 
 
 def test_a_node_learns_from_a_follower_that_an_entry_in_its_log_is_committed() -> None:
@@ -196,10 +196,10 @@ def test_a_node_learns_from_a_follower_that_an_entry_in_its_log_is_committed() -
     cluster.tick(3)
     cluster.propose("n1", b"x")
     cluster.stabilize()
-    admission, entry = cluster["n3"].replica.admission, cluster["n1"].replica.admission.claim("n3").committed
-    assert admission.claim("n1").committed < entry
-    witness = dataclasses.replace(cluster["n2"].replica.admission.claim("n3"), committed=entry)
-    admission.overhear(witness, is_dialled=False)
+    admission, entry = cluster["n3"].replica.admission, cluster["n1"].replica.admission.claims.claim("n3").committed
+    assert admission.claims.claim("n1").committed < entry
+    witness = dataclasses.replace(cluster["n2"].replica.admission.claims.claim("n3"), committed=entry)
+    admission.judge.overhear(witness, is_dialled=False)
     cluster["n3"].turn()
     assert cluster["n3"].disk.history.committed == entry
 
@@ -209,12 +209,12 @@ def test_refusing_one_peer_does_not_cut_a_follower_off_from_its_leader() -> None
     cluster.elect()
     cluster.tick(3)
     fenced = dataclasses.replace(
-        cluster["n2"].replica.admission.claim("n3"), fence=Fence(kind="fork", reason="", spreads=False)
+        cluster["n2"].replica.admission.claims.claim("n3"), fence=Fence(kind="fork", reason="", spreads=False)
     )
     cluster["n3"].inputs.messages = [ClaimMessage(source="n2", target="n3", term=1, claim=fenced)]
     cluster.propose("n1", b"x")
     cluster.tick(3)
-    assert cluster["n3"].replica.admission.refused == {"n2"}
+    assert cluster["n3"].replica.admission.leaders.refused == {"n2"}
     assert cluster["n3"].machine.commands == [b"x"]
 
 
@@ -242,22 +242,22 @@ def test_initial_members_wait_for_whoever_is_missing_and_then_begin_without_it()
 
     cluster.tick(PATIENCE_TICKS - 1, only=["n1", "n2"])
     assert [node.replica.core.term for node in cluster.nodes.values()] == [0, 0, 0]
-    assert "waiting for all of initial_members" in cluster["n1"].replica.admission.bootstrap_pending()
+    assert "waiting for all of initial_members" in cluster["n1"].replica.admission.status.bootstrap_pending()
     cluster.tick(30, only=["n1", "n2"])
 
     assert sum(cluster[name].replica.core.is_leader for name in ("n1", "n2")) == 1
-    assert not cluster["n1"].replica.admission.bootstrap_pending()
+    assert not cluster["n1"].replica.admission.status.bootstrap_pending()
 
 
 def test_who_has_met_a_log_founds_nothing_however_long_it_waits() -> None:
     cluster = LocalCluster()
     without(cluster, "n3")
-    cluster["n1"].replica.admission.cluster_seen("n3")
+    cluster["n1"].replica.admission.identity.cluster_seen("n3")
 
     cluster.tick(10 * PATIENCE_TICKS, only=["n1", "n2"])
 
     assert not any(cluster[name].replica.core.is_leader for name in ("n1", "n2"))
-    assert "n3 of the same cluster has a log" in cluster["n1"].replica.admission.bootstrap_pending()
+    assert "n3 of the same cluster has a log" in cluster["n1"].replica.admission.status.bootstrap_pending()
 
 
 def test_a_log_that_is_met_later_means_nothing_to_a_node_that_has_one() -> None:
@@ -265,6 +265,6 @@ def test_a_log_that_is_met_later_means_nothing_to_a_node_that_has_one() -> None:
     cluster.elect()
     cluster.stabilize()
 
-    cluster["n2"].replica.admission.cluster_seen("n1")
+    cluster["n2"].replica.admission.identity.cluster_seen("n1")
 
-    assert cluster["n2"].replica.admission.bootstrap_pending() == ""
+    assert cluster["n2"].replica.admission.status.bootstrap_pending() == ""

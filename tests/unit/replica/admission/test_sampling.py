@@ -14,17 +14,17 @@ def test_only_verified_entries_are_sampled(fault):
     cluster.propose("n1", b"x")
     cluster.tick(3)
     one, other = cluster["n1"].replica, cluster["n2"].replica
-    (expected,) = other.admission.sampler.samples_for(one.admission.claim("n2"))
+    (expected,) = other.admission.claims.sampler.samples_for(one.admission.claims.claim("n2"))
     cached = one.log.in_memory(one.core.last_index)
     if fault == "evicted":
         one.log.read_again()
-        one.admission.sampler._storage = one.storage
+        one.admission.claims.sampler._storage = one.storage
     elif fault == "corrupt payload":
         cached.payloads[-1] = b"y"
     elif fault == "corrupt frame":
         cached.buffer = cached.buffer[:-1] + bytes([cached.buffer[-1] ^ 1])
 
-    (found,) = one.admission.sampler.samples_for(other.admission.claim("n1"))
+    (found,) = one.admission.claims.sampler.samples_for(other.admission.claims.claim("n1"))
 
     assert len(expected.checksums) == one.core.last_index
     assert found == (expected._replace(checksums=()) if fault == "corrupt frame" else expected)
@@ -35,7 +35,7 @@ def test_a_peer_that_keeps_dialling_costs_one_read_of_a_large_entry():
     cluster.elect()
     cluster.propose("n1", bytes(100_000))
     cluster.tick(3)
-    sampler, peer = cluster["n1"].replica.admission.sampler, cluster["n2"].replica.admission.claim("n1")
+    sampler, peer = cluster["n1"].replica.admission.claims.sampler, cluster["n2"].replica.admission.claims.claim("n1")
 
     with patch.object(sampler, "_read", wraps=sampler._read) as read:
         ((sample,),) = {sampler.samples_for(peer) for _ in range(10)}

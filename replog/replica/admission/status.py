@@ -1,0 +1,83 @@
+"""`AdmissionStatus`: the conflicts, the copies and the reasons to wait that the status reports."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from replog.replica.admission.identity import NODES_MAX, Identity
+from replog.replica.admission.readmission import Readmission
+from replog.replica.admission.table import Contact, Rule
+from replog.replica.context import ReplicaContext
+from replog.types import NodeId
+
+_CONFLICT_MS: Final = 10_000
+"""A conflict is reported for this long after the last contact with its node."""
+
+
+def _difference(rule: Rule, contact: Contact) -> str:
+    field, found, expected = rule.refusal(contact)
+    return f"{field}: found {found!r}, expected {expected!r}"
+
+
+class AdmissionStatus:
+    """Remembers recent refusals, and explains why no election can take place."""
+
+    def __init__(self, context: ReplicaContext, identity: Identity, readmission: Readmission) -> None:
+        self._cluster = context.cluster
+        self._core = context.core
+        self._identity = identity
+        self._readmission = readmission
+        self.now_ticks = 0
+        self._conflicts: dict[NodeId, tuple[int, str, str]] = {}
+        """For each conflicting peer: the tick of the last contact, the rule, and the difference."""
+        self._copies: dict[tuple[NodeId, str], tuple[int, str]] = {}
+        """By node and difference: the tick of the last contact with a copy, and the rule."""
+
+    def note_history(self, contact: Contact, rule: Rule | None) -> None:
+        """Note the rule of `table.OF_HISTORY` that has refused the peer, or that none has."""
+        peer = contact.peer
+        self._conflicts.pop(peer.node, None)
+        if rule is not None and len(self._conflicts) < NODES_MAX and (rule.name != "fenced" or peer.fence):
+            self._conflicts[peer.node] = self.now_ticks, rule.name, _difference(rule, contact)
+
+    def note_copy(self, contact: Contact, rule: Rule) -> None:
+        """Note the rule of `table.OF_COPY` that has shown the peer to be a copy."""
+        if len(self.copies()) < NODES_MAX:
+            self._copies[contact.peer.node, _difference(rule, contact)] = self.now_ticks, rule.name
+
+    def conflicts(self) -> dict[NodeId, tuple[str, str]]:
+        """The nodes whose data conflicts with this node's, with the rule and the difference."""
+        oldest = self.now_ticks - _CONFLICT_MS // self._cluster.tick_ms
+        self._conflicts = {node: each for node, each in self._conflicts.items() if each[0] >= oldest}
+        return {node: (rule, text) for node, (_, rule, text) in sorted(self._conflicts.items())}
+
+    def copies(self) -> list[tuple[NodeId, str, str]]:
+        """The copies that have called, each with its node id, the rule and the difference."""
+        oldest = self.now_ticks - _CONFLICT_MS // self._cluster.tick_ms
+        self._copies = {key: each for key, each in self._copies.items() if each[0] >= oldest}
+        return [(node, rule, text) for (node, text), (_, rule) in sorted(self._copies.items())]
+
+    def bootstrap_pending(self) -> str:
+        """A message if the rules for an empty directory prevent an election; otherwise empty."""
+        if not self._core.last_index and (dispute := self._readmission.dispute()):
+            return dispute
+        if not self._core.waits_for_initial_members or self._core.last_index:
+            return ""
+        if holders := self._identity.holders:
+            return (
+                f"this data directory is empty, but {', '.join(sorted(holders))} of the same cluster has a log: "
+                "if it was wiped or is late, a leader must admit it, so start the other members; "
+                "if a majority has no data, see `replog recover DATA_DIR`; "
+                "to found a new cluster, stop all nodes and run `replog reset DATA_DIR --yes` on each"
+            )
+        return "this data directory is empty: waiting for all of initial_members to confirm that the cluster is new"
+
+    def missing_commit(self) -> str:
+        """A message if a committed entry that this log lacks may prevent an election."""
+        if not self._identity.is_missing_commit:
+            return ""
+        index = self._identity.known_commit.index
+        return (
+            f"entry {index} is committed, and this log lacks it: waiting for a member that has it; "
+            "only if all of those are lost, see `replog recover DATA_DIR`"
+        )
