@@ -49,6 +49,7 @@ _OF_TIMING: Final = (
     "lease_drift_percent",
     "state_digest_entries",
 )
+_UNCHECKED_SEEDS: Final = FieldMismatch("join", "edited seeds", "seeds that do not lead to a copy of the cluster")
 _OF_DIRECTORY: Final = ("source", "incarnation", "cluster_version", DUPLICATE, *OF_ROLLBACK)
 OF_INITIAL_MEMBERS: Final = ("initial_members.", "members_fingerprint")
 
@@ -156,6 +157,9 @@ class ReplicaHandshake:
         admission, source = self._admission, hello.source
         if (refusal := check_hello(hello, certified, self._cluster.cluster_id)) is not None:
             return encode_refusal(refusal, admission.identity.incarnation)
+        if admission.routes.stays_apart:
+            # Without an incarnation and a claim, the caller learns nothing from this possible copy.
+            return encode_refusal(_UNCHECKED_SEEDS, 0)
         fingerprint, _, origin = hello.fingerprint.partition(f" {ORIGIN}=")
         peer = self._claim(hello.claim, source) or version_4_peers.claim_in(hello, source, origin[:200])
         own = admission.claims.claim(source)  # before the verdict, which the peer must reach by itself
@@ -264,6 +268,7 @@ def describe(refused: pb.Refused) -> str:
         ),
         DUPLICATE: "; the node is a copy of a member that was running: stop the copy, or make it independent "
         "(`replog recover DATA_DIR --as-new-cluster`)",
+        "join": "; the refusing node is still checking its seeds, or seems to be a copy: see its `/readyz`",
         "process": "; another process with this node id is connected",
         "addresses": "; the node belongs to a copy of this cluster, or its members have moved and are not reached yet",
         "entry_bytes_max": "; a rolling restart can change it only below 16 MiB, and from cluster version 4 on",

@@ -39,7 +39,11 @@ class Profile:
     pledged_to: NodeId = ""
     """The node whose proposal binds it, which may be itself; otherwise empty."""
     member_of: str = ""
-    """Empty unless it has data and looks for its leader. See `replog.node.joining.returning`."""
+    """Its history and its last committed entry. See `replog.node.joining.returning`.
+
+    A request has it if the node has data and looks for its leader. A reply has it from cluster
+    version 14 on.
+    """
 
     @property
     def process(self) -> tuple[NodeId, int, str]:

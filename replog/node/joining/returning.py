@@ -30,7 +30,7 @@ async def ask_to_return(seeds: Seeds, view: View, own: Profile, identity: Identi
     if identity.history is None:
         return ""
     leaders = await seeds.leaders(own, view)
-    own, refusal = replace(own, member_of=_encode(identity.history.id, identity.committed())), ""
+    own, refusal = with_history(own, identity), ""
     for address in leaders:
         try:
             leader, _ = await seeds.call(address, methods.DISCOVER, own)
@@ -45,14 +45,22 @@ async def ask_to_return(seeds: Seeds, view: View, own: Profile, identity: Identi
 async def tell_address(seeds: Seeds, addresses: Sequence[str], own: Profile, identity: Identity) -> None:
     """Tell these nodes where this member has moved. One that it does not know gets no hello."""
     if identity.history is not None:
-        own = replace(own, member_of=_encode(identity.history.id, identity.committed()))
+        own = with_history(own, identity)
         for address in addresses:
             with suppress(ReplogError):
                 await seeds.call(address, methods.DISCOVER, own)
 
 
-def _encode(history_id: str, committed: Stamp) -> str:
-    return ":".join((history_id, *map(str, committed)))
+def with_history(own: Profile, identity: Identity) -> Profile:
+    """Return `own` with `member_of` set, if this node belongs to a history."""
+    if identity.history is None:
+        return own
+    return replace(own, member_of=":".join((identity.history.id, *map(str, identity.committed()))))
+
+
+def history_id_of(profile: Profile) -> str:
+    """The id of the history that `profile` states; empty if it states none."""
+    return profile.member_of.partition(":")[0]
 
 
 def decode_member_of(text: str) -> tuple[str, Stamp]:

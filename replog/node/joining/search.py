@@ -5,24 +5,26 @@ to the members that it does not know. If the leader has removed this node as dea
 (`replog.node.joining.returning`).
 
 It does either only towards the cluster that its seeds mean. The seeds of a staging copy name other
-copies, while its log still names the real members.
+copies, while its log still names the real members. A copy at its original's address has nothing to
+tell, so a node whose seeds were edited asks them once before it works with any peer.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Final
 
 from replog.node.group import Group
 from replog.node.joining.profile import Profile, View
-from replog.node.joining.returning import ask_to_return, tell_address
+from replog.node.joining.returning import ask_to_return, history_id_of, tell_address
 from replog.node.joining.seeds import Seeds
 from replog.replica.admission.routes import Standing
 from replog.replica.replica import Replica
 from replog.system import random
 from replog.text.loggers import named_logger
+from replog.types import NodeId
 
 logger = named_logger("replog")
 
@@ -44,7 +46,16 @@ async def search_members(group: Group, profile: Callable[[], Profile]) -> None:
         view = await seeds.discover(profile())
         return replace(view, seeds=(*view.seeds, *edited))
 
-    while group.is_running:
+    if routes.stays_apart:
+        copy = None
+        try:
+            if not routes.new_address():  # otherwise no member dials it until the seeds vouch for that
+                members = routes.others()
+                copy = _seeded_copy(await discover(*members.values()), members)
+        finally:
+            routes.seeds_checked(f"{copy.node_id} at {copy.address}" if copy is not None else "")
+
+    while group.is_running and not routes.stays_apart:
         await asyncio.sleep(pause * random.uniform(0.5, 1.5))
         if _may_return(replica):
             pause = min(2 * pause, _PAUSE_SECONDS_MAX)
@@ -90,6 +101,24 @@ def _has_rival(view: View) -> bool:
     seeded = _at_seeds(view)
     nodes = {found.node_id for found in seeded.values()}
     return any(found.node_id in nodes for address, found in view.profiles.items() if address not in seeded)
+
+
+def _seeded_copy(view: View, members: Mapping[NodeId, str]) -> Profile | None:
+    """The copy that a seed leads to, if the seeds mean another cluster than the log does.
+
+    `members` has the addresses of the other members. Seeds that lead nowhere prove nothing, since
+    they may be mistyped. The original must have a leader: a process without one may be the old
+    machine of a member that has moved to the seed's address while this node was down.
+    """
+    seeded = _at_seeds(view)
+    if any(address in seeded or address in view.seeds for address in members.values()):
+        return None
+    leaders = {"", *(found.leader_address for found in seeded.values())}
+    originals = [view.profiles[address] for address in members.values() if address in view.profiles]
+    # The incarnation cannot tell: a copy of the files has a new one, and so has a refused image.
+    serving = {(each.node_id, history_id_of(each)) for each in originals if each.leader_address not in leaders}
+    copies = (found for found in seeded.values() if (found.node_id, history_id_of(found)) in serving)
+    return next((found for found in copies if found.member_of), None)
 
 
 def _names_member(view: View, replica: Replica) -> bool:

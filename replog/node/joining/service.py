@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import partial
 
+from replog.cluster_version import VERSION_14
 from replog.errors import MalformedMessage, MembershipRefused, ReplogError
 from replog.net import streams
 from replog.net.grpc import Answer, UnaryCall
@@ -15,7 +16,7 @@ from replog.node.group import Group
 from replog.node.joining import seeds
 from replog.node.joining.joiner import Joiner
 from replog.node.joining.profile import Profile
-from replog.node.joining.returning import decode_member_of
+from replog.node.joining.returning import decode_member_of, with_history
 from replog.node.services.unary_calls import UnaryCalls
 from replog.raft.rules.membership import AddLearner
 from replog.replica.admission.identity import Identity
@@ -73,7 +74,13 @@ class JoinService:
             refusal = str(error)
         if refusal:
             self._audit.refused(*origin, f"{sender.node_id}: {refusal}")
-        call.reply(pb.JoinReply(sender=self._joiner.profile().encode(), refusal=refusal).SerializeToString())
+        call.reply(pb.JoinReply(sender=self._profile().encode(), refusal=refusal).SerializeToString())
+
+    def _profile(self) -> Profile:
+        """This node's profile for a reply. By its history, a caller can tell a copy of a member."""
+        own, replica = self._joiner.profile(), self._group.started().replica
+        states_history = replica.peers.announcer.required_version() >= VERSION_14
+        return with_history(own, replica.admission.identity) if states_history else own
 
     async def _discover(self, sender: Profile, _audit: Callable[[str], None]) -> None:
         self._joiner.called_by(sender)

@@ -11,7 +11,8 @@ The log decides who is a member. An address in it is only a route, and two sourc
 
 A copy that was made for staging still has the real members in its log, but its seeds name other
 nodes. So a node states a new address only to the peers that its seeds vouch for
-(`replog.node.joining.search`), and no other peer ever dials it.
+(`replog.node.joining.search`), and no other peer ever dials it. A copy at its original's address
+is dialled anyway. So a node whose seeds were edited stays apart until it has asked them.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from enum import Enum
 from typing import Final
 from zlib import crc32
 
+from replog.cluster_version import VERSION_14
 from replog.errors import MembershipRefused, NotLeader, TryLater
 from replog.history import HistoryRecord
 from replog.raft.rules.membership import UpdateMember
@@ -107,6 +109,15 @@ class Routes:
         self._seeds_checksum = crc32(",".join(sorted(self._join)).encode())
         self.confirmed_seeds = record.seeds or 0
         """The checksum of the `join` with which this directory last had a leader."""
+        records_seeds = context.storage.recovered.cluster_version >= VERSION_14
+        has_edited_seeds = records_seeds and bool(self._join) and not self.has_unedited_seeds
+        self.stays_apart = has_edited_seeds and not self._started_empty
+        """This node neither dials nor accepts a peer, because its edited seeds may lead to copies.
+
+        It is set only at the start, and `seeds_checked` ends it unless they do.
+        """
+        self._seeded_copy = ""
+        """The copy that the seeds have led to, with its address."""
         self._node_id = context.node_id
         self._core = context.core
         self._storage = context.storage
@@ -174,6 +185,16 @@ class Routes:
         before, self.confirmed_seeds = self.confirmed_seeds, self._seeds_checksum
         return before != self.confirmed_seeds
 
+    def seeds_checked(self, copy: str) -> None:
+        """End `stays_apart`, unless the seeds have led to `copy`, given as a node and its address.
+
+        That decision lasts until the process ends. Otherwise this node would take its original's
+        seat as soon as the other copies restart.
+        """
+        self.stays_apart, self._seeded_copy = bool(copy), copy
+        if copy:
+            logger.warning("%s: %s", self._node_id, self.problem())
+
     def may_tell(self, address: str) -> bool:
         """Whether the peer at `address` may learn where this node runs, and so follow it there."""
         return self.is_admitted() or not self.new_address() or not self.seeds() or address in self._vouched
@@ -224,6 +245,12 @@ class Routes:
                 f"this node is a copy, because another {node} has run at its member address since its data was copied: "
                 "stop this node, or make it a test cluster with `replog recover DATA_DIR --as-new-cluster`; to let it "
                 f"replace the other, stop that and run {update}"
+            )
+        if self._seeded_copy:
+            return (
+                f"this node seems to be a copy: its seeds lead to no member, but to a copy of {self._seeded_copy}; "
+                f"if it is the real {node}, correct its seeds or stop that copy, and restart this node; otherwise stop "
+                "it, or make it a test cluster with `replog recover DATA_DIR --as-new-cluster`"
             )
         if not self.new_address():
             return ""
@@ -359,6 +386,8 @@ class Routes:
 
     def update(self) -> dict[NodeId, str]:
         """The addresses to dial now. They include removed nodes until those are notified."""
+        if self.stays_apart:
+            return {}
         core = self._core
         if not self._is_catching_up:
             self._drop_superseded()

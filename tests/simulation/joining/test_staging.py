@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from contextlib import suppress
 
 import pytest
 
 from replog import ReplogError
 from replog.raft.rules.membership import AddLearner, UpdateMember
+from replog.rpc import methods
 from replog.storage import hard_state
+from replog.storage.quorum_recovery import record_move
 from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
 from tests.simulation.disks.support import until, virtual
@@ -199,13 +202,170 @@ async def a_copy_has_the_address_of_a_retired_member():
         await until(lambda: cluster.nodes["n1"].status().membership.retired, "n3 is retired")
 
         cluster.options["n3"], cluster.settings["n3"] = {"join": seeds}, {}
-        await cluster.start("n3", *machines)
+        await cluster.start("n3")
+        await asyncio.sleep(0.2)  # it has found no copy at its seeds, and has not yet asked to return
+        await cluster.start(*machines)
         await asyncio.sleep(10)
         assert cluster.nodes["n1"].status().membership.nodes == ("n1", "n2", "n7")
 
 
 def test_a_copy_does_not_return_in_place_of_a_member_that_was_removed_as_dead():
     run(a_copy_has_the_address_of_a_retired_member(), seed=1)
+
+
+async def start_at_the_address_of_n3(cluster, seeds):
+    """Start copies of n1 and n2, and then the disk of n3 at its own address, with `seeds`."""
+    await cluster.stop("n3")
+    await cluster.start(*cluster.copy("n1", "n2", join=["n4:7000", "n5:7000", "n3:7000"]))
+    cluster.options["n3"]["join"], cluster.settings["n3"] = seeds, {}
+    await cluster.start("n3")
+
+
+async def a_copy_has_the_address_of_its_original(seeds=("n4:7000", "n5:7000", "n3:7000")):
+    async with Production() as cluster:
+        await start_at_the_address_of_n3(cluster, seeds)
+        await cluster.nodes["n1"].propose(b"real=1")
+        await asyncio.sleep(9)
+        with suppress(ReplogError):
+            await cluster.nodes["n4"].propose(b"staging=1", timeout=2)
+        await cluster.restart("n3")
+        await asyncio.sleep(3)
+        await cluster.stop("n4", "n5")
+        await asyncio.sleep(3)
+        async with cluster.client(["n3:7000"]) as client:
+            for access in (client, cluster.nodes["n3"]):
+                with suppress(ReplogError):
+                    await access.propose(b"staging=1", timeout=2)
+
+        assert "real" not in cluster.nodes["n3"].state_machine.pairs
+        for name in ("n1", "n2"):
+            assert await cluster.nodes[name].propose(b"k=later", timeout=5) == b"ok"
+            assert "staging" not in cluster.nodes[name].state_machine.pairs
+            assert cluster.nodes[name].status().membership.members == cluster.members
+
+
+@pytest.mark.parametrize("seeds", [("n4:7000", "n5:7000", "n3:7000"), ("n5:7000", "unknown:7000")], ids=str)
+def test_a_copy_at_the_address_of_its_original_takes_no_seat_if_its_seeds_lead_to_copies(seeds):
+    run(a_copy_has_the_address_of_its_original(seeds), seed=1)
+
+
+@pytest.mark.parametrize("remedy", ["correct the seeds", "stop the copies"])
+@virtual
+async def test_a_member_whose_seeds_lead_only_to_copies_names_remedies_that_work(remedy):
+    async with Production() as cluster:
+        await start_at_the_address_of_n3(cluster, ["n4:7000"])
+        await asyncio.sleep(3)
+        assert "its seeds lead to no member, but to a copy of n1 at n4:7000" in cluster.nodes["n3"].not_ready_reason()
+
+        if remedy == "correct the seeds":
+            cluster.options["n3"]["join"] = ["n2:7000"]
+        else:
+            await cluster.stop("n4", "n5")
+        await cluster.restart("n3")
+
+        await cluster.is_unharmed()
+
+
+async def a_member_restarts_with_edited_seeds(seeds):
+    async with Production() as cluster:
+        cluster.network.aliases["second"] = ["n2"]
+        cluster.network.part(["n3"], ["n7"])
+        await start_at_the_address_of_n3(cluster, seeds)
+        await cluster.is_unharmed()
+
+
+@pytest.mark.parametrize(
+    "seeds",
+    [["mistyped:7000"], ["n7:7000"], ["n3:7000"], ["n4:7000", "n2:7000"], ["n4:7000", "second:7000"], ["all:7000"]],
+    ids=["mistyped", "silent", "only itself", "a copy and a member", "a copy and an alias", "every machine"],
+)
+def test_a_member_with_edited_seeds_rejoins_beside_copies(seeds):
+    run(a_member_restarts_with_edited_seeds(seeds), seed=1)
+
+
+@virtual
+async def test_a_member_whose_seed_leads_to_an_unrelated_node_with_a_members_id_rejoins():
+    async with Production() as cluster:
+        cluster.options["n4"], cluster.settings["n4"] = {"node_id": "n1"}, {"initial_members": {"n1": "n4:7000"}}
+        await cluster.start("n4")
+        await cluster.nodes["n4"].propose(b"k=unrelated", timeout=10)
+        cluster.options["n3"]["join"], cluster.settings["n3"] = ["n4:7000"], {}
+        await cluster.restart("n3")
+        await cluster.is_unharmed()
+
+
+@pytest.mark.parametrize(("version", "pattern"), [(13, ""), (14, r"[0-9a-f]{32}:\d+:\d+:\d+")])
+@virtual
+async def test_a_discovery_reply_states_the_history_from_cluster_version_14_on(version, pattern):
+    cluster = Production()
+    for options in cluster.options.values():
+        options["cluster_version_max"] = version
+    async with cluster:
+        caller = cluster.nodes["n2"]._joiner
+        with cluster.machine("n2"):
+            reply, _ = await caller.seeds.call("n1:7000", methods.DISCOVER, caller.profile())
+        assert re.fullmatch(pattern, reply.member_of)
+
+
+@virtual
+async def test_the_refusal_of_a_node_that_stays_apart_is_pinned():
+    async with Production() as cluster:
+        await start_at_the_address_of_n3(cluster, ["n4:7000"])
+        caller, copy = (cluster.nodes[name]._endpoints.identity for name in ("n1", "n3"))
+        assert copy.validate_hello(caller.hello("n3")).SerializeToString() == (
+            b"\n\x04join\x12\x0cedited seeds\x1a/seeds that do not lead to a copy of the cluster"
+        )
+
+
+@virtual
+async def test_below_cluster_version_14_edited_seeds_keep_no_node_from_its_own_address():
+    cluster = Production()
+    for options in cluster.options.values():
+        options["cluster_version_max"] = 13
+    async with cluster:
+        await start_at_the_address_of_n3(cluster, ["n4:7000"])
+        await cluster.is_unharmed()
+
+
+@virtual
+async def test_copies_whose_addresses_were_set_offline_serve_with_their_own_seeds():
+    async with Production() as cluster:
+        machines = cluster.copy(*THREE, join=STAGING)
+        for machine in machines:
+            record_move("data", dict(zip(THREE, STAGING, strict=True)), fs=cluster.disks[machine])
+        await cluster.start(*machines)
+        for machine in machines:
+            assert await cluster.nodes[machine].propose(b"staging=1", timeout=10) == b"ok"
+        await cluster.is_unharmed()
+
+
+@virtual
+async def test_a_whole_cluster_restarts_with_mistyped_seeds():
+    async with Production() as cluster:
+        await cluster.stop()
+        for name in THREE:
+            cluster.options[name]["join"], cluster.settings[name] = ["mistyped:7000"], {}
+        await cluster.start(*THREE)
+        await cluster.is_unharmed()
+
+
+async def a_seed_names_a_moved_member_whose_old_machine_runs():
+    async with Production() as cluster:
+        await cluster.stop("n3", "n1")
+        await cluster.start(*cluster.copy("n1"))
+        await cluster.nodes["n2"].propose(b"k=moved", timeout=30)
+        await asyncio.sleep(3)
+        await cluster.start("n1")
+        await asyncio.sleep(3)
+        cluster.options["n3"], cluster.settings["n3"] = {"join": ["n4:7000"]}, {}
+        await cluster.start("n3")
+        await asyncio.sleep(0.1)
+        await cluster.stop("n1")
+        assert await cluster.nodes["n3"].propose(b"k=later", timeout=30) == b"ok"
+
+
+def test_the_old_machine_of_a_moved_member_does_not_make_the_new_one_a_copy():
+    run(a_seed_names_a_moved_member_whose_old_machine_runs(), seed=1)
 
 
 @virtual
@@ -270,7 +430,7 @@ async def test_a_copy_of_the_only_voter_refers_no_client_to_a_real_learner():
 
 
 ROUTES, ACKNOWLEDGED = "replog.replica.admission.routes", "replog.replica.admission.acknowledged"
-SEARCH = "replog.node.joining.search"
+SEARCH, HANDSHAKE = "replog.node.joining.search", "replog.transport.handshake"
 
 
 @pytest.mark.parametrize(
@@ -281,6 +441,15 @@ SEARCH = "replog.node.joining.search"
         ((ROUTES, "Routes.is_admitted", "self._started_empty", "True"), a_clone_has_the_settings_of_its_original),
         ((SEARCH, "_has_rival", "return any", "return False and any"), a_copy_has_a_former_address_of_its_original),
         ((SEARCH, "_has_rival", "return any", "return False and any"), a_copy_has_the_address_of_a_retired_member),
+        ((ROUTES, "Routes.seeds_checked", "bool(copy)", "False"), a_copy_has_the_address_of_its_original),
+        (
+            (HANDSHAKE, "ReplicaHandshake.validate_hello", "admission.routes.stays_apart", "False"),
+            a_copy_has_the_address_of_its_original,
+        ),
+        (
+            (SEARCH, "_seeded_copy", "each.leader_address not in leaders", "True"),
+            a_seed_names_a_moved_member_whose_old_machine_runs,
+        ),
         ((ACKNOWLEDGED, "Acknowledged.is_outdated", "or lacks_entries", ""), an_outdated_copy_has_the_real_seeds),
         ((ACKNOWLEDGED, "Acknowledged.is_outdated", "lacks_run or", ""), a_copy_lacks_a_restart),
     ],
