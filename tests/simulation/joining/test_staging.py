@@ -95,6 +95,22 @@ async def test_a_majority_that_has_moved_with_all_seeds_brings_the_other_members
         assert await cluster.nodes["n3"].propose(b"k=moved", timeout=30) == b"ok"
 
 
+@virtual
+async def test_copies_of_a_majority_that_is_down_take_no_seat_if_their_seeds_lead_nowhere():
+    async with Production() as cluster:
+        await cluster.stop("n1", "n2")
+        await stays_apart(cluster, cluster.copy("n1", "n2", join=["unknown:7000"]), ["n1", "n2"])
+
+
+@virtual
+async def test_copies_of_a_majority_that_is_down_take_no_seat_if_a_running_members_copy_starts_first():
+    async with Production() as cluster:
+        await cluster.stop("n1", "n2")
+        await cluster.start(*cluster.copy("n3", join=STAGING))
+        await asyncio.sleep(3)
+        await stays_apart(cluster, cluster.copy("n1", "n2", join=STAGING), ["n1", "n2"])
+
+
 async def a_copy_has_a_former_address_of_its_original():
     async with Production() as cluster:
         cluster.network.aliases["former"] = ["n2"]
