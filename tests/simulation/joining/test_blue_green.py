@@ -267,3 +267,20 @@ async def test_there_are_no_standbys_while_a_voter_cannot_hand_over():
         await add(fleet, "n4", cluster_version_max=14)
 
         await fleet.becomes(fleet.names)
+
+
+@virtual
+async def test_a_vote_is_not_handed_to_a_newcomer_that_lacks_a_few_large_entries():
+    async with Fleet() as fleet:
+        leader, follower, _ = await by_role(fleet)
+        for number in range(200):
+            await fleet.nodes[leader].propose(b"large%d=%b" % (number, bytes(20_000)))
+        fleet.network.host("n4")
+        fleet.network.link(leader, "n4").change(bytes_per_second=400_000)
+        await fleet.launch("n4")
+        await until(lambda: fleet.nodes["n4"].status().last_index > 5, "n4 has its first entries", 10)
+        await asyncio.sleep(1)
+
+        await fleet.stop(follower)
+
+        assert (await fleet.membership()).voters == THREE
