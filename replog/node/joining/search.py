@@ -49,8 +49,9 @@ async def search_members(group: Group, profile: Callable[[], Profile]) -> None:
     if routes.stays_apart:
         copy = None
         try:
-            if not routes.new_address():  # otherwise no member dials it until the seeds vouch for that
-                members = routes.others()
+            # At a new address, no member dials it until the seeds vouch for that.
+            members = routes.others()
+            if not routes.new_address() and set(routes.seeds()).isdisjoint(members.values()):
                 copy = _seeded_copy(await discover(*members.values()), members)
         finally:
             routes.seeds_checked(f"{copy.node_id} at {copy.address}" if copy is not None else "")

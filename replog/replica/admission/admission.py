@@ -104,7 +104,7 @@ class Admission:
         self.leaders.now_ticks = self.status.now_ticks = now_ticks
         self.routes.tick(now_ticks)
         self._stored.tick(now_ticks)
-        if cluster_version >= VERSION_14 and core.leader is not None:
+        if cluster_version >= VERSION_14 and core.leader is not None and not self.routes.stays_apart:
             identity.has_notes |= self.routes.confirm_seeds()
         if core.waits_for_initial_members and now_ticks >= self._founding_tick and not identity.knows_cluster:
             core.bootstrap()

@@ -147,7 +147,7 @@ class Routes:
         route = self._routes.get(node)
         if route is not None and (route.on_trial_since is None or self._is_catching_up):
             return route.address
-        if self._is_catching_up and node != self._node_id:
+        if self._is_catching_up and node != self._node_id and not self.stays_apart:
             return None if self._has_leaders_addresses else (self._dialled or {}).get(node)
         return self._recorded(node)
 

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import re
 from contextlib import suppress
+from unittest import mock
 
 import pytest
 
 from replog import ReplogError
 from replog.raft.rules.membership import AddLearner, UpdateMember
+from replog.replica.admission.identity import Identity
 from replog.rpc import methods
 from replog.storage import hard_state
 from replog.storage.quorum_recovery import record_move
@@ -297,6 +299,24 @@ async def a_member_restarts_with_edited_seeds(seeds):
 )
 def test_a_member_with_edited_seeds_rejoins_beside_copies(seeds):
     run(a_member_restarts_with_edited_seeds(seeds), seed=1)
+
+
+@virtual
+async def test_a_seed_that_names_a_silent_member_neither_holds_nor_delays_a_member():
+    async with Production() as cluster:
+        cluster.network.part(["n3"], ["n2"])
+        await start_at_the_address_of_n3(cluster, ["n2:7000", "n4:7000"])
+        await asyncio.sleep(0.1)
+        assert not cluster.nodes["n3"]._group.owner.replica.admission.routes.stays_apart
+
+
+@virtual
+async def test_a_copy_of_a_member_that_was_catching_up_stays_apart_too():
+    async with Production() as cluster:
+        with mock.patch.object(Identity, "lacks_commit", new=True):
+            await start_at_the_address_of_n3(cluster, ["n4:7000"])
+            await asyncio.sleep(1)
+            assert cluster.nodes["n3"]._group.owner.replica.admission.routes.stays_apart
 
 
 @virtual
