@@ -329,5 +329,6 @@ EXEMPT = {
     """,
     "it continues, or begins like, `Admin/BackupBegin`": "Admin/BackupRead Admin/BackupEnd Node.create_backup",
     "it opens a connection": "hello Client/Session replog-client replog-peer",
+    "it only keeps a query from starting, and gets no answer": "withdraws",
 }
 """Why an entry point needs no gate, and the ends of their names."""
