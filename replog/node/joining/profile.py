@@ -39,7 +39,7 @@ class Profile:
     pledged_to: NodeId = ""
     """The node whose proposal binds it, which may be itself; otherwise empty."""
     member_of: str = ""
-    """Its history and its last committed entry. See `replog.node.joining.returning`.
+    """The node's history id and last committed entry (`replog.node.joining.returning`).
 
     A request has it if the node has data and looks for its leader. A reply has it from cluster
     version 14 on.

@@ -26,7 +26,7 @@ _SIZE_MIN: Final = 3
 
 
 class Newcomer:
-    """It concerns only a process that has asked to join, and never a member that restarts."""
+    """Decides when a node that has asked to join is ready. A member that restarts is exempt."""
 
     def __init__(self, context: ReplicaContext, announcer: Announcer, intents: Intents) -> None:
         self.obstacle = ""
