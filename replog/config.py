@@ -441,7 +441,7 @@ class NodeConfig:
     snapshot_bytes_per_second: int = 0
     """Rate limit for sending snapshots, in bytes per second; 0 means unlimited."""
     scrub_interval_seconds: float = 600.0
-    """Pause between background scrubs, which verify the log and snapshots; 0 disables them."""
+    """Pause between background scrubs, which verify the data directory; 0 disables them."""
     scrub_bytes_per_second: int = 8 * MIB
     """Rate limit for the reads of a background scrub, in bytes per second; 0 means unlimited."""
     corrupt_bytes_max: int = 256 * MIB

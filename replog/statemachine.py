@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from enum import Enum
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, Literal, NamedTuple, Protocol, TypeVar
 
 from replog.deprecated import apply_batch as old_apply_batch
 from replog.errors import QueryFailed
-from replog.filesystem import path_text
+from replog.filesystem import OS_FILE_SYSTEM, path_text
 from replog.system.directories import move_contents, remove_numbered
 from replog.system.interrupts import reraise_if_interrupt
 from replog.text.escaping import readable
@@ -29,8 +30,10 @@ __all__ = [
     "CommandError",
     "DiskStateMachine",
     "HasMetrics",
+    "HasStateFiles",
     "LongPolling",
     "SnapshotWriter",
+    "StateFile",
     "StateMachine",
     "UsesWallClock",
     "beyond_loss",
@@ -463,6 +466,74 @@ class DiskStateMachine(StateMachine):
 
     def _replog_remove_discarded(self, directory: str) -> None:
         remove_numbered(f"{directory}.discarded")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StateFile:
+    """A file of a `HasStateFiles` state machine. Its first `size_bytes` never change."""
+
+    name: str
+    """Identifies the contents on every node, in at most 255 bytes. It is never used as a path."""
+    path: str
+    """Where the file is on this node."""
+    size_bytes: int
+    """The file may be longer, since the state machine may append to it."""
+    sha256: bytes
+    """The digest of those bytes. While it is empty, as for old data, snapshots are whole."""
+
+
+class HasStateFiles(ABC):
+    """A mixin for a `DiskStateMachine` that keeps most of its state in immutable files.
+
+    A follower then receives only the files that it lacks, and the disk needs no room for a copy of
+    the state. The scrub verifies the files, and the node repairs a corrupt one from its peers. For
+    that, the same commands must give the same files on every node. To change a file's contents,
+    write a new file with another name and path.
+
+    The node uses these methods from cluster version 14 on. It still calls `snapshot` and `restore`
+    for a copy that must stand alone, such as that of `Node.take_snapshot`.
+    """
+
+    @abstractmethod
+    def state_files(self) -> Sequence[StateFile]:
+        """The files of the last checkpoint that was flushed or opened.
+
+        Store their hashes with that checkpoint. The node calls this often and from any thread, so
+        keep the result in a tuple, and replace it at the end of a flush.
+        """
+
+    @abstractmethod
+    def snapshot_without_files(self) -> SnapshotWriter:
+        """As `snapshot`, but leave out what the files will hold after this checkpoint's flush."""
+
+    @abstractmethod
+    def restore_with_files(self, source: BinaryIO, files: Sequence[StateFile]) -> None:
+        """As `restore`, for the output of `snapshot_without_files` and the files that it goes with.
+
+        They are verified, and in the order of `state_files`. Move each from its `path` into your
+        directory with `shutil.move`. You may delete your previous files first.
+        """
+
+    def corrupt_files(self) -> Iterable[StateFile]:
+        """The files in which a read has met corruption since the last call. None by default.
+
+        The node polls this on every tick, and repairs them. Meanwhile, let a query that needs such
+        a file raise `RepairPending`, so that the client tries again.
+        """
+        return ()
+
+    def read_state_file(self, name: str, offset: int, size_bytes: int) -> bytes:
+        """Read a part of the file that some node lists as `name`. Return less if it is not here.
+
+        The default reads this node's file of that name. Override it if a node can produce files
+        that it does not list. It runs in a worker thread, beside any other method, and need not
+        verify what it returns.
+        """
+        for file in self.state_files():
+            if file.name == name:
+                with closing(OS_FILE_SYSTEM.open(file.path)) as opened:
+                    return opened.pread(max(0, min(size_bytes, file.size_bytes - offset)), offset)
+        return b""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

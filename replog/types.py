@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from enum import Enum, IntEnum
 from typing import BinaryIO, ClassVar, Final, Literal, NamedTuple, Protocol
 
@@ -249,6 +249,30 @@ class SnapshotMeta:
     def is_checkpoint(self) -> bool:
         """Whether it has no body, because the files of a `DiskStateMachine` hold the state."""
         return self.size_bytes == 0 and self.cluster_version >= VERSION_4
+
+    @property
+    def needs_files(self) -> bool:
+        """Whether its body only lists the files of a `HasStateFiles` state machine."""
+        return False
+
+
+class FileSnapshotMeta(SnapshotMeta):
+    """The metadata of a snapshot that `needs_files`. Internal.
+
+    It is a class and not a field, since backups store the fields, and never have such a snapshot.
+    """
+
+    __slots__ = ()
+
+    @property
+    def needs_files(self) -> bool:
+        return True
+
+
+def with_needs_files(meta: SnapshotMeta, needs_files: bool) -> SnapshotMeta:
+    """`meta` for a body that only lists its files, or for one that stands alone. Internal."""
+    values = {each.name: getattr(meta, each.name) for each in fields(meta)}
+    return (FileSnapshotMeta if needs_files else SnapshotMeta)(**values)
 
 
 class SnapshotWriter(Protocol):

@@ -62,7 +62,7 @@ TASKS: Final = {
     "Connect to a cluster": "ReplogClient",
     "Replicate objects": "Replicated command query named Change register_type renamed_from removed migration",
     "Write a state machine": "StateMachine Entry CommandError BytesSnapshot SnapshotWriter DiskStateMachine Checkpoint",
-    "Extend a state machine": "LongPolling UsesWallClock HasMetrics",
+    "Extend a state machine": "LongPolling UsesWallClock HasMetrics HasStateFiles StateFile",
     "Change the members": "Membership Member AddLearner AddVoter RemoveNode UpdateMember",
     "Inspect a node": "NodeStatus Role EntryId EntryKind SnapshotMeta",
 }

@@ -56,6 +56,13 @@ class Unavailable(TryLater):
     """
 
 
+class RepairPending(Unavailable):
+    """A query needs a file that is corrupt on this node, and is not repaired yet.
+
+    A `HasStateFiles` state machine raises it. Clients get it as `Unavailable`, and retry.
+    """
+
+
 class ClientClosed(Unavailable):
     """The client is closed, so the request was not sent. Create a new client."""
 

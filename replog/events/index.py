@@ -91,6 +91,22 @@ class Index:
             "SELECT name, version FROM streams WHERE name >= ? ORDER BY name LIMIT ?", first, _ROWS_AT_ONCE
         )
 
+    def expired_streams(self, position: int) -> Iterator[tuple[str, int]]:
+        """The names without a record from `position` on, in order, with their versions."""
+        sql = """SELECT name, version FROM streams
+            WHERE name NOT IN (SELECT stream FROM runs WHERE last_position >= ?) ORDER BY name"""
+        with translated(self.path):
+            cursor = self._db.execute(sql, [position])
+            while rows := cursor.fetchmany(_ROWS_AT_ONCE):
+                yield from rows
+
+    def used_bytes(self) -> int:
+        """The size of the database without its free pages."""
+        pages, free, page_bytes = (
+            self._rows(f"PRAGMA {name}")[0][0] for name in ("page_count", "freelist_count", "page_size")
+        )
+        return int((pages - free) * page_bytes)
+
     def blocks(self, position: int) -> list[Block]:
         """Some blocks from `position` on, in order."""
         sql = "SELECT * FROM blocks WHERE position >= ? ORDER BY position LIMIT ?"

@@ -9,13 +9,14 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Final
 
 from msgspec.msgpack import Decoder
 from msgspec.structs import replace
 
-from replog.errors import ConfigError, PositionUnknown
+from replog.errors import ConfigError, PositionUnknown, RepairPending
 from replog.events.protocol import NUMBER_MAX, Anchor, Read, pack
 from replog.events.requests import PAUSE_SECONDS_MIN, Access, answer_of, check_name, check_optional, through_outages
 from replog.events.values import UNIX_EPOCH, Record, stream_tag
@@ -23,6 +24,8 @@ from replog.types import Consistency
 from replog.validation.arguments import WrongArgument, check_seconds, check_type
 
 _PAGE: Final = Decoder(tuple[list[Record], int, int])
+_REPAIR_ATTEMPTS: Final = 100
+_REPAIR_PAUSE_SECONDS: Final = 0.1
 _CURSOR: Final = re.compile(r"([0-9]{1,18})-([0-9]{1,18})-([0-9a-f]{8})([0-9a-f]{8})")
 
 
@@ -83,16 +86,24 @@ class Reader:
         if not read.limit:
             return []
         try:
-            records, following, last = await answer_of(self._access.query(pack(read), self._consistency), _PAGE)
+            records, following, last = await answer_of(self._query(self._consistency), _PAGE)
         except PositionUnknown:
             if self._consistency != "stale":
                 raise
-            records, following, last = await answer_of(self._access.query(pack(read)), _PAGE)  # the node may be behind
+            records, following, last = await answer_of(self._query("linearizable"), _PAGE)  # the node may be behind
         left = read.limit - len(records)
         if not self._has_begun:  # without this bound, a busy log would never end
             self._has_begun, left = True, min(left, (following - last if read.backwards else last - following) + 1)
         self._move(records, following, max(0, left) if records else 0)
         return list(records)
+
+    async def _query(self, consistency: Consistency) -> bytes:
+        """A client retries by itself, but an embedded node raises while it repairs a file."""
+        for _ in range(_REPAIR_ATTEMPTS):
+            with suppress(RepairPending):
+                return await self._access.query(pack(self._read), consistency)
+            await asyncio.sleep(_REPAIR_PAUSE_SECONDS)
+        return await self._access.query(pack(self._read), consistency)
 
     def _move(self, records: list[Record], following: int, limit: int) -> None:
         anchor = Anchor(records[-1].position, records[-1].history) if records else self._read.anchor

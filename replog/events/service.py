@@ -20,16 +20,18 @@ from replog.events import protocol, snapshot
 from replog.events.head import BLOCK_BYTES, BLOCK_MS, Block, ConsumerState, Epoch, Head
 from replog.events.pages import Pager
 from replog.events.protocol import COMMANDS, QUERIES, Refusal, encode, unpack
-from replog.events.segments import FRAME_BYTES
+from replog.events.segments import FRAME_BYTES, Place
 from replog.events.store import Store
 from replog.events.values import ConsumerInfo, LogInfo
 from replog.statemachine import (
     Checkpoint,
     DiskStateMachine,
     HasMetrics,
+    HasStateFiles,
     LongPolling,
     MachineKind,
     SnapshotWriter,
+    StateFile,
     UsesWallClock,
 )
 from replog.types import CommandError, Entry, EntryKind
@@ -37,12 +39,12 @@ from replog.types import CommandError, Entry, EntryKind
 _VERSIONS_CACHED_MAX: Final = 131_072
 _STREAMS_PER_PAGE: Final = 1000
 _VERSION_14: Final = 14
-"""The cluster version that has changed what a recovery and a reset do to a consumer."""
+"""The cluster version that has added the files' hashes, and changed recoveries and resets."""
 _NOBODY: Final = protocol.NUMBER_MAX
 """A holder's number that no client draws."""
 
 
-class EventLogService(DiskStateMachine, LongPolling, UsesWallClock, HasMetrics):
+class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallClock, HasMetrics):
     """The state machine that hosts the event log. Pass an instance to a node.
 
     It has no options: retention is replicated state, which `EventLog.set_retention` changes.
@@ -67,6 +69,8 @@ class EventLogService(DiskStateMachine, LongPolling, UsesWallClock, HasMetrics):
     def set_cluster_version(self, version: int) -> None:
         """Select the rules for the following entries."""
         self._cluster_version = version
+        if self._opened is not None:
+            self._opened.keeps_hashes = version >= _VERSION_14
 
     def apply(self, entry: Entry) -> bytes:
         """Apply a command of `replog.events.protocol`."""
@@ -402,6 +406,7 @@ class EventLogService(DiskStateMachine, LongPolling, UsesWallClock, HasMetrics):
     def open(self, directory: str) -> bytes | None:
         """Load the last checkpoint. This reads no records."""
         self._opened = Store(directory)
+        self._opened.keeps_hashes = self._cluster_version >= _VERSION_14
         record, head = self._store.open() or (None, Head())
         self._adopt(head)
         return record
@@ -412,27 +417,50 @@ class EventLogService(DiskStateMachine, LongPolling, UsesWallClock, HasMetrics):
         self._reset_versions()
 
     def needs_checkpoint(self) -> bool:
-        """Whether the buffer is full, or retention has emptied a file."""
+        """Whether the buffer is full, retention has emptied a file, or a file lacks its hash."""
         if self._failure is not None:
             raise self._failure
-        self._store.drop_flushed_buffers()
-        return self._store.is_buffer_full or self._store.has_files_to_remove(self._head.oldest.position)
+        store = self._store
+        store.drop_flushed_buffers()
+        return store.is_buffer_full or store.has_files_to_hash or store.has_files_to_remove(self._head.oldest.position)
 
     def checkpoint(self, checkpoint: Checkpoint) -> Callable[[], None]:
         """Freeze the buffer and the head, and return the function that stores them."""
         return self._store.checkpoint(self._head, checkpoint.encode)
 
     def checkpoint_space_needed(self) -> int:
-        """The buffers with their index, and a snapshot, which has the records and their blocks."""
-        return 2 * self._store.buffered_bytes + self._head.size_bytes * 9 // 8
+        """The buffers with their index, a snapshot of the records, and the index of a repair."""
+        store, size_bytes = self._store, self._head.size_bytes
+        index_bytes = min(store.index_bytes * 3 // 2, size_bytes)
+        return 2 * store.buffered_bytes + size_bytes + max(size_bytes // 8, index_bytes)
 
     def snapshot(self) -> SnapshotWriter:
-        """A view of all retained records, for a new member or a backup."""
+        """A view of all retained records, which stands alone."""
         return snapshot.Snapshot(self._head, self._store)
 
     def restore(self, source: BinaryIO) -> None:
         """Replace the files with the contents of a snapshot."""
         self._adopt(snapshot.restore(source, self._store))
+
+    def state_files(self) -> Sequence[StateFile]:
+        """The segments. A name is the position and the offset of the first record."""
+        return self._store.files
+
+    def snapshot_without_files(self) -> SnapshotWriter:
+        """The head, and the part of the index that does not follow from the records."""
+        return snapshot.Snapshot(self._head, self._store, has_records=False)
+
+    def restore_with_files(self, source: BinaryIO, files: Sequence[StateFile]) -> None:
+        """Take the segments as they are, and build their index."""
+        self._adopt(snapshot.restore(source, self._store, files))
+
+    def corrupt_files(self) -> Sequence[StateFile]:
+        """The segments that a read or the start has found corrupt."""
+        return self._store.take_corrupt_files()
+
+    def read_state_file(self, name: str, offset: int, size_bytes: int) -> bytes:
+        """Produce the segment from this node's records, even if its own files begin elsewhere."""
+        return self._store.view.segments.read_file(Place.of(name), offset, size_bytes)
 
     def close(self) -> None:
         """Release the files, without a flush."""

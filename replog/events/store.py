@@ -14,14 +14,16 @@ from __future__ import annotations
 import re
 import shutil
 import weakref
+from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from dataclasses import replace
-from typing import Final
+from typing import Final, NamedTuple
 from zlib import crc32
 
 from msgspec.msgpack import decode
 
-from replog.errors import StateCorrupt
+from replog.errors import RepairPending, StateCorrupt
 from replog.events.failures import translated
 from replog.events.head import Block, Head
 from replog.events.index import Index
@@ -30,12 +32,22 @@ from replog.events.segments import Place, Segments
 from replog.events.view import Buffer, View
 from replog.filesystem import OS_FILE_SYSTEM as FILES
 from replog.filesystem import join, list_if_present
+from replog.statemachine import StateFile
 
 BUFFER_BYTES = 16 << 20
 """A buffer that takes this much memory asks for a checkpoint."""
 _RECORD_OVERHEAD_BYTES: Final = 100
 _STREAM_OVERHEAD_BYTES: Final = 200
+_REPORTS_MAX: Final = 1024
 _GENERATION: Final = re.compile(r"events-([0-9]+)")
+
+
+class _StoredPlace(NamedTuple):
+    """The start of a file, or the end of the last one. A missing hash is not stored."""
+
+    position: int
+    offset: int
+    sha256: bytes = b""
 
 
 class FrozenView:
@@ -58,6 +70,15 @@ class Store:
         self._generation = max(self._generations(), default=0)
         self._connections: list[Index] = []
         self._frozen_views = weakref.WeakSet[FrozenView]()
+        self.keeps_hashes = False
+        """From cluster version 14 on, the checkpoint has the hash of each file."""
+        self.files: tuple[StateFile, ...] = ()
+        self.index_bytes = 0
+        self._has_unhashed = False
+        """Some file lacks its hash, and is not known to be corrupt."""
+        self._unhashable: set[Place] = set()
+        self._corrupt: deque[StateFile] = deque(maxlen=_REPORTS_MAX)
+        self._is_repaired_by_node = False
 
     # -- opening and closing --
 
@@ -69,9 +90,14 @@ class Store:
                 self.clear(Place(1, 0))
                 return None
             record, head, places = stored
-            *starts, end = decode(places, type=list[Place])
-            segments = Segments(self._path("records"), tuple(starts), end)
-            segments.recover()
+            *starts, end = decode(places, type=list[_StoredPlace])
+            segments = Segments(
+                self._path("records"),
+                tuple(Place(*each[:2]) for each in starts),
+                Place(*end[:2]),
+                tuple(each.sha256 for each in starts),
+            )
+            self._corrupt += segments.recover()
             self._begin(segments)
             self._remove_older_generations()
         return record, decode(head, type=Head)
@@ -99,12 +125,31 @@ class Store:
             if not self._views_in_use():
                 self._remove_older_generations()
 
+    def adopt(self, files: Sequence[StateFile], end: Place) -> None:
+        """After `clear`, take these files. The caller indexes them with `add` and `load`."""
+        starts = tuple(Place.of(each.name) for each in files)
+        segments = Segments(self._path("records"), starts, end, tuple(each.sha256 for each in files))
+        if [each.size_bytes for each in segments.files()] != [each.size_bytes for each in files]:
+            raise ValueError(f"the snapshot's files do not end at position {end.position - 1}")
+        with translated(self._directory, writes=True):
+            for start, file in zip(starts, files, strict=True):
+                shutil.move(file.path, segments.path(start), _copy_durably)
+            FILES.sync_dir(segments.directory)
+        self._publish(segments)
+
+    def _publish(self, segments: Segments) -> None:
+        self.view.segments, self.files = segments, segments.files()
+        self.index_bytes = self._writer.used_bytes()
+        self._has_unhashed = bool(set(self._unhashed(segments).values()) - self._unhashable)
+
     def _begin(self, segments: Segments) -> None:
         self.close()
         self._writer = self._connect()
         self._writer.prepare_to_write()
         self._buffer = Buffer(segments.end.position)
-        self.view = View(self._connect(), segments, [self._buffer])
+        self.view = View(self._connect(), segments, [self._buffer], self._on_corrupt)
+        self._unhashable = set()
+        self._publish(segments)
 
     def _connect(self) -> Index:
         self._connections.append(Index(self._path("index.sqlite3")))
@@ -125,6 +170,36 @@ class Store:
         for generation in self._generations():
             if generation < self._generation:
                 shutil.rmtree(join(self._directory, f"events-{generation}"), ignore_errors=True)
+
+    # -- corruption --
+
+    def take_corrupt_files(self) -> list[StateFile]:
+        """The first call shows that the node repairs files, so that it need not stop for them."""
+        self._is_repaired_by_node = True
+        return [self._corrupt.popleft() for _ in range(len(self._corrupt))]
+
+    def _on_corrupt(self, file: StateFile) -> None:
+        if self._is_repaired_by_node:
+            self._corrupt.append(file)
+            raise RepairPending(f"{file.path} is corrupt, and is not repaired yet; try again, or use another node")
+
+    @staticmethod
+    def _unhashed(segments: Segments) -> dict[int, Place]:
+        return {number: segments.starts[number] for number, each in enumerate(segments.hashes) if not each}
+
+    @property
+    def has_files_to_hash(self) -> bool:
+        return self.keeps_hashes and self._has_unhashed
+
+    def _with_another_hash(self, segments: Segments) -> Segments:
+        """Hash one file of an earlier release. One that was corrupt is tried last, and again."""
+        unhashed = sorted(self._unhashed(segments).items(), key=lambda each: each[1] in self._unhashable)
+        for number, start in unhashed:
+            if (hashed := segments.with_hash(number)) is not None:
+                return hashed
+            self._unhashable.add(start)
+            self._corrupt.append(segments.file(number))
+        return segments
 
     # -- appending --
 
@@ -200,17 +275,23 @@ class Store:
         segments = self.view.segments
         with translated(segments.directory, writes=True):
             for buffer in buffers:
-                segments = segments.append(buffer.entries)
-        segments = segments.without_before(first_needed)
+                if buffer.end > segments.end.position:  # otherwise its records are from adopted files
+                    segments = segments.append(buffer.entries, keeps_hashes=self.keeps_hashes)
+            segments = segments.without_before(first_needed)
+            if self.keeps_hashes and checkpoint is not None:
+                segments = self._with_another_hash(segments)
         with self._writer.transaction():
             for buffer in buffers:
                 self._writer.add_blocks(buffer.blocks)
                 self._writer.add_runs(buffer.versions, buffer.positions)
             self._writer.remove_before(first_needed)
             if checkpoint is not None:
-                row = (*checkpoint, encode([*segments.starts, segments.end]))
+                starts = [
+                    (*at, each) if each else at for at, each in zip(segments.starts, segments.hashes, strict=True)
+                ]
+                row = (*checkpoint, encode([*starts, segments.end]))
                 self._writer.set_checkpoint(*row, crc32(encode(row)))
-        self.view.segments = segments
+        self._publish(segments)
         for buffer in buffers:
             buffer.is_flushed = True
 
@@ -231,3 +312,10 @@ class Store:
             self._writer.add_blocks(blocks)
             self._writer.add_streams([(name, version, None) for name, version in streams])
         self._write(self._freeze_buffers(), 0, None)
+
+
+def _copy_durably(source: str, target: str) -> None:
+    """For `shutil.move`, if the state machine's directory is a filesystem of its own."""
+    shutil.copyfile(source, target)
+    with closing(FILES.open(target, writable=True)) as file:
+        file.sync()

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import errno
 import heapq
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, groupby
 from operator import attrgetter, itemgetter
@@ -14,6 +15,7 @@ from replog.events.failures import translated
 from replog.events.head import Block
 from replog.events.index import BlockField, Index
 from replog.events.segments import Segments
+from replog.statemachine import StateFile
 
 
 @dataclass(slots=True)
@@ -48,14 +50,22 @@ class View:
     index: Index
     segments: Segments
     buffers: list[Buffer]
+    on_corrupt: Callable[[StateFile], None]
+    """Called before a read of that file raises `StateCorrupt`. It may raise another error."""
 
     def entries(self, position: int, count: int, bytes_wanted: int) -> list[bytes]:
         """From 1 to `count` encoded records, from `position` on. The size is only a hint."""
         for buffer in reversed(self.buffers):
             if position >= buffer.first:
                 return buffer.entries[position - buffer.first : position - buffer.first + count]
-        with translated(self.segments.directory):
-            return self.segments.read(self.block_of(position), position, bytes_wanted)[:count]
+        segments, block = self.segments, self.block_of(position)
+        with translated(segments.directory):
+            try:
+                return segments.read(block, position, bytes_wanted)[:count]
+            except (StateCorrupt, OSError) as error:
+                if not isinstance(error, OSError) or error.errno in (errno.ENOENT, errno.EIO):
+                    self.on_corrupt(segments.file(segments.count_before(position)))
+                raise
 
     # -- blocks --
 
@@ -100,8 +110,15 @@ class View:
                 yield from rows
                 name = rows[-1][0] + "\0"
 
+        return self._with_buffered(stored(first), first)
+
+    def expired_streams(self, position: int) -> Iterator[tuple[str, int]]:
+        """As `streams`, but it may leave out those that have a record from `position` on."""
+        return self._with_buffered(self.index.expired_streams(position), "") if position > 1 else iter(())
+
+    def _with_buffered(self, stored: Iterable[tuple[str, int]], first: str) -> Iterator[tuple[str, int]]:
         newer = {name: version for each in self.buffers for name, version in each.versions.items() if name >= first}
-        merged = heapq.merge(stored(first), ((name, newer[name]) for name in sorted(newer)))
+        merged = heapq.merge(stored, ((name, newer[name]) for name in sorted(newer)))
         return (max(pairs) for _, pairs in groupby(merged, key=itemgetter(0)))
 
     def positions(self, stream: str, version: int, position: int) -> Iterator[tuple[int, int]]:

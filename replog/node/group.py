@@ -447,8 +447,13 @@ class Group:
         """As `in_turn`, and wait until the entry that it appends is applied."""
         return await within(timeout, self._request(lambda inputs, waiter: inputs.changes.append((append, waiter))))
 
-    async def take_snapshot(self) -> SnapshotMeta | None:
-        return await self._request(lambda inputs, waiter: inputs.snapshot_requests.append(waiter))
+    async def take_snapshot(self, *, may_list_files: bool = False) -> SnapshotMeta | None:
+        def add(inputs: Inputs, waiter: asyncio.Future[SnapshotMeta | None]) -> None:
+            inputs.snapshot_requests.append(waiter)
+            if may_list_files:
+                self.started().replica.state.snapshots.accept_files.add(waiter)
+
+        return await self._request(add)
 
     async def _request(self, add: Callable[[Inputs, asyncio.Future[_T]], None]) -> _T:
         inbox = self.writable().inbox

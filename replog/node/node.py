@@ -577,7 +577,7 @@ class Node(ObjectAccess):
         return await within(timeout, self._group.take_snapshot(), reads=True)
 
     async def scrub(self, *, timeout: float | None = None) -> ScrubReport:
-        """Verify this node's log, snapshots and hard state on the disk, and repair corruption.
+        """Verify this node's log, snapshots, hard state and state files, and repair corruption.
 
         Unlike the background scrub, it is not throttled. It waits up to three election timeouts for
         the repairs. The report has `verified_bytes`, the `repairs`, and `is_healthy`, which is

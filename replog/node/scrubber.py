@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import Executor
 from contextlib import suppress
+from itertools import chain
 from typing import Final
 
 from replog.errors import NodeStopped, StorageFailed
@@ -50,16 +51,20 @@ class Scrubber:
         except OSError as error:
             raise StorageFailed(f"{self._config.directory}: scrubbing: {error}") from error
         ends = loop.time() + _REPAIR_TIMEOUTS * cluster.election_timeout_ticks_max * cluster.tick_ms / 1000
-        while self._repair.is_active and loop.time() < ends and not self._owner.has_ended:  # noqa: ASYNC110
+        while self._is_repairing and loop.time() < ends and not self._owner.has_ended:  # noqa: ASYNC110
             await asyncio.sleep(cluster.tick_ms / 1000)
         count = (journal.counts - before).total()
         repairs = tuple(journal.recent)[-count:] if count else ()
         return ScrubReport(
             verified_bytes=verified_bytes,
             repairs=repairs,
-            is_healthy=not self._repair.is_active,
-            problem=self._repair.problem,
+            is_healthy=not self._is_repairing,
+            problem=self._repair.any_problem,
         )
+
+    @property
+    def _is_repairing(self) -> bool:
+        return self._repair.is_active or self._repair.is_repairing_files
 
     def _check_snapshots(self) -> None:
         """A transfer has failed in a way that a corrupt file would explain."""
@@ -84,6 +89,8 @@ class Scrubber:
         if self._repair.repairer is None:
             return 0
         steps, total_bytes, is_over = self._repair.repairer.scrub(snapshots_only=snapshots_only), 0, False
+        if self._repair.files is not None:  # a snapshot may only list them
+            steps = chain(steps, self._repair.files.scrub())
         while not is_over:
             if self._owner.has_ended:
                 raise NodeStopped("the node has stopped")

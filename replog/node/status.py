@@ -288,7 +288,7 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
         disk_low=replica.space.reason() if owner.disk.full is None else f"{owner.disk.full}; add disk space",
         alarms=replica.application.hooks._replog_alarms(),
         repairs=(*repairs, *replica.repairs.recent, *(kept.notes() if (kept := replica.receiver.kept) else ())),
-        corruption=replica.corruption.problem,
+        corruption=replica.corruption.any_problem,
         repair_counts=dict(Counter(repair.kind for repair in repairs) + replica.repairs.counts),
         application_failures=tuple(
             HookFailures(hook=hook, count=count, last=last)

@@ -3,7 +3,8 @@
 Only compaction frees space, and it first needs space for a snapshot. That is usually no larger than
 the previous snapshot plus the log since. So a node keeps that much free, a few segments, and its
 reserve (`replog.storage.space`). A state machine with its own files says how much they need
-(`DiskStateMachine.checkpoint_space_needed`). What is free beyond that is the node's *surplus*:
+(`DiskStateMachine.checkpoint_space_needed`), of which a `HasStateFiles` is spared the copy of its
+files. What is free beyond that is the node's *surplus*:
 
 ==================================  ============================================================
 space                               the node
@@ -89,6 +90,9 @@ class SpaceGuard:
         """What the log may still grow before only a quarter of the reserve is left."""
         self._files_bytes = 0
         """What the state machine needs for its own files."""
+        self._spared_bytes = 0
+        """What it would need in addition for a snapshot that contains them."""
+        state.snapshots.has_room_for_copy = self._has_room_for_copy
         self._shed_refused = 0
         """`refused` when the state machine last had nothing to shed."""
         self._collected_index: Index = 0
@@ -127,10 +131,14 @@ class SpaceGuard:
             f"{self.measured.free_bytes:,} that are free{kept}; add disk space, or delete data"
         )
 
+    def _has_room_for_copy(self) -> bool:
+        return not self._spared_bytes or self._spared_bytes <= self._surplus_bytes - self._unit_bytes
+
     def can_spare(self, size_bytes: int) -> bool:
         """Whether a file of about this size would leave at least half of the surplus."""
         own_bytes = self.measured.snapshot_bytes if self.measured is not None else 0
-        return 2 * max(size_bytes, own_bytes, self._files_bytes // 2) <= self._surplus_bytes
+        whole_bytes = max(self._files_bytes // 2, self._spared_bytes)
+        return 2 * max(size_bytes, own_bytes, whole_bytes) <= self._surplus_bytes
 
     # -- the leader -------------------------------------------------------------------------------
 
@@ -327,7 +335,9 @@ class SpaceGuard:
 
     def _measure(self) -> None:
         if self._reserves_for_state and self._snapshots.has_state:
-            self._files_bytes = self._application.checkpoint_space_needed()
+            needed_bytes = self._application.checkpoint_space_needed()
+            self._spared_bytes = min(needed_bytes, self._application.spared_bytes)
+            self._files_bytes = needed_bytes - self._spared_bytes
         space = self.measured = self._directory.measure() if self._directory is not None else None
         if space is None:
             self._surplus_bytes = self._headroom_bytes = math.inf

@@ -15,7 +15,8 @@ unusable                                                votes and stores the log
 ======================================================  ============================================
 
 Files are unusable if they are missing, corrupt, behind the compacted log or from another history,
-or if the state machine is no longer a `DiskStateMachine`.
+or if the state machine is no longer a `DiskStateMachine`. A snapshot that only lists its files
+counts as a full one if those are all on this node, and otherwise as a checkpoint.
 """
 
 from __future__ import annotations
@@ -25,8 +26,10 @@ from contextlib import suppress
 from replog.errors import CommittedEntriesLost, SnapshotCorrupt, StateCorrupt, StateMachineFailed, StorageFailed
 from replog.replica.application import Application
 from replog.replica.application.checkpoint_record import StoredCheckpoint
+from replog.replica.application.file_list import read_file_list
 from replog.replica.apply import Applier, Audit
 from replog.replica.log.entries import EntrySource
+from replog.replica.sessions.format import read_table
 from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import Recovered, Storage
 from replog.storage.state_directory import StateDirectory
@@ -48,8 +51,9 @@ def load_disk_state(storage: Storage, application: Application) -> None:
     found = storage.recovered
     newest = found.snapshot
     files, stored, problem = _open(storage, application)
-    has_checkpoint = newest is not None and newest.is_checkpoint
-    if stored is not None and (newest is None or has_checkpoint or stored.last_index >= newest.index):
+    is_current = stored is not None and (newest is None or stored.last_index >= newest.index)
+    has_checkpoint = newest is not None and not (is_current or _is_restorable(storage, application, newest, problem))
+    if stored is not None and (is_current or has_checkpoint):
         problem = _mismatch(found, stored, files)
         if not problem:
             application.resume(stored)
@@ -62,7 +66,7 @@ def load_disk_state(storage: Storage, application: Application) -> None:
         cause = (
             f"{files.path} holds no state" if files else "the last run kept its state on disk, but this one does not"
         )
-    base = _local_base(storage)
+    base = _local_base(storage, application, problem)
     can_rebuild = base is not None or found.first_index == 1
     if not can_rebuild and _is_alone(found):
         raise CommittedEntriesLost(_without_peers(cause, found, files))
@@ -102,6 +106,7 @@ def _open(storage: Storage, application: Application) -> tuple[StateDirectory | 
         )
     files = directory.state_directory
     files.create()
+    application.locate_files(files.path)
     if files.is_invalid:
         return files, None, f"{files.path} was found corrupt, or is from before a restore"
     try:
@@ -150,14 +155,28 @@ def _is_alone(found: Recovered) -> bool:
     return found.snapshot is not None and len(found.snapshot.membership.nodes) == 1
 
 
-def _local_base(storage: Storage) -> SnapshotMeta | None:
+def _is_restorable(storage: Storage, application: Application, meta: SnapshotMeta, problem: str) -> bool:
+    """Whether this node has the state of `meta`. Any files that it lists are then in the pool."""
+    if not meta.needs_files or (files := application.files) is None:
+        return not (meta.is_checkpoint or meta.needs_files)
+    try:
+        with storage.open_snapshot(meta) as body:
+            read_table(body)
+            listing = read_file_list(body)
+    except (SnapshotCorrupt, StorageFailed):
+        return False
+    return listing is not None and not files.missing(listing.files, files.pool.state_paths() if problem else None)
+
+
+def _local_base(storage: Storage, application: Application, problem: str) -> SnapshotMeta | None:
     """The newest intact full snapshot that the log continues."""
     found = storage.recovered
-    if found.snapshot is None or not found.snapshot.is_checkpoint:
+    if found.snapshot is None or _is_restorable(storage, application, found.snapshot, problem):
         return found.snapshot
     directory = data_directory_of(storage)
     for meta in reversed(directory.snapshots() if directory else ()):
-        if not meta.is_checkpoint and meta.index + 1 >= found.first_index:
+        is_continued = meta != found.snapshot and meta.index + 1 >= found.first_index
+        if is_continued and _is_restorable(storage, application, meta, problem):
             try:
                 storage.open_snapshot(meta).close()
             except (SnapshotCorrupt, StorageFailed):

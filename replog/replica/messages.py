@@ -42,6 +42,31 @@ class SnapshotChunkReply(PeerMessage, frozen=True, kw_only=True):
     """The reason if the receiver rejects the snapshot, which aborts the transfer."""
 
 
+class FileRequest(PeerMessage, frozen=True, kw_only=True):
+    """Asks any member for a range of a `StateFile`. Sent only at cluster version 14."""
+
+    context: int
+    """Echoed in the replies."""
+    name: str
+    sha256: bytes
+    offset: int
+    size_bytes: int
+    may_compress: bool
+
+
+class FileReply(PeerMessage, frozen=True, kw_only=True):
+    """A piece of the requested range, which the sender has not verified."""
+
+    context: int
+    offset: int
+    data: bytes
+    """Empty if the sender does not have that part of the file."""
+    is_last: bool
+    """No further reply follows. The range may be incomplete, and the rest must be requested."""
+    compressed: bytes = b""
+    """As in `SnapshotChunk`."""
+
+
 class SnapshotRequest(PeerMessage, frozen=True, kw_only=True):
     """A node with a diverged state requests a snapshot.
 
@@ -253,7 +278,9 @@ class Pulse(Struct, frozen=True, kw_only=True):
 
 
 ReplicaMessage = (
-    LeadershipRequest
+    FileReply
+    | FileRequest
+    | LeadershipRequest
     | RepairReply
     | RepairRequest
     | LowSpace

@@ -54,6 +54,8 @@ from replog.replica.messages import (
     REPLICA_MESSAGES,
     AuditReport,
     ClaimMessage,
+    FileReply,
+    FileRequest,
     LeadershipRequest,
     LowSpace,
     MemberIntent,
@@ -316,6 +318,9 @@ class Replica:
                 yield from self.state.snapshots.on_request(message)
             case RepairRequest() | RepairReply():
                 self.corruption.receive(message)
+            case FileRequest() | FileReply():
+                if self.corruption.files is not None:
+                    yield from self.corruption.files.receive(message)
             case LeadershipRequest():
                 self._preferred_leader.receive(message)
             case MemberIntent() | StandbyAccepted():
@@ -335,6 +340,8 @@ class Replica:
         for peer in inputs.peers_lost:
             self.core.peer_lost(peer)
             self.state.snapshots.streams.peer_lost(peer)
+            if self.corruption.files is not None:
+                self.corruption.files.fetcher.peer_lost(peer)
         for peer in inputs.peers_down:
             self.core.peer_down(peer)
         for meta, failure in inputs.snapshots_done:
@@ -358,6 +365,8 @@ class Replica:
         yield from self.peers.tick(inputs.now_ticks)
         yield from state.tick(inputs.now_ticks)
         self.corruption.tick()
+        if self.corruption.files is not None:
+            yield from self.corruption.files.tick(inputs)
         yield from self._agenda.on_tick.run(inputs)
         core.fresh_tick(self.applied_index)  # prunes completed rounds
         if not self._wants_commits:

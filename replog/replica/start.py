@@ -21,7 +21,7 @@ from replog.statemachine import NullMachine
 from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import Recovered, Storage
 from replog.storage.replaced import Reason
-from replog.types import INDEX_MAX, Index, Member, Membership, NodeId
+from replog.types import INDEX_MAX, Index, Member, Membership, NodeId, SnapshotMeta
 
 
 def initial_applied_index(storage: Storage, application: Application) -> Index:
@@ -70,7 +70,7 @@ def _unserved_backup_index(storage: Storage) -> Index:
 def _keep_snapshot(storage: Storage) -> str:
     """Copy the snapshot before later ones supersede it. Returns a sentence for the report."""
     directory = data_directory_of(storage)
-    if directory is None or not (full := [each for each in directory.snapshots() if not each.is_checkpoint]):
+    if directory is None or not (full := [each for each in directory.snapshots() if _is_whole(each)]):
         return ""
     kept = directory._replog_replaced
     try:
@@ -82,6 +82,10 @@ def _keep_snapshot(storage: Storage) -> str:
     return f" {kept.describe(Reason.MISMATCHED)}"
 
 
+def _is_whole(meta: SnapshotMeta) -> bool:
+    return not (meta.is_checkpoint or meta.needs_files)
+
+
 class _CopiedBody(NamedTuple):
     body: BinaryIO
 
@@ -91,7 +95,7 @@ class _CopiedBody(NamedTuple):
 
 def _load_state(storage: Storage, application: Application, node: NodeId) -> None:
     found = storage.recovered
-    if application.disk_machine is not None or (found.snapshot is not None and found.snapshot.is_checkpoint):
+    if application.disk_machine is not None or (found.snapshot is not None and not _is_whole(found.snapshot)):
         load_disk_state(storage, application)
         return
     applied = initial_applied_index(storage, application)

@@ -6,21 +6,24 @@ import os
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any
+from typing import Any, BinaryIO, NamedTuple
 
 from replog.backup.keys import IdentityArgument
 from replog.backup.manifest import format_time
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import BackupCorrupt, ConfigError, MalformedMessage
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem
+from replog.replica.snapshots.bundle import unbundle
 from replog.restore.coverage import ReplayedCommands
 from replog.restore.sources import RestoreSource, open_source
 from replog.restore.times import parse_time
 from replog.storage.entry_frames import cluster_version_in, memberships_in
+from replog.storage.file_pool import FilePool
 from replog.storage.outcomes import Mark
 from replog.storage.restore import LastEntry, check_target, restore_directory
+from replog.storage.state_directory import StateDirectory
 from replog.text.escaping import escape
-from replog.types import EntryKind, Index
+from replog.types import EntryKind, Index, SnapshotWriter, with_needs_files
 from replog.validation.arguments import WrongArgument
 
 
@@ -193,16 +196,30 @@ def restore_node(
         raise ConfigError("entry_bytes_max", cluster.entry_bytes_max, allowed)
     if not dry_run:
         reader = plan._reader
+        body: SnapshotWriter = reader
+        if reader.has_files and filesystem is OS_FILE_SYSTEM:
+            body = _Unbundled(reader, FilePool(StateDirectory(filesystem, node.directory).path))
         with reader.reporting(progress):
             restore_directory(
                 cluster,
                 node,
                 plan._last,
-                reader.snapshot,
-                reader,
+                with_needs_files(reader.snapshot, body is not reader),
+                body,
                 reader.entries(),
                 fs=filesystem,
                 force=force,
                 keep_revisions=keep_revisions,
                 outcomes=plan._outcomes,
             )
+
+
+class _Unbundled(NamedTuple):
+    """Puts a snapshot's files where the state machine takes them from, so they are stored once."""
+
+    source: RestoreSource
+    pool: FilePool
+
+    def write(self, sink: BinaryIO) -> None:
+        with self.source.open_body() as body:
+            unbundle(body, sink, self.pool)

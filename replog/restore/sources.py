@@ -15,13 +15,14 @@ from replog.backup import Catalog, archive, encryption
 from replog.backup.keys import IdentityArgument, load_identities
 from replog.backup.location import BackupLocation, parse_location
 from replog.backup.manifest import format_time
-from replog.cluster_version import VERSION_2, VERSION_3
+from replog.cluster_version import VERSION_2, VERSION_3, VERSION_14
 from replog.errors import BackupCorrupt, BackupNotFound, BackupStoreFailed, MalformedMessage, SnapshotCorrupt
 from replog.filesystem import OS_FILE_SYSTEM, File
 from replog.kv.etcd.database.bolt import is_bolt
 from replog.kv.etcd.database.importing import EtcdDatabase
 from replog.kv.snapshot import read_magic
 from replog.kv.store import KeyValueStore
+from replog.replica.application import file_list
 from replog.replica.sessions.code import CodeRecord
 from replog.replica.sessions.format import Table
 from replog.replica.sessions.table import read_sessions
@@ -56,6 +57,8 @@ class RestoreSource:
     """The SQLite that wrote the snapshot, if that is a database. `verify_snapshot` sets it."""
     code = CodeRecord()
     """The snapshot's record of the code in force. `verify_snapshot` sets it."""
+    has_files = False
+    """Whether the snapshot contains a state machine's files. `verify_snapshot` sets it."""
     has_state_digest = False
     """Whether the snapshot has a digest of its state. `verify_snapshot` sets it."""
     notes: tuple[str, ...] = ()
@@ -66,6 +69,10 @@ class RestoreSource:
 
     def write(self, sink: BinaryIO) -> None:
         """Write the snapshot's body."""
+        raise NotImplementedError
+
+    def open_body(self) -> AbstractContextManager[BinaryIO]:
+        """Open the snapshot's body, if it `has_files`."""
         raise NotImplementedError
 
     def entries(self) -> Iterator[EntryFrames]:
@@ -83,7 +90,9 @@ class RestoreSource:
         try:
             sessions = read_sessions(body, self.snapshot.index)
             time, self.code, self.has_state_digest = sessions.time, sessions.code, bool(sessions.snapshot_digest)
-            self.sqlite_version = _sqlite_version_in(read_magic(body) + body.read(_SQLITE_HEADER_BYTES))
+            start = read_magic(body) + body.read(_SQLITE_HEADER_BYTES)
+            self.sqlite_version = _sqlite_version_in(start)
+            self.has_files = self.snapshot.cluster_version >= VERSION_14 and start.startswith(file_list.MAGIC)
         except MalformedMessage as error:
             if self.snapshot.cluster_version != VERSION_2:
                 raise BackupCorrupt(f"{self.path}: {error}") from None
@@ -197,6 +206,9 @@ class _Backup(RestoreSource):
         with self._point.open_snapshot() as body:
             shutil.copyfileobj(body, sink, _READ_BYTES)
 
+    def open_body(self) -> AbstractContextManager[BinaryIO]:
+        return self._point.open_snapshot()
+
     def entries(self) -> Iterator[EntryFrames]:
         return self._point.entries()
 
@@ -218,6 +230,16 @@ class _ExportedSnapshot(RestoreSource):
             except SnapshotCorrupt as error:
                 raise BackupCorrupt(f"the snapshot is truncated or corrupt: {error}") from None
         self.snapshot = self._header.meta
+        if self.snapshot.needs_files:
+            raise BackupCorrupt(
+                f"{path}: this snapshot only lists the files of its node's state machine; restore a file from "
+                "`replog backup create DEST` or `replog snapshot export DATA_DIR FILE`"
+            )
+
+    @contextmanager
+    def open_body(self) -> Iterator[BinaryIO]:
+        with _opened(self.path) as file, files.reader(file, self._header) as body:
+            yield body
 
     def verify_snapshot(self) -> Time:
         with _opened(self.path) as file, files.reader(file, self._header) as body:

@@ -53,6 +53,7 @@ class RepairKind(Enum):
     MEMORY_LOW = "memory_low"
     LOCAL_FAILURE = "local_failure"
     STATE_REBUILT = "state_rebuilt"
+    STATE_FILE_REPAIRED = "state_file_repaired"
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,14 +70,14 @@ class ScrubReport:
     """The outcome of `Node.scrub`."""
 
     verified_bytes: int
-    """The bytes of log and snapshots that were read."""
+    """The bytes of log, snapshots and state files that were read."""
     repairs: tuple[Repair, ...] = ()
     """The corruption that was found, and what was done about it."""
     is_healthy: bool = True
     """False if some corruption is not repaired yet. The node keeps trying."""
 
     problem: str = ""
-    """Names the entries that no member has supplied so far."""
+    """Names the entries or the file that no member has supplied so far."""
 
     def describe(self) -> str:
         """A summary, followed by the findings."""

@@ -15,7 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from replog import history
-from replog.cluster_version import NEWEST_VERSION, VERSION_2
+from replog.cluster_version import NEWEST_VERSION, VERSION_2, VERSION_14
 from replog.codec import decode_membership, encode_membership
 from replog.config import check_address, check_name
 from replog.errors import ConfigError, MalformedMessage
@@ -30,6 +30,7 @@ from replog.types import (
     EntryFrames,
     EntryId,
     EntryKind,
+    FileSnapshotMeta,
     Index,
     Membership,
     NodeId,
@@ -152,6 +153,10 @@ class Check:
             raise bad(self.kind, field, f"{len(text)} characters", f"at most {self.limits.text_bytes_max}")
         return text
 
+    def file_name(self, field: str, name: str) -> str:
+        """As `text`, but a sender never shortens it."""
+        return self.text(field, name)
+
     def frames(self, field: str, data: bytes) -> bytes:
         return self._sized(field, data, self.limits.frames_bytes_max)
 
@@ -165,7 +170,7 @@ class Check:
         if not VERSION_2 <= version <= NEWEST_VERSION:
             allowed = f"{VERSION_2} to {NEWEST_VERSION}; a newer one needs an upgrade"
             raise bad(self.kind, "meta.cluster_version", version, allowed)
-        return SnapshotMeta(
+        return (FileSnapshotMeta if meta.needs_files and version >= VERSION_14 else SnapshotMeta)(
             index=meta.index,
             term=meta.term,
             membership=self.membership("meta.membership", meta.membership),
@@ -224,6 +229,7 @@ WRITERS: Final[dict[object, Callable[[Any], Any]]] = {
         size_bytes=meta.size_bytes,
         cluster_version=0 if meta.cluster_version == VERSION_2 else meta.cluster_version,
         timeline=b"" if meta.timeline is None else history.encode(meta.timeline),
+        needs_files=meta.needs_files,
     ),
 }
 """For the field types that protobuf cannot take as they are, the conversion to the wire value."""

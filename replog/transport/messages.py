@@ -59,7 +59,7 @@ _FRAMES: Final = slice(_APPEND_HEAD.size, None)
 class _Kind:
     """Maps a class to the member `name` of `pb.Message`. Their fields correspond by name."""
 
-    def __init__(self, name: str, cls: type[Message], **checks: Callable[[Check, str, Any], Any]) -> None:
+    def __init__(self, name: str, cls: type[Message], /, **checks: Callable[[Check, str, Any], Any]) -> None:
         """`checks` validate and convert incoming fields, in this order. Others take any value."""
         self.name, self.cls, self._checks = name, cls, checks
         body = pb.Message.DESCRIPTOR.fields_by_name[name].message_type
@@ -124,7 +124,7 @@ class _ReplyKind(_Kind):
 class _ChunkKind(_Kind):
     """A chunk travels either plain or compressed, and is always delivered plain."""
 
-    def write(self, message: replica.SnapshotChunk) -> Any:
+    def write(self, message: replica.SnapshotChunk | replica.FileReply) -> Any:
         return super().write(message) | ({"data": b""} if message.compressed else {})
 
     def check(self, gateway: Gateway, values: dict[str, Any]) -> None:
@@ -222,6 +222,8 @@ _KINDS: Final = (
         last=Check.entry_id,
         membership=Check.membership,
     ),
+    _Kind("file_request", replica.FileRequest, name=Check.file_name, offset=Check.number, size_bytes=Check.number),
+    _ChunkKind("file_reply", replica.FileReply, offset=Check.number),
     _Kind("leadership_request", replica.LeadershipRequest),
     _Kind("low_space", replica.LowSpace),
     _Kind("member_intent", replica.MemberIntent),
@@ -240,7 +242,7 @@ def size_of(message: Message) -> int:
     """The approximate wire size of `message`, which is also its size in an outbox."""
     if type(message) is AppendEntries:
         return _MESSAGE_OVERHEAD_BYTES + (message.entries.size_bytes if message.entries is not None else 0)
-    if type(message) is replica.SnapshotChunk:
+    if type(message) is replica.SnapshotChunk or type(message) is replica.FileReply:
         return _MESSAGE_OVERHEAD_BYTES + len(message.data)
     if type(message) is replica.RepairReply:
         return _MESSAGE_OVERHEAD_BYTES + len(message.frames)

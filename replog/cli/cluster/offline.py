@@ -35,6 +35,7 @@ from replog.cli.rendering import new_table, print_table
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import ConfigError, MalformedMessage, SnapshotCorrupt, StorageFailed, UnknownNode
 from replog.filesystem import LOCK_NAME, OS_FILE_SYSTEM, join
+from replog.replica.snapshots.bundle import export_with_files
 from replog.server.reset import parts_of, reset_directory
 from replog.storage import hard_state as hard_state_file
 from replog.storage import migration
@@ -54,6 +55,7 @@ from replog.storage.snapshots.files import read_header
 from replog.storage.snapshots.format import CORRUPT_SUFFIX, SnapshotHeader, parse_snapshot_name
 from replog.storage.snapshots.store import SnapshotStore, verify_file
 from replog.storage.staging import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
+from replog.storage.state_directory import StateDirectory
 from replog.system import platform
 from replog.system.ownership import keeping_owner
 from replog.text.escaping import quote
@@ -185,6 +187,12 @@ def export(
         raise ConfigError("FILE", file, "a path that does not exist yet")
     with _stopped(directory) as snapshots, closing(SnapshotStore.open(_FS, snapshots, _KEEP_ALL)) as store:
         meta = _chosen(store, directory, index)
+        if meta.needs_files:
+            meta = export_with_files(store, meta, StateDirectory(_FS, directory).path, file) or replace(
+                meta, size_bytes=0
+            )
+        elif not meta.is_checkpoint:
+            store.export(meta, file)
         if meta.is_checkpoint:
             raise ConfigError(
                 "DIR",
@@ -193,7 +201,6 @@ def export(
                 " is kept on disk: run `replog snapshot take` before stopping the node, or"
                 f" `replog backup create {quote(file)}` while it is running",
             )
-        store.export(meta, file)
     _print_done(as_json, meta, f"exported the snapshot of index {meta.index} to {file}, {format_size(meta.size_bytes)}")
 
 

@@ -10,7 +10,7 @@ import asyncio
 import time
 import zlib
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from dataclasses import replace
 from io import BytesIO
 from typing import BinaryIO, Final, TypeVar
@@ -29,6 +29,7 @@ from replog.replica.apply import Applier
 from replog.replica.disk_state import StoredLog
 from replog.replica.replica import Replica
 from replog.replica.sessions.table import read_sessions
+from replog.replica.snapshots.bundle import Bundle
 from replog.statemachine import StateMachine, internal_hooks
 from replog.types import INDEX_MAX, EntryKind, Index, SnapshotMeta, Term, Time
 
@@ -40,6 +41,7 @@ _IDLE_BYTES_MAX: Final = 64 * KIB
 _LOADED_ENTRIES_PER_SECOND: Final = 100
 _ENTRY_BYTES_GUESS: Final = 200
 """Weighs the log against the snapshot, for the progress."""
+_CHECKSUM_BLOCK_BYTES: Final = 4 * MIB
 _DIGEST_PAUSE_SECONDS: Final = 0.005
 _FIRST_ENTRIES_MAX: Final = 64
 """Bounds the work in the owner's turn."""
@@ -91,8 +93,10 @@ class Exporter:
             meta, checksum, body = first or await self._open_snapshot(fresh=fresh)
         except SnapshotCorrupt:  # it is corrupt, or was just pruned
             meta, checksum, body = await self._open_snapshot(fresh=True)
-        with body:
+        with body, ExitStack() as pinned:
             await self._check_snapshot_exact(meta, body)
+            if meta.needs_files:
+                meta, checksum, body = await self._with_files(meta, body, pinned)
             await gate.enter()
             has_log = with_log and not fresh and self._replica.applied_index > meta.index
             end = await self._file_end(digests_at_any_cost=True) if has_log else None
@@ -101,6 +105,27 @@ class Exporter:
                 last = self.code_since - 1
             manifest = await self._in_turn(lambda: self._manifest(meta.index, last, meta, checksum, end))
             yield BackupExport(manifest, self._blocks(manifest, body))
+
+    async def _with_files(
+        self, meta: SnapshotMeta, body: BinaryIO, pinned: ExitStack
+    ) -> tuple[SnapshotMeta, int, BinaryIO]:
+        """A snapshot that contains the files which `body` lists. They are read twice."""
+        replica = self._replica
+        files, pins, exchange = replica.application.files, replica.state.snapshots.pins, replica.corruption.files
+        assert files is not None
+        assert pins is not None
+        pinned.enter_context(pins.reading(meta))
+        bundle, checksum = await asyncio.to_thread(Bundle, meta, body, files.read), 0
+        try:
+            with bundle.open() as first_pass:
+                while data := await asyncio.to_thread(first_pass.read, _CHECKSUM_BLOCK_BYTES):
+                    checksum = await asyncio.to_thread(zlib.crc32, data, checksum)
+                    self._check_readable()
+        except SnapshotCorrupt as error:
+            if exchange is not None and bundle.reading is not None:
+                exchange.repair.suspect(each for each in files.listed() if each.name == bundle.reading.name)
+            raise Unavailable(f"{self._group.config.node_id}: {error}; try again once it is repaired") from error
+        return bundle.meta, checksum, bundle.open()
 
     @property
     def code_since(self) -> Index:
@@ -194,7 +219,9 @@ class Exporter:
         # A backup must not reach back before a restore or a recovery: those entries would get wrong
         # times, and could not be told from the backup of the former cluster.
         history = self._replica.core.membership.history
-        return None if meta is None or meta.is_checkpoint or meta.membership.history != history else meta
+        if meta is None or meta.membership.history != history or (meta.needs_files and not self._can_take_snapshot):
+            return None
+        return meta if self._replica.state.snapshots.streams.can_send(meta) else None
 
     def _open_first(self) -> tuple[SnapshotMeta, int, BinaryIO] | None:
         """For a node without a snapshot. A new one would leave out every earlier point."""
@@ -210,7 +237,7 @@ class Exporter:
         meta = None if fresh else self._usable_snapshot()
         # The log after an older snapshot could need two versions of the code for its replay.
         if meta is None or (meta.index < self.code_since and self._can_take_snapshot):
-            meta = await self._group.take_snapshot()
+            meta = await self._group.take_snapshot(may_list_files=True)
         assert meta is not None, "a read barrier has passed, so an entry is applied"
         checksum = storage.snapshot_checksum(meta)
         opening = asyncio.get_running_loop().run_in_executor(None, storage.open_snapshot, meta)

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from replog.errors import MalformedMessage
+from replog.replica.application.file_list import read_file_list
 from replog.replica.sessions.format import read_table
 from replog.statemachine import MachineKind
 
@@ -44,10 +45,13 @@ def kinds_of_snapshot(body: BinaryIO) -> set[MachineKind]:
         read_table(body)
     except MalformedMessage:  # data format 1 had no session table
         body.seek(0)
+    with suppress(MalformedMessage):
+        if (listing := read_file_list(body)) is not None and listing.has_contents:
+            body.seek(listing.size_bytes, 1)
     start, head = body.tell(), body.read(32)
     if head.startswith(_SQLITE_MAGIC):
         return _kinds_of_database(body, start)
-    if head.startswith(b"REVL\x01"):
+    if head.startswith((b"REVL\x01", b"REVF\x01")):
         return {MachineKind.EVENT_LOG}
     if head.startswith(b"RKV"):
         return {MachineKind.KEY_VALUE}

@@ -16,7 +16,7 @@ from typing import Final
 
 from replog.client.client import ReplogClient
 from replog.config import KIB, MIB
-from replog.errors import CallerError, DeadlineExceeded, QueryFailed, ReplogError, UnknownCall
+from replog.errors import CallerError, DeadlineExceeded, QueryFailed, RepairPending, ReplogError, UnknownCall
 from replog.net.scheduling import TaskBudget
 from replog.node.deadlines import within
 from replog.node.group import Group
@@ -136,7 +136,10 @@ class SessionQueries:
             except QueryOverdue as overdue:
                 return [*answers, overdue], size + _forget_frames(overdue)
             done: list[bytes | Exception] = some  # type: ignore[assignment]
-            if GeneratorType in map(type, some):
+            kinds = set(map(type, some))
+            if RepairPending in kinds:  # the whole request fails, so that the client tries another node
+                raise next(each for each in some if isinstance(each, RepairPending))
+            if GeneratorType in kinds:
                 done = [await self._finished(each) if isinstance(each, Generator) else each for each in some]
             answers += done
             size += _bytes_of(done)

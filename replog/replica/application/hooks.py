@@ -8,7 +8,7 @@ from io import SEEK_SET, BufferedIOBase, BufferedReader, BufferedWriter, BytesIO
 from typing import Any, BinaryIO, Final, NamedTuple, cast
 from zlib import crc32
 
-from replog.cluster_version import VERSION_2, VERSION_6, VERSION_9
+from replog.cluster_version import VERSION_2, VERSION_6, VERSION_9, VERSION_14
 from replog.errors import (
     ApplicationOutdated,
     IncompatibleSchema,
@@ -21,6 +21,7 @@ from replog.errors import (
 from replog.replica.application.checkpoint_record import FrozenCheckpoint, StoredCheckpoint, decode_record
 from replog.replica.application.code_identity import CodeIdentity
 from replog.replica.application.failures import Failures, wrong_type
+from replog.replica.application.file_list import FileList, read_file_list
 from replog.replica.application.snapshot_digest import (
     CONTINUING,
     OWN_PART,
@@ -28,6 +29,7 @@ from replog.replica.application.snapshot_digest import (
     SnapshotDigest,
     describe_mismatch,
 )
+from replog.replica.application.state_files import StateFiles
 from replog.replica.effects import Result
 from replog.replica.sessions.format import Table, read_table
 from replog.replica.sessions.ranges import Ranges
@@ -37,6 +39,8 @@ from replog.statemachine import (
     Digest,
     DiskStateMachine,
     HasMetrics,
+    HasStateFiles,
+    StateFile,
     StateMachine,
     UsesWallClock,
     VersionedStateMachine,
@@ -145,6 +149,10 @@ class Application:
         """How the state that was restored last differs from its snapshot's digest, if it does."""
         self.backup_index: Index = 0
         """The index of a backup's snapshot, if the node has not served it before this start."""
+        self.files: StateFiles | None = None
+        """The files of a `HasStateFiles`, once its directory is known."""
+        self.flushed_index: Index = 0
+        """The index of the checkpoint that a `DiskStateMachine` has stored."""
         self._resumed_index: Index = 0
         self._is_open = self.disk_machine is None
         if self.disk_machine is not None or self.versioned is not None:
@@ -361,11 +369,17 @@ class Application:
 
     # -- a state machine with its own files --------------------------------------------------------
 
+    def locate_files(self, directory: str) -> None:
+        """Set `files`. That calls no hook, so the state machine need not be open."""
+        if isinstance(machine := self.disk_machine, HasStateFiles) and self.files is None:
+            self.files = StateFiles(machine, directory, lambda hook, *rest: self._try(hook, None, *rest))
+
     def open(self, directory: str) -> StoredCheckpoint | None:
         """Raises `StateMachineFailed`, `LocalFailure` or `FormatUnknown`."""
         machine = self.disk_machine
         assert machine is not None
         self._is_open = True
+        self.locate_files(directory)
         record = self._call("open", None, lambda: machine.open(directory))
         if record is not None and not isinstance(record, bytes):
             raise self._failed("open", None, wrong_type("it", record, "bytes or None"))
@@ -375,7 +389,7 @@ class Application:
         """Continue from the checkpoint that `open` has returned."""
         self.sessions.restore(BytesIO(stored.sessions), stored.last_index)
         self.set_cluster_version(stored.cluster_version, stored.last_index)
-        self._resumed_index = stored.last_index
+        self._resumed_index = self.flushed_index = stored.last_index
 
     def discard(self, directory: str) -> None:
         """Close the state machine, and have it empty `directory`. Raises `StateMachineFailed`."""
@@ -407,7 +421,21 @@ class Application:
         flush = self._call("checkpoint", index, lambda: machine.checkpoint(frozen))
         if not callable(flush):
             raise self._failed("checkpoint", index, wrong_type("it", flush, "a function"))
-        return lambda: self._call("checkpoint", index, flush)
+
+        def checked_flush() -> None:
+            self._call("checkpoint", index, flush)
+            self.flushed_index = index
+
+        return checked_flush
+
+    def listed_files(self) -> Sequence[StateFile] | None:
+        """The files that a snapshot may list in place of their contents; None if it must not."""
+        return self.files.for_snapshot() if self.files is not None and self.cluster_version >= VERSION_14 else None
+
+    @property
+    def spared_bytes(self) -> int:
+        """The part of `checkpoint_space_needed` that such snapshots make unnecessary."""
+        return self.files.spared_bytes() if self.files is not None and self.cluster_version >= VERSION_14 else 0
 
     def checkpoint_now(self, index: Index, term: Term) -> None:
         """Take a checkpoint and flush it, if the state machine has files. It blocks."""
@@ -464,15 +492,24 @@ class Application:
     def frozen_sessions(self, index: Index) -> Table:
         return self.sessions.freeze(index, with_tally=self.cluster_version >= VERSION_6)
 
-    def snapshot(self, index: Index, *, may_be_empty: bool = True, with_digest: bool = True) -> _Writer:
-        """A view of the current state. It and its `write` raise `StateMachineFailed`."""
+    def snapshot(
+        self, index: Index, *, may_be_empty: bool = True, with_digest: bool = True, listing: FileList | None = None
+    ) -> _Writer:
+        """A view of the current state. It and its `write` raise `StateMachineFailed`.
+
+        With a `listing`, it leaves out the state's files. The caller adds them to that list between
+        the flush and the `write`.
+        """
         began = self.now()
-        writer = self._call("snapshot", index, self.state_machine.snapshot)
+        files = self.files if listing is not None else None
+        writer = self._call(
+            "snapshot", index, files.machine.snapshot_without_files if files else self.state_machine.snapshot
+        )
         if not callable(getattr(writer, "write", None)):
             raise self._failed("snapshot", index, f"it returned {type(writer).__name__}, which has no method `write`")
         digest = self._begin_snapshot_digest(index) if with_digest else None
         self.snapshot_seconds = self.now() - began
-        return _Writer(self, index, writer, digest, may_be_empty=may_be_empty)
+        return _Writer(self, index, writer, digest, listing, may_be_empty=may_be_empty)
 
     def _begin_snapshot_digest(self, index: Index) -> Callable[[], Digest] | None:
         """Capture the state, and return the rest of the work for the snapshot's thread."""
@@ -517,9 +554,10 @@ class Application:
             self.cluster_version = cluster_version
             return
         self.set_cluster_version(cluster_version, index)
+        restore = self._restore_hook(index, source)
         state = cast("BinaryIO", BufferedReader(_Remainder(source, self._note_restored), _READ_BUFFER_BYTES))
         try:
-            self._call("restore", index, lambda: self.state_machine.restore(state), reads_or_writes=True)
+            self._call("restore", index, lambda: restore(state), reads_or_writes=True)
             self.view = None
         except IncompatibleSchema as refusal:
             if self.versioned is None or not self.suspendable_as or index == self.backup_index:
@@ -532,6 +570,16 @@ class Application:
         self.snapshot_mismatch = ""
         if self.sessions.snapshot_digest and self.checks_code and self.view is None:
             self._compare_restored(index, SnapshotDigest.unpack(self.sessions.snapshot_digest))
+
+    def _restore_hook(self, index: Index, source: BinaryIO) -> Callable[[BinaryIO], None]:
+        """The method that takes the rest of `source`, once its files are read, if it has any."""
+        listing = read_file_list(source) if self.cluster_version >= VERSION_14 else None
+        if listing is None:
+            return self.state_machine.restore
+        if self.files is None:
+            raise self._failed("restore", index, "the snapshot is from a state machine with `HasStateFiles`")
+        machine, files = self.files.machine, self.files.for_restore(listing, source)
+        return lambda state: machine.restore_with_files(state, files)
 
     def _compare_restored(self, index: Index, stored: SnapshotDigest) -> None:
         """A backup that differs becomes a contradicted state, which only an operator can accept."""
@@ -607,9 +655,11 @@ class _Writer:
         index: Index,
         writer: SnapshotWriter,
         digest: Callable[[], Digest] | None,
+        listing: FileList | None,
         *,
         may_be_empty: bool,
     ) -> None:
+        self._listing = listing
         self._digest = digest
         self._may_be_empty = may_be_empty
         self._application = application
@@ -623,6 +673,8 @@ class _Writer:
             stored = SnapshotDigest(code_version=self._application.code_version, parts=parts)
             add_snapshot_digest(self._sessions, stored.pack())
         self._sessions.write(sink)
+        if self._listing is not None:
+            sink.write(self._listing.encode())
         if self._may_be_empty:
             self._write_state(sink)
             return

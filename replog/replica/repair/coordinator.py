@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from functools import partial
 
-from replog.cluster_version import VERSION_4
+from replog.cluster_version import VERSION_4, VERSION_14
 from replog.raft.messages import AppendEntries
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import DiskWork, Effect, Send, repair_step
@@ -13,12 +14,19 @@ from replog.replica.messages import RepairReply, RepairRequest
 from replog.replica.peers.peers import Peers
 from replog.replica.repair.disposal import Disposal
 from replog.replica.repair.donor import Donor
+from replog.replica.repair.files import FileExchange
 from replog.replica.repair.holes import Holes
 from replog.replica.repair.inquiry import Inquiry
 from replog.replica.repair.rebuild import Rebuild
 from replog.replica.state import ReplicatedState
 from replog.storage.corruption.repairer import Repairer
-from replog.storage.corruption.scrub import CorruptHardState, CorruptSnapshot, ScrubFinding, SuspectEntries
+from replog.storage.corruption.scrub import (
+    CorruptHardState,
+    CorruptSnapshot,
+    CorruptStateFile,
+    ScrubFinding,
+    SuspectEntries,
+)
 from replog.storage.data_directory import data_directory_of
 from replog.storage.repairs import RepairKind
 from replog.text.loggers import named_logger
@@ -68,8 +76,12 @@ class CorruptionRepair:
         self._donor = Donor(context.core, log, self._salvages)
         self._replace_from: Index = 0
         """The index of a corrupt snapshot that has not been replaced yet, or 0."""
+        self.files: FileExchange | None = None
         if self.repairer is None:
             return  # the remaining parts exist only with one
+        if (state_files := state.application.files) is not None:
+            can_ask = partial(peers.announcer.knows_version, version=VERSION_14)
+            self.files = FileExchange(context, state, state_files, self.repairer, can_ask)
 
         def may_ask(node: NodeId) -> bool:  # the cluster version can be lost with the hard state
             return storage.recovered.cluster_version >= VERSION_4 or peers.knows_version_4(node)
@@ -97,6 +109,16 @@ class CorruptionRepair:
             return False
         return bool(self._salvages or self._holes.suspects or self._findings or self._replace_from)
 
+    @property
+    def is_repairing_files(self) -> bool:
+        """The same for the state machine's files, whose repair needs no work after the writes."""
+        return self.files is not None and self.files.repair.is_active
+
+    @property
+    def any_problem(self) -> str:
+        """`problem`, or that of a state machine's file, with which the node still serves."""
+        return self.problem or (self.files.repair.problem if self.files is not None else "")
+
     # -- inputs --
 
     def found(self, finding: ScrubFinding) -> None:
@@ -104,6 +126,9 @@ class CorruptionRepair:
         assert self.repairer is not None
         if isinstance(finding, SuspectEntries):
             self._holes.suspects.add(finding.first)
+        elif isinstance(finding, CorruptStateFile):
+            assert self.files is not None
+            self.files.repair.suspect([finding.file])
         else:
             self._findings.append(finding)
         self._schedule()

@@ -9,12 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 
+from msgspec.structs import replace
+
 from replog.raft.messages import CoreMessage, InstallSnapshot
 from replog.replica.audit.replacement import ReplacementGuard
 from replog.replica.context import ReplicaContext
 from replog.replica.disk_space import SpaceGuard
 from replog.replica.effects import Effect, KeepState, Send, on_disk
-from replog.replica.messages import SnapshotChunk
+from replog.replica.messages import SnapshotChunk, SnapshotChunkReply
 from replog.replica.repair.coordinator import CorruptionRepair
 from replog.replica.state import ReplicatedState
 from replog.storage.data_directory import data_directory_of
@@ -55,6 +57,8 @@ class IncomingSnapshots:
         if wanted := state.requester.corrupt_index:
             behind = min(behind, wanted - 1)
         reply, is_complete = yield from on_disk(partial(state.snapshots.streams.on_chunk, chunk, behind, core.term))
+        if reply is not None and is_complete and chunk.meta.needs_files:
+            reply, is_complete = self._after_files(chunk, reply)
         if reply is not None:
             state.requester.received(chunk, reply.next_offset)
             yield Send([reply])
@@ -64,6 +68,20 @@ class IncomingSnapshots:
             yield from self._install(chunk)
         if is_complete:
             yield from self._on_arrival(chunk)
+
+    def _after_files(self, last: SnapshotChunk, reply: SnapshotChunkReply) -> tuple[SnapshotChunkReply, bool]:
+        """The reply for a complete body that lists files, and whether those are complete too."""
+        if (exchange := self._corruption.files) is None:
+            return replace(reply, next_offset=0, refused="this node's state machine is no `HasStateFiles`"), False
+        failure = exchange.arrival.outcome(last, partial(self._is_replaceable, last))
+        if failure is None:
+            self._state.requester.is_fetching_files(last.source)
+            return replace(reply, next_offset=last.meta.size_bytes - 1), False
+        return (replace(reply, next_offset=0, refused=failure), False) if failure else (reply, True)
+
+    def _is_replaceable(self, last: SnapshotChunk) -> bool:
+        """Whether a majority has moved on from this node's state, which is thus no last copy."""
+        return self._state.trust.verification.has_other_majority and self._guard.reason_to_keep(last) is None
 
     def _install(self, chunk: SnapshotChunk) -> Iterable[Effect]:
         return self._deliver(

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterator, Sequence
 from functools import partial
 from typing import BinaryIO, Final
+from weakref import WeakSet
 
 from replog.cluster_version import VERSION_4, VERSION_5
 from replog.config import MIB, NodeConfig
 from replog.errors import LocalFailure, StateMachineFailed, StorageError, Unavailable
 from replog.raft.messages import InstallSnapshot
+from replog.replica.application.file_list import FileList
 from replog.replica.apply import Applier
 from replog.replica.audit.quarantine import Quarantine
 from replog.replica.audit.trust import StateTrust, Use
@@ -40,7 +42,8 @@ class Snapshots:
     of phase from then on. It does so again after a snapshot that it has not scheduled itself.
 
     For a `DiskStateMachine` the periodic snapshots are checkpoints, which have no body. A full
-    snapshot is written only for a caller or a peer.
+    snapshot is written only for a caller or a peer. For a peer or a backup, that of a
+    `HasStateFiles` only lists the files.
     """
 
     def __init__(self, context: ReplicaContext, applier: Applier, quarantine: Quarantine, trust: StateTrust) -> None:
@@ -224,7 +227,7 @@ class Snapshots:
         application = self._application
         if self._is_postponed:
             return False
-        if self._applier.applied_index == self.index and application.is_built_in:
+        if self._applier.applied_index == self.index and (application.is_built_in or application.files is not None):
             return True  # background work has changed the files
         is_for_readers = application.hooks._replog_needs_only_flush()
         return is_for_readers and self._trust.allows(Use.STORE) and not (self._waiters or self._has_log_grown)
@@ -279,7 +282,9 @@ class Snapshots:
         # A joining node has no membership until it applies the first one, and a snapshot must
         # record one.
         is_full = self._is_full_wanted()
-        if not self._is_useful(index, is_full=is_full) or not self._applier.membership.voters:
+        needs_files = is_full and self._may_list_files()
+        is_there = needs_files and index == self.index and not (self.is_lost or self._is_checkpoint)
+        if is_there or not self._is_useful(index, is_full=is_full) or not self._applier.membership.voters:
             yield from self._answer_waiters(None)
             return
         self.is_writing, self._is_postponed, self._taken_index = True, False, index
@@ -287,7 +292,7 @@ class Snapshots:
         self._applier.bytes_since_snapshot = 0
         self._application.replay_seconds = 0.0
         self._application.snapshot_digests.is_requested = bool(self._waiters)
-        meta = self.describe(index)
+        meta = with_needs_files(self.describe(index), needs_files)
         try:
             writer = self._writer(meta, is_full=is_full, may_be_empty=may_be_empty)
         except StateMachineFailed as error:
@@ -354,12 +359,29 @@ class Snapshots:
         has_checkpoints = application.disk_machine is not None and application.cluster_version >= VERSION_4
         return not has_checkpoints or bool(self._waiters or self._installs or self._requests)
 
+    def _may_list_files(self) -> bool:
+        """An operator may copy the file of a snapshot, so it stands alone if the disk allows."""
+        if self._application.listed_files() is None:
+            return False
+        return all(each in self.accept_files for each in self._waiters) or not self.has_room_for_copy()
+
+    def _pin(self, index: Index, files: list[StateFile]) -> None:
+        """Add the files of the flush that has just ended to `files`. It runs in that thread."""
+        if (listed := self._application.listed_files()) is None or self.pins is None:
+            raise StateMachineFailed("state_files", index, "it has failed, or a file has no hash")
+        files += listed
+        self.pins.add(index, files)
+
     def _writer(self, meta: SnapshotMeta, *, is_full: bool, may_be_empty: bool = True) -> SnapshotWriter:
         application = self._application
         if application.disk_machine is None:
             return application.snapshot(meta.index, may_be_empty=may_be_empty)
         flush = application.checkpoint(meta.index, meta.term)
-        return _AfterFlush(flush, application.snapshot(meta.index) if is_full else None)
+        if not meta.needs_files:
+            return _AfterFlush([flush], application.snapshot(meta.index) if is_full else None)
+        files: list[StateFile] = []
+        body = application.snapshot(meta.index, listing=FileList(files))
+        return _AfterFlush([flush, partial(self._pin, meta.index, files)], body)
 
     def on_done(self, meta: SnapshotMeta, error: Exception | None) -> Iterator[Effect]:
         """Handle a finished or failed snapshot. On success, compact the log."""
@@ -417,11 +439,13 @@ class Snapshots:
         core.compacted(first_index, meta)
 
     def _is_useful(self, index: Index, *, is_full: bool) -> bool:
-        return index > self.index or (index == self.index and (self.is_lost or (is_full and self._is_checkpoint)))
+        is_partial = self.meta is not None and (self.meta.is_checkpoint or self.meta.needs_files)
+        return index > self.index or (index == self.index and (self.is_lost or (is_full and is_partial)))
 
     @property
     def _is_checkpoint(self) -> bool:
-        return self.meta is not None and self.meta.is_checkpoint
+        """Whether `meta` is of no use to a peer or a backup."""
+        return self.meta is not None and not self.streams.can_send(self.meta)
 
     def _answer_waiters(self, error: Exception | None) -> Iterator[Effect]:
         waiters, self._waiters = self._waiters, []
@@ -436,12 +460,12 @@ class Snapshots:
             meta = self._storage.newest_snapshot()
             if meta is not None and meta.index + 1 < self._storage.first_index:
                 meta = None  # the newer one was corrupt, and the log does not continue from this one
-            if meta is not None and meta.is_checkpoint:
+            if meta is not None and (not self.streams.can_send(meta) or self._is_needlessly_whole(meta)):
                 self._installs[install.target] = install
                 yield from self.take_soon()
-                if not self._is_coming and self._installs.pop(install.target, None) is not None:
-                    self._core.snapshot_failed(install.target)
-                continue
+                if self._is_coming or self._installs.pop(install.target, None) is None:
+                    continue
+                meta = meta if self.streams.can_send(meta) else None
             try:
                 reads = self.streams.begin(install, meta) if meta is not None else None
             except StorageError as error:
@@ -452,6 +476,11 @@ class Snapshots:
             else:
                 yield from reads
 
+    def _is_needlessly_whole(self, meta: SnapshotMeta) -> bool:
+        """Whether a new snapshot would spare a follower the files that it already has."""
+        is_whole = not meta.needs_files and meta.index < self._applier.applied_index
+        return is_whole and self._application.listed_files() is not None
+
     def progress(self) -> tuple[SnapshotProgress, ...]:
         """The snapshots that this node is writing for a peer, sending or restoring."""
         waiting = sorted({*self._installs, *self._requests})
@@ -461,7 +490,7 @@ class Snapshots:
             found += [
                 SnapshotProgress(phase="restoring", index=meta.index, done_bytes=done, size_bytes=meta.size_bytes)
             ]
-        return (*found, *self.streams.progress())
+        return (*found, *filter(None, [self.fetching]), *self.streams.progress())
 
     def _resume_transfers(self) -> Iterator[Effect]:
         """Begin the waiting transfers now, before the next checkpoint supersedes the snapshot."""
@@ -522,13 +551,15 @@ class Snapshots:
 class _AfterFlush:
     """Makes the state machine's files durable before the snapshot file that relies on them."""
 
-    def __init__(self, flush: Callable[[], None], body: SnapshotWriter | None) -> None:
-        self._flush = flush
+    def __init__(self, steps: Sequence[Callable[[], None]], body: SnapshotWriter | None) -> None:
+        """No other flush begins before the last of `steps` has ended."""
+        self._steps = steps
         self._body = body
         self.is_flushed = False
 
     def write(self, sink: BinaryIO) -> None:
-        self._flush()
+        for step in self._steps:
+            step()
         self.is_flushed = True
         if self._body is not None:
             self._body.write(sink)

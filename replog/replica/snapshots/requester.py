@@ -109,5 +109,10 @@ class SnapshotRequester:
                 # If the repair continues, this snapshot was useless. A larger one is no progress.
                 self._received_bytes = sys.maxsize
 
+    def is_fetching_files(self, source: NodeId) -> None:
+        """The snapshot of `source` has arrived, and its files are on their way."""
+        if source == self._donor:
+            self._requests = 0
+
     def _switch_to(self, donor: NodeId) -> None:
         self._donor, self._requests, self._received_bytes = donor, 0, 0

@@ -33,6 +33,7 @@ from replog.replica.effects import AfterRead, ReadAndSend
 from replog.replica.messages import Message, SnapshotChunk, SnapshotChunkReply, SnapshotRequest
 from replog.replica.snapshots.backoff import Backoff
 from replog.replica.snapshots.compression import compressed
+from replog.replica.snapshots.pins import Pins
 from replog.storage.interface import Storage
 from replog.text.loggers import named_logger
 from replog.types import INDEX_MAX, Index, NodeId, SnapshotMeta, Term
@@ -136,6 +137,16 @@ class SnapshotStreams:
         self.late_from: Callable[[], Index] = int
         """Of this node's state (`replog.replica.audit.rules`)."""
         self.can_decompress: Callable[[NodeId], bool] = lambda _: False
+        self.pins: Pins | None = None
+
+    def can_send(self, meta: SnapshotMeta) -> bool:
+        """Whether `meta` holds the state, or lists files that are still kept for it."""
+        return self.pins is not None and self.pins.has(meta) if meta.needs_files else not meta.is_checkpoint
+
+    @property
+    def indexes(self) -> list[Index]:
+        """The indexes of the snapshots that are being sent."""
+        return [sending.meta.index for sending in self._sending.values()]
 
     def keep_behind(self) -> Index:
         """The highest index that may be compacted.
@@ -144,7 +155,7 @@ class SnapshotStreams:
         a receiver that restores slowly under load would need one snapshot after another.
         """
         match_index = {peer.node: peer.match_index for peer in self._core.status().peers}
-        needed = [sending.meta.index for sending in self._sending.values()]
+        needed = self.indexes
         for node, (index, due_tick) in list(self._installing.items()):
             match = match_index.get(node, INDEX_MAX)
             if self.now_ticks >= due_tick + (_KEEP_TICKS if match < index else 0):
@@ -273,7 +284,7 @@ class SnapshotStreams:
         chunk_bytes, size_bytes = self._config.snapshot_chunk_bytes, sending.meta.size_bytes
         window_end = sending.acknowledged + self._config.snapshot_chunks_in_flight * chunk_bytes
         start = end = sending.next_offset
-        while not sending.done_sent and end < window_end and self._allowed(chunk_bytes):
+        while not sending.done_sent and end < window_end and self.is_allowed(chunk_bytes):
             end += chunk_bytes
             sending.next_offset, sending.done_sent = min(end, size_bytes), end >= size_bytes
         if not (offsets := range(start, end, chunk_bytes)):
@@ -311,7 +322,7 @@ class SnapshotStreams:
             sending.sent_round = rounds[0]
         return chunks, self._fill(sending)
 
-    def _allowed(self, size_bytes: int) -> bool:
+    def is_allowed(self, size_bytes: int) -> bool:
         """Take `size_bytes` from the rate limiter, a token bucket with a one-second burst."""
         limit = self._config.snapshot_bytes_per_second
         if not limit:
@@ -343,7 +354,8 @@ class SnapshotStreams:
         if reply.next_offset >= sending.meta.size_bytes and sending.done_sent:
             self._end(reply.source)
             self._refusals.pop(reply.source, None)
-            ticks = int(sending.meta.size_bytes // _INSTALL_BYTES_PER_SECOND / self._tick_seconds)
+            size_bytes = sending.meta.size_bytes + (self.pins.size_bytes(sending.meta) if self.pins else 0)
+            ticks = int(size_bytes // _INSTALL_BYTES_PER_SECOND / self._tick_seconds)
             self._installing[reply.source] = (reply.snapshot_index, self.now_ticks + ticks)
             if sending.asked_tick is None:
                 self._core.snapshot_sent(reply.source, reply.snapshot_index)
@@ -364,7 +376,7 @@ class SnapshotStreams:
         meta = self._storage.newest_snapshot()
         if sending is not None and sending.install.term == request.term:
             sending.asked_tick = self.now_ticks
-        elif meta is not None and not meta.is_checkpoint and meta.index >= request.snapshot_index:
+        elif meta is not None and self.can_send(meta) and meta.index >= request.snapshot_index:
             install = InstallSnapshot(source=self._config.node_id, target=request.source, term=request.term, meta=meta)
             try:
                 return self.begin(install, meta, asked_tick=self.now_ticks)

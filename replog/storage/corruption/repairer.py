@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from typing import NamedTuple
+from typing import BinaryIO, NamedTuple
 
 from replog.errors import WalCorrupt
 from replog.filesystem import FileSystem
@@ -100,6 +100,10 @@ class Repairer:
     def has_received(self, meta: SnapshotMeta) -> bool:
         """Whether `meta` has arrived completely, and can be installed."""
         return self._snapshots.has_received(meta)
+
+    def open_received(self) -> BinaryIO:
+        """Open the body of that snapshot. Raises `StorageFailed`."""
+        return self._snapshots.open_received()
 
     def find_hole(self, index: Index) -> Hole | None:
         """The first corruption in the part of the log around `index`. Raises `StorageFailed`."""

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from replog.errors import FormatUnknown, HardStateCorrupt, SnapshotCorrupt, StorageFailed
 from replog.filesystem import File, FileSystem, join
+from replog.statemachine import StateFile
 from replog.storage import hard_state
 from replog.storage.files import is_medium_error
 from replog.storage.snapshots.files import read_header
@@ -39,7 +40,12 @@ class CorruptHardState(NamedTuple):
     reason: str
 
 
-ScrubFinding = SuspectEntries | CorruptSnapshot | CorruptHardState
+class CorruptStateFile(NamedTuple):
+    file: StateFile
+    reason: str
+
+
+ScrubFinding = SuspectEntries | CorruptSnapshot | CorruptHardState | CorruptStateFile
 Step = int | ScrubFinding
 """The number of bytes that were just read, or a finding."""
 

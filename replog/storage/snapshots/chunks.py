@@ -43,7 +43,7 @@ def check_chunk(
     if meta.is_checkpoint:
         raise MalformedMessage(f"{name}: a checkpoint, which holds no state")
     # A node that has lost the state of its checkpoint can use a snapshot at the same index.
-    if newest is not None and meta.index < newest.index + (0 if newest.is_checkpoint else 1):
+    if newest is not None and meta.index < newest.index + (0 if newest.is_checkpoint or newest.needs_files else 1):
         raise MalformedMessage(f"{name}: not newer than the snapshot {newest.index}-{newest.term} that is here")
     if not 0 <= offset <= meta.size_bytes:
         raise MalformedMessage(f"{name}: begins outside the body")

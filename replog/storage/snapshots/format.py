@@ -11,7 +11,8 @@
 
 Numbers are little-endian, and `membership bytes` includes the timeline. At cluster version 2 the
 header is written as version 1, with zero in place of the cluster version, so that the previous
-release can read it.
+release can read it. The highest bit of the cluster version is set if the body only lists the state
+machine's files (`replog.replica.application.file_list`).
 
 The header is written last, over zeros, because it needs the body's size and checksum. An incomplete
 file therefore has no magic number. An incoming `.part` file has its header from the start, since
@@ -27,15 +28,16 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from replog import history
-from replog.cluster_version import VERSION_2, check_supported
+from replog.cluster_version import VERSION_2, VERSION_14, check_supported
 from replog.codec import decode_membership, encode_membership
 from replog.errors import FormatUnknown, MalformedMessage, SnapshotCorrupt
 from replog.storage.files import with_checksum
-from replog.types import INDEX_MAX, TERM_MAX, Index, SnapshotMeta, Term
+from replog.types import INDEX_MAX, TERM_MAX, Index, SnapshotMeta, Term, with_needs_files
 
 MAGIC: Final = b"RSNP"
 VERSION: Final = 2
 _WITHOUT_CLUSTER_VERSION: Final = 1
+_NEEDS_FILES: Final = 0x8000
 _PLAUSIBLE_VERSION_MAX: Final = 127
 """Without a checksum that verifies, a higher number is taken for corruption."""
 MEMBERSHIP_BYTES_MAX: Final = 1 << 20
@@ -113,7 +115,8 @@ def _description(meta: SnapshotMeta) -> bytes:
 def encode_header(meta: SnapshotMeta, body_checksum: int) -> bytes:
     """The header; `meta.size_bytes` is the body's length."""
     membership = _description(meta)
-    versions = (_WITHOUT_CLUSTER_VERSION, 0) if meta.cluster_version == VERSION_2 else (VERSION, meta.cluster_version)
+    flagged = meta.cluster_version | (_NEEDS_FILES if meta.needs_files else 0)
+    versions = (_WITHOUT_CLUSTER_VERSION, 0) if flagged == VERSION_2 else (VERSION, flagged)
     fixed = _FIXED.pack(MAGIC, *versions, meta.index, meta.term, meta.size_bytes, body_checksum, len(membership))
     return with_checksum(fixed + membership)
 
@@ -156,6 +159,8 @@ def decode_header(data: bytes, path: str) -> SnapshotHeader:
     if found != stored:
         raise SnapshotCorrupt(f"{path}: checksum of the header is {found:#010x}, expected {stored:#010x}")
     zero = cluster_version if version == _WITHOUT_CLUSTER_VERSION else 0
+    needs_files = cluster_version >= _NEEDS_FILES + VERSION_14
+    cluster_version -= _NEEDS_FILES if needs_files else 0
     cluster_version = check_supported(cluster_version, path) if version == VERSION else VERSION_2
     if zero or not 1 <= index <= INDEX_MAX or term > TERM_MAX:
         raise SnapshotCorrupt(f"{path}: index {index}, term {term} or the reserved field {zero} is out of range")
@@ -171,4 +176,4 @@ def decode_header(data: bytes, path: str) -> SnapshotHeader:
         )
     except MalformedMessage as error:
         raise SnapshotCorrupt(f"{path}: {error}") from None
-    return SnapshotHeader(meta, body_checksum, end + _CHECK.size)
+    return SnapshotHeader(with_needs_files(meta, needs_files), body_checksum, end + _CHECK.size)

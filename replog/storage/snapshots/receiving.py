@@ -12,12 +12,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from typing import BinaryIO
 
 from replog.errors import FormatUnknown, MalformedMessage, SnapshotCorrupt
 from replog.filesystem import File, FileSystem, join, remove_if_present, write_all
 from replog.storage.files import IgnoreMediumErrors, storage_errors
 from replog.storage.snapshots.chunks import IncomingSnapshot
-from replog.storage.snapshots.files import SYNC_BYTES, checksum_of
+from replog.storage.snapshots.files import SYNC_BYTES, checksum_of, reader
 from replog.storage.snapshots.format import (
     HEADER_BYTES_MAX,
     SnapshotHeader,
@@ -133,6 +134,11 @@ class SnapshotReceiver:
         """The snapshot that has arrived completely, if there is one to `install`."""
         part = self._part
         return part.meta if part is not None and part.is_complete else None
+
+    def open_received(self) -> BinaryIO:
+        """The body of the snapshot that has arrived. Raises `OSError`."""
+        assert self._part is not None
+        return reader(self._fs.open(self._part.path), self._part.header)
 
     def install(self, publish: Callable[[str, SnapshotHeader], None]) -> None:
         """Let `publish` rename the complete part. If that raises, the call can be repeated."""

@@ -223,6 +223,11 @@ class SnapshotStore:
         """Whether `meta` is ready for `install`."""
         return self._arrivals.received == meta
 
+    def open_received(self) -> BinaryIO:
+        """Open the body of the snapshot that is ready for `install`. The caller closes it."""
+        with storage_errors(f"{self.directory}: opening the received snapshot"):
+            return self._arrivals.open_received()
+
     def receive(
         self, meta: SnapshotMeta, offset: int, data: bytes, *, checksum: int, body_checksum: int, done: bool
     ) -> tuple[int, bool]:

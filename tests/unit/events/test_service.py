@@ -169,7 +169,7 @@ def test_the_files_are_segments_that_the_wal_can_read(driver):
 
     with wal.Reader(segment_files(driver)[0].parent) as reader:
         assert [sequence for sequence, _ in reader] == list(range(1, 201))
-    assert len(segment_files(driver)) == 4
+    assert len(segment_files(driver)) == 5
 
 
 def test_opening_reads_no_records(driver, monkeypatch):
@@ -186,7 +186,7 @@ def test_retention_asks_for_a_checkpoint_which_removes_files_unless_a_snapshot_n
     before, needed, writer = snapshot_of(driver), driver.service.checkpoint_space_needed(), driver.service.snapshot()
     driver.apply(protocol.SetRetention(None, 5000))
     driver.checkpoint()()
-    assert (len(segment_files(driver)), driver.service.needs_checkpoint()) == (4, False)
+    assert (len(segment_files(driver)), driver.service.needs_checkpoint()) == (5, False)
 
     writer.write(sink := io.BytesIO())
 
@@ -276,7 +276,7 @@ def test_newer_formats_are_refused(driver):
 
     with pytest.raises(FormatUnknown):
         driver.open()
-    assert len(segment_files(driver)) == 4
+    assert len(segment_files(driver)) == 5
 
 
 def test_only_appends_are_refused_on_a_full_disk(driver):

@@ -30,6 +30,8 @@ from replog.raft.messages import (
 )
 from replog.replica.messages import (
     AuditReport,
+    FileReply,
+    FileRequest,
     LowSpace,
     MemberIntent,
     Message,
@@ -105,6 +107,8 @@ MESSAGES: list[Message] = [
     SnapshotRequest(**HEAD, snapshot_index=10),
     AuditReport(**HEAD, report=StateReport(points=(Point(7, {"part": 1}, 5, is_digest=True),), wanted_index=3)),
     LowSpace(**HEAD),
+    FileRequest(**HEAD, context=1, name="ü" * 127, sha256=bytes(32), offset=2, size_bytes=3, may_compress=True),
+    FileReply(**HEAD, context=1, offset=2, data=b"abc", is_last=True),
     MemberIntent(**HEAD, expected_size=3, is_stopping=True),
     StandbyAccepted(**HEAD),
     VoteReply(**HEAD, granted=False, conditional=True),

@@ -1,0 +1,102 @@
+"""Backups, exports and restores of an event log, whose own snapshots only list its files."""
+
+import asyncio
+import os
+import subprocess
+import sys
+
+import pytest
+
+from replog import Node
+from replog.errors import BackupCorrupt, Unavailable
+from replog.events import EventLog, segments, store
+from replog.replica.disk_space import SpaceGuard
+from replog.restore import plan_restore, restore_node
+from tests.unit.events.support import embedded_node
+
+SEGMENT = 65_536
+RECORDS = [os.urandom(1000) for _ in range(800)]
+
+
+@pytest.fixture(autouse=True)
+def small_sizes(monkeypatch):
+    monkeypatch.setattr(segments, "SEGMENT_BYTES", SEGMENT)
+    monkeypatch.setattr(store, "BUFFER_BYTES", 50_000)
+
+
+def node_in(directory):
+    return embedded_node(directory, node=Node, disk_reserve_bytes=0)
+
+
+def replog(*arguments):
+    subprocess.run([sys.executable, "-m", "replog_program", *map(str, arguments)], check=True, timeout=120)
+
+
+async def fill(node):
+    for first in range(0, len(RECORDS), 50):
+        await EventLog(node).append_batch([("a", each) for each in RECORDS[first : first + 50]])
+
+
+def stored_bytes(directory, pattern):
+    return sum({each.stat().st_ino: each.stat().st_size for each in directory.glob(pattern) if each.is_file()}.values())
+
+
+async def restored_records(source, directory):
+    node = node_in(directory)
+    plan = await asyncio.to_thread(plan_restore, source)
+    await asyncio.to_thread(restore_node, plan, node.cluster, node.config, force=True)
+    async with node:
+        return [each.data async for each in EventLog(node).read("a")]
+
+
+async def test_neither_a_backup_nor_its_restore_stores_a_second_copy(tmp_path):
+    async with node_in(tmp_path / "old") as node:
+        await fill(node)
+        await node.create_backup(tmp_path / "copy.rbk")
+        assert stored_bytes(tmp_path / "old", "snapshots/*") < SEGMENT
+
+    for _ in range(2):  # the second restore finds the files of the first
+        assert await restored_records(tmp_path / "copy.rbk", tmp_path / "new") == RECORDS
+        assert stored_bytes(tmp_path / "new", "snapshots/*") < SEGMENT
+        assert stored_bytes(tmp_path / "new", "state_machine*/**/*") < 1.3 * 1000 * len(RECORDS)
+
+
+async def test_a_corrupt_file_does_not_enter_a_backup(tmp_path):
+    async with node_in(tmp_path / "old") as node:
+        await fill(node)
+        path = min(tmp_path.glob("old/state_machine/*/records/*.wal"))
+        with path.open("r+b") as file:
+            file.write(path.read_bytes()[:500] + b"corrupt")
+
+        with pytest.raises(Unavailable, match="'1-0' is corrupt"):
+            await node.create_backup(tmp_path / "copy.rbk")
+        assert not (tmp_path / "copy.rbk").exists()
+
+
+async def test_an_operators_snapshot_stands_alone(tmp_path):
+    async with node_in(tmp_path / "old") as node:
+        await fill(node)
+        await node.create_backup(tmp_path / "copy.rbk")
+        await node.take_snapshot()
+
+    assert await restored_records(max(tmp_path.glob("old/snapshots/*.snap")), tmp_path / "new") == RECORDS
+
+
+@pytest.mark.long
+async def test_without_room_for_a_copy_a_snapshot_lists_its_files_and_the_export_adds_them(tmp_path, monkeypatch):
+    monkeypatch.setattr(SpaceGuard, "_has_room_for_copy", lambda _: False)
+    async with node_in(tmp_path / "old") as node:
+        await fill(node)
+        assert (await node.take_snapshot()).size_bytes < SEGMENT
+        await EventLog(node).append("a", b"later, in the same file")
+    with pytest.raises(BackupCorrupt, match="only lists the files"):
+        plan_restore(max(tmp_path.glob("old/snapshots/*.snap")))
+
+    replog("snapshot", "export", tmp_path / "old", tmp_path / "exported")
+
+    assert await restored_records(tmp_path / "exported", tmp_path / "new") == RECORDS
+    imported = node_in(tmp_path / "imported")
+    identity = ("--node-id", "n1", "--cluster-id", imported.cluster.cluster_id)
+    replog("snapshot", "import", tmp_path / "imported", tmp_path / "exported", *identity)
+    async with imported:
+        assert [each.data async for each in EventLog(imported).read("a")] == RECORDS
