@@ -404,7 +404,11 @@ class NodeConfig:
     snapshots_retained: int = 2
     """Number of snapshots to keep. An older one is the fallback if the newest is corrupt."""
     trailing_entries: int = 100_000
-    """Number of entries that log compaction keeps, so that slow followers need no snapshot."""
+    """Number of entries that log compaction keeps, so that slow followers need no snapshot.
+
+    For a member that is absent or further behind, a node whose state has 4 MiB or more keeps log of
+    up to half that size, while its disk allows. 0 here or in `trailing_bytes` turns that off too.
+    """
     trailing_bytes: int = 64 * MIB
     """Limit in bytes on the entries kept by `trailing_entries`. Only whole segments are removed."""
     caller_bytes_max: int = CALLER_BYTES_DEFAULT

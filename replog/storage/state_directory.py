@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from replog.filesystem import FileSystem, join
+from replog.system.directories import tree_bytes
 
 NAME: Final = "state_machine"
 
@@ -27,6 +28,10 @@ class StateDirectory:
     @property
     def exists(self) -> bool:
         return self._fs.exists(self._own_path)
+
+    def size_bytes(self) -> int:
+        """The total size of the state machine's files. It raises nothing."""
+        return tree_bytes(self.path)
 
     def create(self) -> None:
         self._fs.make_dirs(self._own_path)

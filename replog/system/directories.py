@@ -16,6 +16,16 @@ def relative_path(path: str, start: str = os.curdir) -> str:
         return os.path.abspath(path)
 
 
+def tree_bytes(directory: str) -> int:
+    """The total size of the files below `directory`, except those that vanish meanwhile."""
+    total = 0
+    for parent, _, names in os.walk(directory):
+        for name in names:
+            with suppress(OSError):
+                total += Path(parent, name).stat().st_size
+    return total
+
+
 def move_contents(directory: str, target: str) -> None:
     """Empty `directory`, which may be a mount point, into `target`. Raises `OSError`.
 

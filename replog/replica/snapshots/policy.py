@@ -18,8 +18,12 @@ from replog.replica.audit.trust import StateTrust, Use
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import AwaitAppends, Effect, Fail, Flush, Resolve, TakeSnapshot, Waiter, on_disk
 from replog.replica.messages import SnapshotRequest, StateReport
+from replog.replica.snapshots.absences import STATE_BYTES_MIN, STATE_SHARE, Absences
+from replog.replica.snapshots.pins import Pins
 from replog.replica.snapshots.transfer import SnapshotProgress, SnapshotStreams
-from replog.types import INDEX_MAX, Index, NodeId, SnapshotMeta, SnapshotWriter
+from replog.statemachine import StateFile
+from replog.storage.data_directory import data_directory_of
+from replog.types import INDEX_MAX, Index, NodeId, SnapshotMeta, SnapshotWriter, with_needs_files
 
 RETRY_TICKS: Final = 50
 """The initial delay of the exponential backoff after a failed snapshot, as on a full disk."""
@@ -56,6 +60,16 @@ class Snapshots:
         self.last_error: Exception | None = None
         self.streams = SnapshotStreams(config, context.core, storage, tick_seconds=tick_seconds)
         self.streams.late_from = lambda: trust.verification.reported_late_from
+        files = applier.application.files
+        self.pins = self.streams.pins = Pins(files.pool) if files is not None else None
+        self.fetching: SnapshotProgress | None = None
+        """How far the files of a received snapshot have arrived."""
+        self.accept_files: WeakSet[Waiter] = WeakSet()
+        """The waiters for which a snapshot may only list its files."""
+        self.has_room_for_copy: Callable[[], bool] = lambda: True
+        self._absences = Absences(
+            config.node_id, context.core, lambda node: trust.verification.takes_part(node) is not None
+        )
         self._config = config
         self._core = context.core
         self._storage = storage
@@ -403,7 +417,7 @@ class Snapshots:
             self.meta = meta
             self.taken += 1
             yield AwaitAppends()  # the storage cannot measure its log during a write
-            yield from self._compact(meta, self._trailing_index())
+            yield from self._compact(meta, (yield from self._spare_absent(meta, self._trailing_index())))
         yield from self._answer_waiters(error)
         if self._installs or self._requests:
             yield from self._resume_transfers()
@@ -422,6 +436,17 @@ class Snapshots:
         if self._application.snapshot_mismatch:  # corrected code may have to rebuild the state from the log
             entries, size_bytes = INDEX_MAX, max(size_bytes, _MISMATCH_TRAILING_BYTES)
         return max(self._applier.applied_index - entries, self._storage.trailing_index(size_bytes))
+
+    def _spare_absent(self, meta: SnapshotMeta, upto: Index) -> Generator[Effect, None, Index]:
+        """Lower `upto` if a member could still catch up from the log (`absences`)."""
+        needed = self._absences.newest_needed(upto)
+        if needed is None or not (self._config.trailing_entries and self._config.trailing_bytes):
+            return upto
+        state_bytes, directory = meta.size_bytes, data_directory_of(self._storage)
+        if self._application.disk_machine is not None and directory is not None:
+            state_bytes = yield from on_disk(directory.state_directory.size_bytes)
+        bound = self._storage.trailing_index(state_bytes // STATE_SHARE)
+        return min(upto, bound) if state_bytes >= STATE_BYTES_MIN and bound <= needed else upto
 
     def compact_fully(self) -> Generator[Effect, None, bool]:
         """Compact without keeping trailing entries. Returns whether that removed any."""
