@@ -131,12 +131,12 @@ groups:
           summary: "The p99 fsync latency of {{ $labels.instance }} is above 250 ms."
           runbook: docs/monitoring.md#replogslowdisk
       - alert: ReplogDiskFillingUp
-        expr: predict_linear(replog_disk_free_bytes[1h], 4 * 3600) < 0
+        expr: predict_linear(replog_disk_headroom_bytes[1h], 4 * 3600) < 0
         for: 30m
         labels:
           severity: warning
         annotations:
-          summary: "The disk of {{ $labels.instance }} will be full within four hours."
+          summary: "The disk of {{ $labels.instance }} will be too full for writes within four hours."
           runbook: docs/monitoring.md#replogdiskfillingup
       - alert: ReplogDiskFull
         expr: replog_disk_low == 1

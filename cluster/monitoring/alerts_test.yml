@@ -264,9 +264,9 @@ tests:
   - name: "DiskFillingUp: slow growth does not count"
     interval: 1m
     input_series:
-      - series: replog_disk_free_bytes{job="replog", instance="n1"}
+      - series: replog_disk_headroom_bytes{job="replog", instance="n1"}
         values: 10000-100x60
-      - series: replog_disk_free_bytes{job="replog", instance="n2"}
+      - series: replog_disk_headroom_bytes{job="replog", instance="n2"}
         values: 10000-1x60
     alert_rule_test:
       - {eval_time: 20m, alertname: ReplogDiskFillingUp}
@@ -275,7 +275,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: replog, instance: n1, severity: warning}
             exp_annotations:
-              summary: "The disk of n1 will be full within four hours."
+              summary: "The disk of n1 will be too full for writes within four hours."
               runbook: docs/monitoring.md#replogdiskfillingup
   - name: "DiskFull: writes are refused"
     interval: 1m

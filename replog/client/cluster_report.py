@@ -82,6 +82,8 @@ class NodeRow:
     """Empty for the key-value store, and for a node of an earlier release."""
     disk_stalls: bool = False
     disk_free_bytes: int | None = None
+    disk_headroom_bytes: int | None = None
+    """How much its files can still grow before it refuses writes; None if unknown."""
     memory_limit_bytes: int | None = None
     memory_used_bytes: int | None = None
     failure: str | None = None

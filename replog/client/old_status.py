@@ -18,6 +18,7 @@ _ADDED: Final[dict[str, Any]] = {
     "staleness_seconds": None,
     "disk_stalls": False,
     "disk_free_bytes": None,
+    "disk_headroom_bytes": None,
     "memory_limit_bytes": None,
     "memory_used_bytes": None,
     "repairs": (),

@@ -150,6 +150,8 @@ class NodeStatus:
     """A write has been pending for longer than an election timeout."""
     disk_free_bytes: int | None = None
     """The free space on the data directory's filesystem, without the reserve; None if unknown."""
+    disk_headroom_bytes: int | None = None
+    """How much the node's files can still grow before writes are refused; None if unknown."""
     disk_low: str = ""
     """Why the disk is too full for ordinary writes; otherwise empty."""
     memory_limit_bytes: int | None = None
@@ -285,6 +287,7 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
         memory_limit_bytes=replica.space.memory.limit_bytes or None,
         memory_used_bytes=replica.space.memory.used_bytes or None,
         memory_low=replica.space.memory.reason(),
+        disk_headroom_bytes=replica.space.disk_room_bytes,
         disk_low=replica.space.reason() if owner.disk.full is None else f"{owner.disk.full}; add disk space",
         alarms=replica.application.hooks._replog_alarms(),
         repairs=(*repairs, *replica.repairs.recent, *(kept.notes() if (kept := replica.receiver.kept) else ())),

@@ -120,6 +120,18 @@ class SpaceGuard:
             return 0
         return max(1, min(self._surplus_bytes, memory_bytes))
 
+    @property
+    def disk_room_bytes(self) -> int | None:
+        """What this node's files may still grow before it is low; None if that is unknown.
+
+        It includes the old log and snapshots that the node would drop first.
+        """
+        if (space := self.measured) is None:
+            return None
+        return (
+            0 if self.is_disk_low else max(0, int(self._surplus_bytes) + space.trailing_bytes * self._takes_snapshots)
+        )
+
     def reason(self) -> str:
         """A message with the cause and remedy if this node's disk is low; otherwise empty."""
         if not self.is_disk_low or self.measured is None:

@@ -53,6 +53,8 @@ class Space(NamedTuple):
     """The size of the segments that have entries after that snapshot."""
     passing_bytes: int
     """In the snapshot that is being written, and in older ones, which can be dropped."""
+    trailing_bytes: int = 0
+    """In the segments that the newest snapshot covers, which can be dropped too."""
 
 
 def fitted(fs: FileSystem, directory: str, node: NodeConfig) -> NodeConfig:
@@ -156,6 +158,7 @@ class DirectorySpace:
             snapshot_bytes=newest.size_bytes if newest is not None else 0,
             log_bytes=sum(each.end_offset for each in segments if each.next_sequence > covered + 1),
             passing_bytes=sum(each.size_bytes for each in self._snapshots.all()[:-1]) + self._snapshots.written_bytes,
+            trailing_bytes=sum(each.end_offset for each in segments[:-1] if each.next_sequence <= covered + 1),
         )
 
     def hold(self, size_bytes: int) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from rich.console import Console
 from rich.text import Text
 
-from replog.cli.output import format_number
+from replog.cli.output import format_number, format_size
 from replog.cli.rendering import ROLE_STYLES, new_table, print_table, styled
 from replog.client.cluster_report import ClusterReport, duration
 
@@ -39,6 +39,9 @@ def print_status(console: Console, report: ClusterReport) -> None:
     _print_code_versions(console, report)
     if (spare := report.failures_tolerated) is not None:
         console.print(styled(f"failures tolerated now: {spare}", "" if spare else "yellow"))
+    if rooms := [(row.disk_headroom_bytes, row.node) for row in report.nodes if row.disk_headroom_bytes is not None]:
+        least_bytes, node = min(rooms)
+        console.print(styled(f"disk headroom: {format_size(least_bytes)} on {node}", "" if least_bytes else "yellow"))
     if report.backup is not None and report.backup["index"]:
         backup = report.backup
         age = duration(backup["age_seconds"] or 0.0)

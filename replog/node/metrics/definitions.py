@@ -82,6 +82,11 @@ METRICS: tuple[MetricRow, ...] = (
         "Free space on the data directory's filesystem, without the reserve; NaN if unknown",
         lambda s, _: float("nan") if s.disk_free_bytes is None else s.disk_free_bytes,
     ),
+    GaugeRow(
+        "replog_disk_headroom_bytes",
+        "How much the node's files can still grow before writes are refused; NaN if unknown",
+        lambda s, _: float("nan") if s.disk_headroom_bytes is None else s.disk_headroom_bytes,
+    ),
     GaugeRow("replog_disk_low", "1 while the disk is too full for ordinary writes", lambda s, _: bool(s.disk_low)),
     GaugeRow(
         "replog_memory_limit_bytes",

@@ -91,7 +91,7 @@ async def test_what_nodes_say_is_text_and_never_a_part_of_the_page(tab: Browser)
     evil = "<img src=x onerror=\"document.title='owned'\"><b>bold</b>"
     row = {"node": evil, "address": '"><script>alert(1)</script>', "member": "voter", "answers": True, "role": evil}
     row |= dict.fromkeys(("term", "last_index", "lag", "staleness_seconds", "silent_seconds", "log_bytes"), 1)
-    row |= dict.fromkeys(("disk_free_bytes", "memory_limit_bytes", "memory_used_bytes"), 1)
+    row |= dict.fromkeys(("disk_headroom_bytes", "memory_limit_bytes", "memory_used_bytes"), 1)
     row["code_version"] = row["replog_version"] = evil
     report = {"cluster_id": evil, "leader": evil, "term": 1, "nodes": [row], "notes": [evil]}
     report |= {"failures_tolerated": evil, "commit_seconds": None, "backup": None, "cluster_version": evil}

@@ -155,6 +155,7 @@ async def test_one_full_disk_does_not_stop_the_cluster(role):
         assert not node.status().disk_stalls
         assert repairs(node)["disk_low"]
         assert node.status().disk_free_bytes < 64 * KIB
+        assert node.status().disk_headroom_bytes == 0
         cluster.disks[victim].free_bytes = None
         await whole(cluster)
         assert len(node.state_machine.pairs) == 200
