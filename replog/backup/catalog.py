@@ -14,23 +14,40 @@ from typing import Final, NamedTuple
 
 from replog.backup import encryption
 from replog.backup.archive import MAGIC, SUFFIX, ArchiveReader
-from replog.backup.interface import BackupStore
+from replog.backup.interface import BackupStore, ReadableStore
 from replog.backup.keys import IdentityArgument, load_identities
 from replog.backup.layout import LOG, SNAPSHOTS, BackupPart, chain, list_log, list_snapshots, unless_pruned
 from replog.backup.location import parse_location
-from replog.backup.manifest import EPOCH, Manifest, Outline, Source, datetime_of, format_time, unix_ms_of
+from replog.backup.log_reader import read_log
+from replog.backup.manifest import (
+    DISORDER_MS_MAX,
+    EPOCH,
+    Manifest,
+    Outline,
+    Source,
+    datetime_of,
+    format_time,
+    unix_ms_of,
+)
 from replog.backup.point import RestorePoint
-from replog.backup.read_ahead import read_ahead
 from replog.backup.store import open_store
 from replog.backup.verify import Verification, verify_files
-from replog.errors import BackupCorrupt, BackupKeyMismatch, BackupNotFound, ConfigError, FormatUnknown
+from replog.errors import (
+    BackupCorrupt,
+    BackupKeyMismatch,
+    BackupNotFound,
+    BackupStoreFailed,
+    ConfigError,
+    FormatUnknown,
+)
 from replog.text.escaping import quote
 from replog.types import Entry, EntryKind, Index
 
-_DISORDER_MS_MAX: Final = 1000
-"""Nodes date the same entry this differently without a fault of their clocks."""
 _SKEW_MS_MAX: Final = 60_000
 """A later leader whose clock is further behind cannot tell how long there was no leader."""
+_NEAR_ENTRIES: Final = 16
+_NEAR_MS: Final = 60_000
+"""Within either distance, even a small step of the clock casts doubt on an entry's time."""
 
 
 class RestoreRange(NamedTuple):
@@ -184,12 +201,12 @@ class Catalog:
             if log:
                 raise BackupCorrupt(f"{store.describe(folder)}: the backup is incomplete: it has no snapshot")
             return None
-        # One unreadable file must not hide the points that do not need it.
+        # A file that is unreadable, or of a newer release, must not hide the points before it.
         for part in [*log[-1:], *reversed(snapshots[1:])]:
             try:
                 source = part.open(store, self._identities).manifest.source
                 break
-            except (BackupCorrupt, BackupKeyMismatch):
+            except (BackupCorrupt, BackupKeyMismatch, BackupStoreFailed, FormatUnknown):
                 continue
         else:
             source = snapshots[0].open(store, self._identities).manifest.source
@@ -248,14 +265,27 @@ class Catalog:
         if until is not None:  # a wrong clock may have dated an earlier file after it
             log = log[: 2 + max((at for at, part in enumerate(log) if part.unix_ms <= _unix_ms(until)), default=-1)]
         log = [part for part in log if since is None or datetime_of(part.unix_ms) >= since]
-        for part, file in read_ahead(self._store, log):
-            if part.last_index <= done:
-                continue
-            with unless_pruned(self._store, part, backup._snapshots):
-                for entry, unix_ms in _timed_entries(part.open(file, self._identities)):
-                    if entry.index > done:
-                        yield entry, datetime_of(unix_ms)
-            done = part.last_index
+
+        def read(part: BackupPart, file: ReadableStore) -> Iterator[tuple[Entry, datetime]]:
+            nonlocal done
+            if part.last_index > done:
+                with unless_pruned(self._store, part, backup._snapshots):
+                    for entry, unix_ms in _timed_entries(part.open(file, self._identities)):
+                        if entry.index > done:
+                            done = entry.index
+                            yield entry, datetime_of(unix_ms)
+
+        return read_log(self._store, log, read)
+
+    def _entries_of(self, part: BackupPart) -> Iterator[tuple[Entry, int]]:
+        """The entries of a listed log file, even if it was merged since, with their Unix times."""
+        done = part.base_index
+        for entry, unix_ms in read_log(
+            self._store, [part], lambda each, file: _timed_entries(each.open(file, self._identities))
+        ):
+            if done < entry.index <= part.last_index:
+                done = entry.index
+                yield entry, unix_ms
 
     def verify(self, advance: Callable[[int], None] | None = None) -> Verification:
         """Read every file, and check its checksums and that none is missing.
@@ -298,7 +328,7 @@ class Catalog:
 
     def _check_not_rolled_back(self, longest: Backup, newest: Backup) -> None:
         later_ms = _unix_ms(newest.ranges[-1].last_time) - _unix_ms(longest.ranges[-1].last_time)
-        if longest.is_continuous and newest.is_continuous and later_ms > _DISORDER_MS_MAX:
+        if longest.is_continuous and newest.is_continuous and later_ms > DISORDER_MS_MAX:
             raise BackupNotFound(
                 f"the latest point is ambiguous, as after disks were rolled back or a clock was wrong: {newest.path} "
                 f"has the latest time, and {longest.path} the highest index; name one of them"
@@ -330,11 +360,38 @@ class Catalog:
         snapshot = next(part for part in backup._snapshots if part.last_index == index)
         for part in chain(snapshot, backup._log)[1:]:
             if part.unix_ms > unix_ms:
-                index = max(index, _last_index_at(part.open(self._store, self._identities), unix_ms))
+                later = (entry.index - 1 for entry, appended in self._entries_of(part) if appended > unix_ms)
+                index = max(index, next(later, part.last_index))
                 break
             index = part.last_index
         self._check_clock(backup, index, time)
         return self._point(backup, index)
+
+    def _entries_near(self, backup: Backup, index: Index, parts: Sequence[BackupPart]) -> Iterator[tuple[Entry, int]]:
+        """The entries of `parts` whose times can cast doubt on that of entry `index`.
+
+        A merged file may span days, and a step of the clock confuses only the times that are no
+        further from it than its size.
+        """
+
+        def readable(files: Sequence[BackupPart]) -> Iterator[tuple[Entry, int]]:
+            done = 0
+            for part in files:
+                # A file that cannot be read must not hide the points that do not need it.
+                with suppress(BackupCorrupt, BackupKeyMismatch, FormatUnknown):
+                    for entry, appended in self._entries_of(part):
+                        if entry.index > done:
+                            done = entry.index
+                            yield entry, appended
+
+        onwards = readable([part for part in parts if part.last_index >= index and backup.is_continuous])
+        pivot, pivot_ms = next((each for each in onwards if each[0].index >= index), (None, 0))
+        for entry, appended in readable(parts):
+            if pivot is not None and abs(entry.index - index) > _NEAR_ENTRIES:
+                distance_ms = entry.time - pivot.time
+                if abs(distance_ms) > _NEAR_MS + abs(appended - pivot_ms - distance_ms):
+                    continue
+            yield entry, appended
 
     def _check_clock(self, backup: Backup, index: Index, time: datetime) -> None:
         """Raise `BackupNotFound` unless the whole backup agrees that `time` follows entry `index`.
@@ -353,19 +410,17 @@ class Catalog:
         # The neighbours show a short fault, and the files with the extreme times a longer one.
         by_time = attrgetter("unix_ms")
         extremes = (*sorted(before, key=by_time)[-1:], *sorted(after, key=by_time)[:1])
-        for part in sorted({*before[-2:], *after[:2], *extremes}):
-            with suppress(BackupCorrupt, BackupKeyMismatch):  # it must not hide the points that do not need it
-                for entry, appended in _timed_entries(part.open(self._store, self._identities)):
-                    if entry.index <= index:
-                        offset_max, offset_term = max((offset_max, offset_term), (appended - entry.time, entry.term))
-                        is_undated = entry.term > offset_term and appended < entry.time + offset_max - _SKEW_MS_MAX
-                        last, latest = appended, max(latest, entry.time + offset_max)
-                    else:
-                        if entry.time < following_time:
-                            following, following_time = appended, entry.time
-                        earliest = min(earliest, following_time + appended - entry.time)
-        may_be_later = is_undated or latest > max(unix_ms, last + _DISORDER_MS_MAX)
-        if may_be_later or earliest <= min(unix_ms, following - _DISORDER_MS_MAX):
+        for entry, appended in self._entries_near(backup, index, sorted({*before[-2:], *after[:2], *extremes})):
+            if entry.index <= index:
+                offset_max, offset_term = max((offset_max, offset_term), (appended - entry.time, entry.term))
+                is_undated = entry.term > offset_term and appended < entry.time + offset_max - _SKEW_MS_MAX
+                last, latest = appended, max(latest, entry.time + offset_max)
+            else:
+                if entry.time < following_time:
+                    following, following_time = appended, entry.time
+                earliest = min(earliest, following_time + appended - entry.time)
+        may_be_later = is_undated or latest > max(unix_ms, last + DISORDER_MS_MAX)
+        if may_be_later or earliest <= min(unix_ms, following - DISORDER_MS_MAX):
             source = quote(self._location) + (f" --backup {quote(backup.name)}" if backup.name else "")
             raise BackupNotFound(
                 f"{backup.path}: {format_time(time)} is ambiguous: the backup's times are out of order, as after a "
@@ -408,9 +463,3 @@ def _timed_entries(reader: ArchiveReader) -> Iterator[tuple[Entry, int]]:
         for index, (kind, payload) in enumerate(zip(frames.kinds, frames.payloads, strict=True), frames.first_index):
             term, time = terms.get(index, term), times.get(index, time)
             yield Entry(index, term, EntryKind(kind), payload, time), unix_ms_of(reader.manifest.anchors, term, time)
-
-
-def _last_index_at(reader: ArchiveReader, unix_ms: int) -> Index:
-    """The index before the file's first entry that was appended after `unix_ms`."""
-    later = (entry.index - 1 for entry, appended in _timed_entries(reader) if appended > unix_ms)
-    return next(later, reader.manifest.last_index)

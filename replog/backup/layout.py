@@ -4,20 +4,22 @@
 
     NAME.rbk                                       one backup: a snapshot and the log after it
     CLUSTER-DATE-RANDOM/                           the continuous backup of one cluster
-        snapshots/INDEX-MILLISECONDS.rbk
-        log/LAST-FIRST-MILLISECONDS.rbk
+        snapshots/INDEX-MILLISECONDS.v14.rbk
+        log/LAST-FIRST-MILLISECONDS.v14.rbk
         */FILE.rbk.ID.json                         the receipt of an encrypted file
 
 Files are immutable and hold only committed entries. There is no shared index file, so a deposed
 leader that still uploads can only add log files that overlap those of its successor.
+
+Names lack `.v14` before cluster version 14. Releases before 0.16.0 refuse a whole folder if they
+cannot read its newest file. They do not list these names, so they can still restore their points.
 """
 
 from __future__ import annotations
 
-import math
 import re
 import secrets
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
@@ -27,15 +29,17 @@ from replog.backup.interface import BackupStore, ReadableStore, join
 from replog.backup.keys import NO_IDENTITIES, Identities
 from replog.backup.manifest import Manifest
 from replog.backup.receipt import SUFFIX_PATTERN, Receipt, read_receipt
+from replog.cluster_version import VERSION_14
 from replog.errors import BackupCorrupt, BackupStoreFailed
 from replog.types import INDEX_MAX, Index
 
 SNAPSHOTS: Final = "snapshots"
 LOG: Final = "log"
-SNAPSHOTS_KEPT_MIN: Final = 3
-_SNAPSHOT_NAME: Final = re.compile(r"([0-9]{20})-([0-9]{1,14})\.rbk")
-_LOG_NAME: Final = re.compile(r"([0-9]{20})-([0-9]{1,20})-([0-9]{1,14})\.rbk")
-_RECEIPT_NAME: Final = re.compile(r"[0-9]{20}-[0-9-]+\.rbk" + SUFFIX_PATTERN)
+_SUFFIX_14: Final = ".v14" + SUFFIX
+_SUFFIXES: Final = r"(?:\.v14)?\.rbk"
+_SNAPSHOT_NAME: Final = re.compile(r"([0-9]{20})-([0-9]{1,14})" + _SUFFIXES)
+_LOG_NAME: Final = re.compile(r"([0-9]{20})-([0-9]{1,20})-([0-9]{1,14})" + _SUFFIXES)
+_RECEIPT_NAME: Final = re.compile(r"[0-9]{20}-[0-9-]+" + _SUFFIXES + SUFFIX_PATTERN)
 
 
 class BackupPart(NamedTuple):
@@ -47,6 +51,11 @@ class BackupPart(NamedTuple):
     """When the entry at `last_index` was appended."""
     name: str
     size_bytes: int
+
+    def covers(self, other: BackupPart) -> bool:
+        """Whether this log file has all the entries of `other`, and more."""
+        has_all = self.base_index <= other.base_index < other.last_index <= self.last_index
+        return has_all and self[:2] != other[:2]
 
     def open(self, store: ReadableStore, identities: Identities = NO_IDENTITIES) -> ArchiveReader:
         reader = ArchiveReader(store, self.name, self.size_bytes, identities)
@@ -80,13 +89,18 @@ def folders_of(folders: Iterable[str], cluster_id: str) -> list[str]:
 
 def part_name(folder: str, manifest: Manifest) -> str:
     """The name of a file in the continuous backup `folder`."""
+    version, last = manifest.source.cluster_version, manifest.last_index
     if manifest.snapshot is not None:
-        return snapshot_name(folder, manifest.last_index, manifest.last_unix_ms)
-    return join(folder, LOG, f"{manifest.last_index:020d}-{manifest.base_index + 1}-{manifest.last_unix_ms}{SUFFIX}")
+        return snapshot_name(folder, last, manifest.last_unix_ms, version)
+    return join(folder, LOG, f"{last:020d}-{manifest.base_index + 1}-{manifest.last_unix_ms}{_suffix(version)}")
 
 
-def snapshot_name(folder: str, index: Index, unix_ms: int) -> str:
-    return join(folder, SNAPSHOTS, f"{index:020d}-{unix_ms}{SUFFIX}")
+def snapshot_name(folder: str, index: Index, unix_ms: int, cluster_version: int = 0) -> str:
+    return join(folder, SNAPSHOTS, f"{index:020d}-{unix_ms}{_suffix(cluster_version)}")
+
+
+def _suffix(cluster_version: int) -> str:
+    return _SUFFIX_14 if cluster_version >= VERSION_14 else SUFFIX
 
 
 def list_snapshots(store: BackupStore, folder: str) -> list[BackupPart]:
@@ -100,11 +114,25 @@ def list_snapshots(store: BackupStore, folder: str) -> list[BackupPart]:
 
 def list_log(store: BackupStore, folder: str, after: Index = 0, upto: Index = INDEX_MAX) -> list[BackupPart]:
     """The files whose last index is after `after` and at most `upto`, ordered by their first."""
-    return sorted(
-        BackupPart(int(found[2]) - 1, int(found[1]), int(found[3]), join(folder, LOG, name), size)
-        for name, size in store.files(join(folder, LOG), f"{after + 1:020d}", f"{upto + 1:020d}").items()
-        if (found := _LOG_NAME.fullmatch(name))
-    )
+
+    def listed() -> list[BackupPart]:
+        return sorted(
+            BackupPart(int(found[2]) - 1, int(found[1]), int(found[3]), join(folder, LOG, name), size)
+            for name, size in store.files(join(folder, LOG), f"{after + 1:020d}", f"{upto + 1:020d}").items()
+            if (found := _LOG_NAME.fullmatch(name))
+        )
+
+    log = listed()
+    if log and (log[0].base_index > after > 0 or chain(log[0], log)[-1].last_index < log[-1].last_index):
+        # A listing is not atomic, so it can miss both a merged file and those that it replaces.
+        log = sorted({part.name: part for part in (*log, *listed())}.values())
+    return log
+
+
+def list_receipts(store: BackupStore, folder: str, first: Index, last: Index) -> list[str]:
+    """The receipts of the files that end from `first` to `last`, even of interrupted uploads."""
+    names = store.files(folder, f"{first:020d}", f"{last + 1:020d}")
+    return [join(folder, name) for name in names if _RECEIPT_NAME.fullmatch(name)]
 
 
 def chain(snapshot: BackupPart, log: Iterable[BackupPart]) -> list[BackupPart]:
@@ -118,29 +146,18 @@ def chain(snapshot: BackupPart, log: Iterable[BackupPart]) -> list[BackupPart]:
     return parts
 
 
-def retention_base(
-    store: BackupStore, folder: str, oldest_ms: float, oldest_time: float = math.inf
-) -> BackupPart | None:
-    """The oldest snapshot to keep; None if nothing has expired.
+def replacements(store: BackupStore, part: BackupPart, failed: Container[str]) -> list[BackupPart]:
+    """The files that now have the entries of the log file `part`, other than the `failed` ones.
 
-    It covers the points since the Unix time `oldest_ms`, and since the cluster time `oldest_time`.
-    Cluster time never runs fast, so it protects the history from a wall clock that is ahead.
+    The result is empty unless they have all its entries.
     """
-    snapshots = list_snapshots(store, folder)
-    for count in range(len(snapshots) - SNAPSHOTS_KEPT_MIN, 0, -1):
-        base = snapshots[count]
-        if base.unix_ms <= oldest_ms and (oldest_time == math.inf or _cluster_time(store, base) <= oldest_time):
-            return base
-    return None
-
-
-def prune(store: BackupStore, folder: str, base: BackupPart) -> None:
-    """Delete what only the points before the snapshot `base` need."""
-    # Snapshots go first, so that an interruption never leaves one without its log.
-    store.delete([snapshot.name for snapshot in list_snapshots(store, folder) if snapshot.name < base.name])
-    store.delete([part.name for part in list_log(store, folder, upto=base.last_index)])
-    store.delete(_receipts(store, join(folder, SNAPSHOTS), before=base.last_index))
-    store.delete(_receipts(store, join(folder, LOG), before=base.last_index + 1))
+    *folders, _ = part.name.split("/")
+    if folders[-1:] != [LOG]:
+        return []
+    log = list_log(store, join(*folders[:-1]), part.base_index)
+    others = (each for each in log if each.name not in failed and each.base_index < part.last_index)
+    found = chain(part._replace(last_index=part.base_index), others)
+    return found[1:] if found[-1].last_index >= part.last_index else []
 
 
 @contextmanager
@@ -153,17 +170,3 @@ def unless_pruned(store: BackupStore, part: BackupPart, listed: Sequence[BackupP
         oldest = list_snapshots(store, join(*folders[:-1]))[:1] if folders else []
         if not any(base in listed and part < base and part.last_index <= base.last_index for base in oldest):
             raise
-
-
-def _receipts(store: BackupStore, folder: str, *, before: Index) -> list[str]:
-    """Those of interrupted uploads are included."""
-    return [join(folder, name) for name in store.files(folder, "", f"{before:020d}") if _RECEIPT_NAME.fullmatch(name)]
-
-
-def _cluster_time(store: BackupStore, snapshot: BackupPart) -> float:
-    """At least the cluster time of `snapshot`. A corrupt one never expires its predecessors."""
-    try:
-        manifest = snapshot.inspect(store).manifest
-    except BackupCorrupt:
-        return math.inf
-    return manifest.snapshot_unix_ms - min(anchor.offset_ms for anchor in manifest.anchors)

@@ -18,6 +18,8 @@ from replog.storage.outcomes import Mark
 from replog.types import EntryFrames, Index, NodeId, SnapshotMeta, Term, Time
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+DISORDER_MS_MAX: Final = 1000
+"""Nodes date the same entry this differently without a fault of their clocks."""
 _UnixMs = Annotated[int, Meta(ge=0, lt=10**14)]
 
 
@@ -40,9 +42,14 @@ class Anchor(NamedTuple):
     """Unix time minus cluster time. It grows whenever the cluster's clock pauses."""
 
 
+def offset_ms_of(anchors: Sequence[Anchor], term: Term, time: Time) -> int:
+    """The offset of the anchor that applies to an entry."""
+    return anchors[min(bisect_left(anchors, (term, time)), len(anchors) - 1)].offset_ms
+
+
 def unix_ms_of(anchors: Sequence[Anchor], term: Term, time: Time) -> int:
     """When an entry was appended, by the wall clock. The estimate may be late, but not early."""
-    offset_ms = anchors[min(bisect_left(anchors, (term, time)), len(anchors) - 1)].offset_ms
+    offset_ms = offset_ms_of(anchors, term, time)
     return max(0, time + offset_ms)  # a clock may boot at 1970, and the format has no earlier times
 
 

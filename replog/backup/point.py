@@ -8,9 +8,11 @@ from contextlib import contextmanager
 from datetime import datetime
 from typing import TYPE_CHECKING, BinaryIO, Final, cast
 
-from replog.backup.interface import BackupStore
+from replog.backup.archive import ArchiveReader
+from replog.backup.interface import BackupStore, ReadableStore
 from replog.backup.keys import NO_IDENTITIES, Identities
 from replog.backup.layout import BackupPart
+from replog.backup.log_reader import read_log
 from replog.backup.manifest import EntryMark, Source, datetime_of, unix_ms_of
 from replog.backup.read_ahead import read_ahead
 from replog.errors import BackupCorrupt
@@ -49,7 +51,7 @@ class RestorePoint:
         self._kept: dict[str, bytes] = {}
         with self._advising():
             base = parts[0].open(store, identities).manifest
-        last = parts[-1].open(store, identities)
+        last, entry = next(read_log(store, parts[-1:], lambda part, file: self._find(part, file, index)))
         assert base.snapshot is not None
         # The entry of a snapshot may have been compacted, and then its mark has only a term.
         ancestry = last.manifest.source.ancestry
@@ -74,13 +76,23 @@ class RestorePoint:
         term, unix_ms = last.manifest.last_mark.term, last.manifest.last_unix_ms
         if index == base.base_index:
             term, unix_ms = base.snapshot.term, base.snapshot_unix_ms
-        elif index != last.manifest.last_index:
-            entry = next(frames for frames in last.entries() if frames.last_index >= index).slice(index, index)
+        elif entry is not None:
             term = entry.terms[0][1]
             unix_ms = unix_ms_of(last.manifest.anchors, term, entry.origins[0].time)
         self.term: Term = term
         self.time: datetime = datetime_of(unix_ms)
         """When the entry at `index` was appended."""
+
+    def _find(
+        self, part: BackupPart, file: ReadableStore, index: Index
+    ) -> Iterator[tuple[ArchiveReader, EntryFrames | None]]:
+        """Yield the file if it reaches `index`, and that entry unless the manifest describes it."""
+        if part.last_index >= index:
+            reader = part.open(file, self._identities)
+            if index in (reader.manifest.base_index, reader.manifest.last_index):
+                yield reader, None
+            else:
+                yield reader, next(each for each in reader.entries() if each.last_index >= index).slice(index, index)
 
     def open_snapshot(self) -> BinaryIO:
         """The snapshot's body, as in a data directory. The stream is not seekable."""
@@ -121,20 +133,24 @@ class RestorePoint:
         """Each entry after the snapshot, up to and including `index`, exactly once and in order."""
         done, mark = self.snapshot.index, self._base_mark
         self._outcomes = []
-        for part, file in read_ahead(self._store, self._parts[1:], self._advance, self._kept):
+
+        def read(part: BackupPart, file: ReadableStore) -> Iterator[EntryFrames]:
+            nonlocal done, mark
             reader = part.open(file, self._identities)
             if part.base_index == done:
                 check_continues(reader.path, done, mark, reader.manifest.base_mark)
-            joint = done
             recorded = (each for each in reader.manifest.outcomes if done < each.index <= self.index)
             self._outcomes += thinned(recorded, max(1, _MARKS_MAX // len(self._parts)))
             for frames in reader.entries():
-                if frames.first_index <= joint <= frames.last_index:
-                    check_continues(reader.path, joint, mark, EntryMark.of(frames, joint))
+                if frames.first_index <= done <= frames.last_index:
+                    check_continues(reader.path, done, mark, EntryMark.of(frames, done))
                 if done < (last := min(frames.last_index, self.index)):
                     yield frames.slice(done + 1, last)
-                    done = last
-            mark = reader.manifest.last_mark
+                    done, mark = last, EntryMark.of(frames, last)
+            if done == part.last_index:
+                mark = reader.manifest.last_mark
+
+        yield from read_log(self._store, self._parts[1:], read, self._advance, self._kept)
         assert done == self.index
 
 

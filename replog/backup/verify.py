@@ -7,12 +7,12 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from replog.backup.archive import ArchiveReader, stored_bytes
-from replog.backup.interface import BackupStore
+from replog.backup.interface import BackupStore, ReadableStore
 from replog.backup.keys import Identities
 from replog.backup.layout import BackupPart, unless_pruned
+from replog.backup.log_reader import read_log
 from replog.backup.manifest import EntryMark
 from replog.backup.point import check_continues
-from replog.backup.read_ahead import read_ahead
 from replog.errors import BackupCorrupt, BackupKeyMismatch, FormatUnknown
 from replog.types import Index
 
@@ -34,7 +34,8 @@ def verify_files(
     defects: list[str] = []
     after_gaps: set[Index] = set()
     marks: dict[Index, EntryMark] = {}
-    for part, file in read_ahead(store, sorted({part.name: part for part in parts}.values())):
+
+    def check(part: BackupPart, file: ReadableStore) -> Iterator[int]:
         try:
             with unless_pruned(store, part, parts):
                 reader = part.open(file, identities)
@@ -44,7 +45,10 @@ def verify_files(
                     after_gaps.add(part.base_index)
         except (BackupCorrupt, BackupKeyMismatch, FormatUnknown) as error:
             defects.append(str(error))
-        advance(part.size_bytes)
+        yield part.size_bytes
+
+    for size_bytes in read_log(store, sorted({part.name: part for part in parts}.values()), check):
+        advance(size_bytes)
     return defects, after_gaps
 
 

@@ -16,6 +16,7 @@ from replog.backup.archive import ArchiveReader, ArchiveWriter
 from replog.backup.folder import FolderStore
 from replog.backup.manifest import EntryMark
 from replog.errors import BackupCorrupt, BackupNotFound, FormatUnknown
+from replog.kv.commands import Put, encode_command
 from replog.kv.store import KeyValueStore
 from replog.restore import plan_restore, restore_node
 
@@ -60,6 +61,27 @@ async def test_format_1_restores(name, tmp_path):
     async with Node(cluster, config, store) as node:
         await node.read_barrier()
         assert sorted(key.decode() for key in store.versions.newest) == sorted(POINTS[2]["keys"])
+
+
+def test_merged_and_encrypted_files_of_cluster_version_14_restore():
+    fixture = FIXTURE.with_name("backup-14")
+    catalog = Catalog(fixture / "continuous", identities=FIXTURE.with_name("backup-1-age") / "key.txt")
+    assert len([*fixture.glob("continuous/*/log/*.v14.rbk")]) == 2
+    assert not catalog.verify().defects
+    for number, point in enumerate(json.loads((fixture / "expected.json").read_text())):
+        found = catalog.select(time=datetime.fromisoformat(point["time"]))
+        assert found.index == point["index"]
+        assert [*found.entries()][-1].payloads[-1] == encode_command(Put(b"key%d" % number, b"value %d" % number))
+
+
+def test_files_of_a_newer_release_fail_only_the_points_in_them(continuous):
+    replace = msgspec.structs.replace
+    rewrite(max(continuous.glob("*/log/*")), lambda old: replace(old, source=replace(old.source, cluster_version=99)))
+
+    with pytest.raises(FormatUnknown):
+        read_all(continuous)
+    assert read_all(continuous, time=datetime.fromisoformat(POINTS[1]["time"]))
+    assert read_all(continuous, index=POINTS[2]["index"])
 
 
 @pytest.mark.long

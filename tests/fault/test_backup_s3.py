@@ -11,7 +11,7 @@ import pytest
 
 from cluster.chaos.writers import Record, Writers, judge, read_everything
 from replog import ClusterConfig, Node, NodeConfig, ReplogClient
-from replog.backup import Catalog, layout
+from replog.backup import Catalog, layout, retention
 from replog.backup.location import parse_location
 from replog.backup.store import open_store
 from replog.config import KIB, MIB
@@ -185,7 +185,7 @@ def test_pruning_deletes_the_expired_objects_and_no_others(s3):
         upload.write(b"x")
         upload.commit()
 
-    layout.prune(store, "a", layout.retention_base(store, "a", oldest_ms=29))
+    retention.prune(store, "a", retention.retention_base(store, "a", oldest_ms=29))
 
     assert [part.last_index for part in layout.list_snapshots(store, "a")] == [20, 30, 40, 50]
     assert [part.last_index for part in layout.list_log(store, "a")] == [25, 30]
@@ -210,7 +210,7 @@ async def test_the_documented_permissions_suffice_on_a_slow_link(s3, tmp_path, m
         async with s3.slow_link(240 * KIB) as (port, sent):
             await node.create_backup(s3.url("team/orders/single.rbk", port=port))
         assert b"partNumber=2" in sent
-        for days in range(1, layout.SNAPSHOTS_KEPT_MIN + 1):
+        for days in range(1, retention.SNAPSHOTS_KEPT_MIN + 1):
             monkeypatch.setattr(time, "time", lambda days=days: real_time() + 86_400 * days)
             pass_time(node, 86_400)
             values[b"day"] = b"%d" % days

@@ -132,6 +132,10 @@ class Exporter:
         """The entry that has put the current code in force; 0 if the log records none."""
         return self._replica.application.sessions.code.since
 
+    @property
+    def cluster_version(self) -> int:
+        return self._replica.application.cluster_version
+
     def _check_exact(self) -> None:
         if self._replica.application.sessions.code.provisional_from:
             raise self._provisional()
@@ -164,6 +168,20 @@ class Exporter:
                 yield ExportBlock(blocks.pop(0))
 
         return BackupExport(await self._in_turn(lambda: self._manifest(base, index, end=end)), stream())
+
+    async def log_range(self) -> tuple[Index, Index]:
+        """The first and the last applied index that the log has."""
+        return await self._in_turn(lambda: (self._replica.storage.first_index, self._replica.applied_index))
+
+    async def log_blocks(self, base: Index, last: Index) -> AsyncIterator[ExportBlock]:
+        """The applied entries after `base` and up to `last`. Raises `HistoryCompacted`."""
+        while base < last:
+            data, base, _ = await self._read_log(base, last)
+            yield ExportBlock(data)
+
+    async def entry_at(self, index: Index) -> tuple[EntryMark, Time]:
+        """The mark and the time of an applied entry. Raises `HistoryCompacted`."""
+        return await self._in_turn(lambda: self._entry(index))
 
     async def _file_end(self, *, digests_at_any_cost: bool = False) -> FileEnd:
         end = FileEnd(self._replica, digests_at_any_cost=digests_at_any_cost)

@@ -21,12 +21,13 @@ from typing import Final
 
 import msgspec
 
-from replog.backup import layout
+from replog.backup import layout, retention
 from replog.backup.create import BackupExport, write_archive
 from replog.backup.keys import parse_recipients
 from replog.backup.layout import BackupPart
 from replog.backup.location import parse_location
 from replog.backup.receipt import Receipt
+from replog.backup.renewal import Renewal, renewal
 from replog.backup.status import BackupStatus
 from replog.backup.store import open_store
 from replog.backup.worker import Worker
@@ -44,6 +45,7 @@ from replog.filesystem import OS_FILE_SYSTEM, anchored
 from replog.net.scheduling import cancel_and_wait, sleep_unless
 from replog.node.backup.exporter import Exporter
 from replog.node.backup.losses import Losses
+from replog.node.backup.merger import Merger
 from replog.node.backup.verifier import Verifier
 from replog.node.group import Group
 from replog.storage.new_cluster import original_of
@@ -54,9 +56,6 @@ logger = named_logger("replog.backup")
 
 LOG_FILE_BYTES_MAX: Final = 8 * MIB
 """Before compression. One such file is in memory at a time."""
-LOG_FILES_PER_SNAPSHOT_MAX: Final = 4096
-"""Bounds what a new leader lists, and what a restore downloads."""
-SNAPSHOT_SECONDS_MAX: Final = 86_400.0
 MAINTENANCE_SECONDS_MAX: Final = 60.0
 IDLE_INTERVALS_MAX: Final = 20
 """How long entries that only record the time may wait for their upload."""
@@ -251,6 +250,7 @@ class _Tenure:
         self._group, self._exporter, self._worker, self._target = group, exporter, worker, target
         self._store, self._losses, self._recipients = target.store, target.losses, target.recipients
         self.verifier = Verifier(target.store, group.config.backup_verify_seconds, group.clock)
+        self._merger = Merger(target.store, exporter, self.verifier, target.recipients.fingerprint, self._upload)
         self._config = group.config
         self._folder = ""
         self._snapshot = ""
@@ -290,12 +290,16 @@ class _Tenure:
             await sleep_unless(self._is_maintenance_due, min(MAINTENANCE_SECONDS_MAX, seconds))
             self._is_maintenance_due.clear()
             if self._snapshot:
-                await self._attempt("snapshot", self._renew_snapshot)
-                if self._snapshot and self.verifier.is_due:
-                    self.verifier.record(is_intact=await self._attempt("verification", self._verify))
-                if not self.verifier.is_failing:  # the old files may be the only intact ones
-                    await self._attempt("cleanup", self._prune)
-                await self._attempt("check", self._check_history)
+                await self._maintain_once()
+
+    async def _maintain_once(self) -> None:
+        await self._attempt("snapshot", self._renew_snapshot)
+        if self._snapshot and self.verifier.is_due:
+            self.verifier.record(is_intact=await self._attempt("verification", self._verify))
+        if not self.verifier.is_failing:  # the old files may be the only intact ones
+            await self._attempt("cleanup", self._prune)
+            await self._attempt("merge", self._merge)
+        await self._attempt("check", self._check_history)
 
     def hurry(self, index: Index) -> bool:
         """Upload now. Returns False if the store has `index`, or is failing."""
@@ -505,7 +509,10 @@ class _Tenure:
         except SnapshotCorrupt:
             self._needs_fresh = True
             raise
-        self._needs_fresh &= export.manifest.snapshot is None
+        if export.manifest.snapshot is None:
+            self._merger.remember(name, export.manifest)
+        else:
+            self._needs_fresh = False
         return name
 
     # -- snapshots and retention ------------------------------------------------------------------
@@ -516,20 +523,17 @@ class _Tenure:
             self._is_maintenance_due.set()
 
     async def _renew_snapshot(self) -> None:
-        """Upload a snapshot on request, for retention, or if the log after the last one is long."""
+        """Upload a snapshot on request, or when `renewal` finds that one is due."""
         folder, index, newest = self._folder, self.index, self._snapshot
         parts = await self._worker.run(self._newest_chain, folder)
         if not parts or parts[-1].last_index < index:
             self._snapshot = ""  # a file was deleted; upload its entries again
             return
         snapshot, *log = parts
-        if not log and not self._needs_snapshot:
-            return
-        seconds_max = min(SNAPSHOT_SECONDS_MAX, self._config.backup_retention_seconds / 2)
-        age_seconds = abs(time.time() - snapshot.unix_ms / 1000)  # a wrong clock may have dated it ahead
-        is_overdue = self._needs_snapshot or len(log) >= LOG_FILES_PER_SNAPSHOT_MAX or age_seconds >= seconds_max
+        due = renewal(snapshot, log, time.time(), self._config.backup_retention_seconds)
+        is_overdue = self._needs_snapshot or due is Renewal.OVERDUE
         has_newer = self._group.started().replica.state.snapshots.index > snapshot.last_index
-        if not is_overdue and not (has_newer and sum(part.size_bytes for part in log) >= snapshot.size_bytes):
+        if not is_overdue and not (has_newer and due is Renewal.IF_AVAILABLE):
             return
         async with self._exporter.export(fresh=is_overdue or self._needs_fresh, with_log=False) as export:
             # A successor resumes at the newest snapshot, so the log before it must be complete.
@@ -544,7 +548,8 @@ class _Tenure:
             # At the same index it must sort after the last one, and not overwrite it: the fault may
             # be in the link to the store, and that file intact.
             is_repeat = export.manifest.last_index == snapshot.last_index
-            name = layout.snapshot_name(folder, snapshot.last_index, snapshot.unix_ms + 1) if is_repeat else ""
+            version = export.manifest.source.cluster_version
+            name = layout.snapshot_name(folder, snapshot.last_index, snapshot.unix_ms + 1, version) if is_repeat else ""
             name = await self._upload(export, name) if self._folder == folder else ""
         self._needs_snapshot &= not is_overdue
         if self._folder == folder and self._snapshot:
@@ -552,7 +557,7 @@ class _Tenure:
 
     async def _verify(self) -> None:
         """Read what a restore of the newest point needs. A new snapshot supersedes a defect."""
-        with suppress(BackupCorrupt):  # a former leader may have replaced a file during the read
+        with suppress(BackupCorrupt, BackupStoreFailed):  # a former leader may have replaced or merged a file
             await self._read_newest()
             return
         try:
@@ -585,13 +590,18 @@ class _Tenure:
         with Worker() as worker:  # it may take long
             await self._losses.check_log(worker, await self._losses.check_snapshots(worker))
 
+    async def _merge(self) -> None:
+        await self._merger.merge(self._folder)
+
     async def _prune(self) -> None:
         folder, retention_ms = self._folder, 1000 * self._config.backup_retention_seconds
         oldest = 1000 * time.time() - retention_ms, self._group.started().replica.cluster_time - retention_ms
         with Worker() as worker:  # it may take long
-            base = await worker.run(layout.retention_base, self._store, folder, *oldest)
-            if base is not None and await self._is_intact(base):
-                await worker.run(layout.prune, self._store, folder, base)
+            base = await worker.run(retention.retention_base, self._store, folder, *oldest)
+            if base is None or not await worker.run(retention.expired, self._store, folder, base):
+                return
+            if await self._is_intact(base):
+                await worker.run(retention.prune, self._store, folder, base)
 
     async def _is_intact(self, base: BackupPart) -> bool:
         """Whether a snapshot can stand in for its predecessors. It may never have been read."""

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.backup import Catalog, layout
+from replog.backup import Catalog, layout, renewal
 from replog.backup.create import write_archive
 from replog.backup.folder import FolderStore
 from replog.config import ClusterConfig, NodeConfig
@@ -319,7 +319,7 @@ async def test_what_is_deleted_from_the_store_is_uploaded_again(loss, tmp_path, 
 @pytest.mark.parametrize("loss", ["the folder", "the snapshots", "the oldest snapshot", "an old log file"])
 async def test_a_loss_of_restore_points_is_reported_once(loss, tmp_path, monkeypatch):
     store = tmp_path / "store"
-    monkeypatch.setattr(shipper, "LOG_FILES_PER_SNAPSHOT_MAX", 1)
+    monkeypatch.setattr(renewal, "LOG_FILES_PER_SNAPSHOT_MAX", 1)
     async with nodes(1, backup_to=store, **NEVER) as cluster:
         node, writer = await cluster.leader(), Writer()
         await shipped(node)

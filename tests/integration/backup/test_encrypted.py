@@ -9,7 +9,7 @@ import tracemalloc
 import pytest
 from pyrage import x25519
 
-from replog.backup import Catalog
+from replog.backup import Catalog, renewal
 from replog.backup.archive import stored_bytes
 from replog.backup.encryption import MAGIC, EncryptedUpload, decrypt
 from replog.backup.folder import FolderStore
@@ -17,7 +17,6 @@ from replog.backup.keys import load_identities, parse_recipients
 from replog.client.admin import AdminClient
 from replog.config import MIB
 from replog.errors import BackupKeyMismatch, ConfigError
-from replog.node.backup import shipper
 from tests.integration.backup.support import NEVER, PRIVATE, PUBLIC, Writer, commands_at, notes_of, pass_time, shipped
 from tests.integration.cluster_of_nodes import nodes, until
 
@@ -127,7 +126,7 @@ async def test_encryption_is_turned_on_rotated_and_turned_off_in_one_history(tmp
 
 
 async def test_retention_deletes_encrypted_files_with_their_receipts(tmp_path, monkeypatch):
-    monkeypatch.setattr(shipper, "LOG_FILES_PER_SNAPSHOT_MAX", 1)
+    monkeypatch.setattr(renewal, "LOG_FILES_PER_SNAPSHOT_MAX", 1)
     async with nodes(1, backup_to=tmp_path, backup_recipients=[PUBLIC], **NEVER) as cluster:
         node, writer, real_time = await cluster.leader(), Writer(), time.time
         await shipped(node)
@@ -141,7 +140,7 @@ async def test_retention_deletes_encrypted_files_with_their_receipts(tmp_path, m
         pass_time(node, 30 * 86_400)
         await node._shipper._tenure._prune()
 
-    assert len([*tmp_path.glob("*/snapshots/*.rbk")]) == 3
+    assert len([*tmp_path.glob("*/snapshots/*.rbk")]) == 2
     assert {each.name.rsplit(".", 2)[0] for each in tmp_path.rglob("*.json")} == {
         each.name for each in tmp_path.rglob("*.rbk")
     }

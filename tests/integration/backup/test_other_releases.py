@@ -7,16 +7,18 @@ import sys
 
 import pytest
 
-from replog.backup import Catalog
+from replog.backup import Catalog, merging
 from replog.backup.create import create_backup
 from replog.client.admin import AdminClient
 from replog.client.backup import download
 from replog.cluster_version import NEWEST_VERSION
 from replog.errors import FormatUnknown
+from replog.kv import KeyValueStore
+from replog.kv.commands import Put, encode_command
 from replog.restore import plan_restore
 from replog.rpc import methods
 from tests.compat.releases import extract
-from tests.integration.backup.support import Writer, commands_at, real_node
+from tests.integration.backup.support import NEVER, Writer, commands_at, real_node, shipped
 from tests.integration.cluster_of_nodes import until
 from tests.integration.restore.clusters import configure, contents
 
@@ -76,3 +78,52 @@ async def test_the_client_of_0_10_3_backs_up_cluster_version_9_and_refuses_to_re
     refused = await asyncio.to_thread(old_replog, "restore", path, "--config", *configure(tmp_path / "new", "a"))
     assert "newer than this release supports" in " ".join(refused.stderr.split())
     assert not contents(tmp_path / "new" / "a")
+
+
+OLD_NODE = """
+import asyncio, sys
+from replog import ClusterConfig, Node, NodeConfig
+from replog.kv import KeyValueStore
+from replog.kv.commands import Put, encode_command
+
+async def main():
+    config = NodeConfig(node_id="n1", data_dir=sys.argv[1], backup_to=sys.argv[2], backup_interval_seconds=0.01)
+    async with Node(ClusterConfig(initial_members={"n1": "127.0.0.1:0"}), config, KeyValueStore()) as node:
+        for number in range(8):
+            await node.propose(encode_command(Put(b"old", b"%d" % number)))
+            while node.status().backup.index < node.applied_index:
+                await asyncio.sleep(0.01)
+        print(node.applied_index)
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.long
+async def test_0_15_2_restores_its_own_points_after_this_release_has_continued_its_backup(tmp_path, monkeypatch):
+    def old(program, *arguments):
+        command = [sys.executable, "-c", program, *map(str, arguments)]
+        done = subprocess.run(command, cwd=release, capture_output=True, text=True, timeout=120, check=False)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    monkeypatch.setattr(merging, "FILES_MIN", 5)
+    release, store = extract("270eda3a", tmp_path / "release"), tmp_path / "store"
+    index = int(await asyncio.to_thread(old, OLD_NODE, tmp_path / "n1", store))
+    written = {path: path.read_bytes() for path in store.rglob("*.rbk")}
+    async with real_node(tmp_path / "n1", KeyValueStore, backup_to=store, **NEVER) as node:
+        await until(lambda: node.status().cluster_version == NEWEST_VERSION)
+        for _ in range(8):
+            await node.propose(encode_command(Put(b"new", b"")))
+            await shipped(node)
+        for _ in range(4):
+            await node._shipper._tenure._maintain_once()
+
+    assert {path: path.read_bytes() for path in written} == written
+    assert len([*store.rglob("*.rbk")]) <= len(written) + 4
+    assert not Catalog(store).verify().defects
+    assert Catalog(store).newest().ranges[0].first_index < index < Catalog(store).select().index
+    program = "import sys; from replog.cli.main import run; sys.exit(run(sys.argv[1:]))"
+    await asyncio.to_thread(old, program, "backup", "verify", store)
+    arguments = ("backup", "restore", store, "--to-index", index, "--config", *configure(tmp_path / "new", "a"))
+    assert f"point: index {index}," in await asyncio.to_thread(old, program, *arguments)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from replog.backup import Catalog, catalog, layout
+from replog.backup import Catalog, catalog, layout, retention
 from replog.backup.folder import FolderStore
 from replog.errors import BackupStoreFailed
 from replog.restore.commands import logged_commands
@@ -26,7 +26,7 @@ async def folder(tmp_path):
 
 def expire_oldest(folder):
     store = FolderStore(str(folder))
-    layout.prune(store, "", layout.list_snapshots(store, "")[1])
+    retention.prune(store, "", layout.list_snapshots(store, "")[1])
 
 
 @pytest.mark.parametrize("is_named", [False, True])

@@ -5,9 +5,8 @@ import time
 
 import pytest
 
-from replog.backup import folder, layout
+from replog.backup import folder, renewal, retention
 from replog.errors import BackupCorrupt, BackupStoreFailed
-from replog.node.backup import shipper
 from replog.node.backup.verifier import Verifier
 from replog.restore import plan_restore
 from tests.integration.backup.support import NEVER, PRIVATE, PUBLIC, Writer, commands_at, notes_of, pass_time, shipped
@@ -69,12 +68,12 @@ async def test_a_corrupt_file_is_reported_and_superseded(key, files, fault, tmp_
 
 @pytest.mark.parametrize("key", [(), PRIVATE], ids=["plain", "encrypted"])
 async def test_the_newest_snapshot_of_an_idle_cluster_is_superseded(key, tmp_path, monkeypatch):
-    monkeypatch.setattr(shipper, "LOG_FILES_PER_SNAPSHOT_MAX", 1)
+    monkeypatch.setattr(renewal, "LOG_FILES_PER_SNAPSHOT_MAX", 1)
     async with nodes(1, backup_to=tmp_path, backup_recipients=[PUBLIC] if key else [], **OFTEN) as cluster:
         node = await cluster.leader()
         commands = await Writer().write(node)
         await until(lambda: any(tmp_path.glob(f"*/snapshots/{node.applied_index:020d}-*.rbk")))
-        monkeypatch.setattr(shipper, "LOG_FILES_PER_SNAPSHOT_MAX", 4096)
+        monkeypatch.setattr(renewal, "LOG_FILES_PER_SNAPSHOT_MAX", 4096)
         corrupt(max(tmp_path.glob("*/snapshots/*.rbk")), "changed")
         await until(lambda: node.status().backup.gaps)
         await verified(node)
@@ -111,7 +110,7 @@ async def test_a_store_that_cannot_be_read_back_is_shown_and_not_pruned(fault, t
         with monkeypatch.context() as patch:
             patch.setattr(folder.FolderStore, "read", read)
             await until(lambda: metric(node, "replog_backup_unverified"))
-            patch.setattr(layout, "retention_base", lambda *_: pruned.append(True))
+            patch.setattr(retention, "retention_base", lambda *_: pruned.append(True))
             failures = node.status().backup.failures
             await until(lambda: node.status().backup.failures > failures + 2)
             assert "verification failed" in notes_of(cluster)[0]
@@ -190,12 +189,12 @@ async def test_retention_keeps_the_last_intact_snapshot(key, tmp_path, monkeypat
             path.unlink()
         assert commands_at(tmp_path, identities=key) == commands
         assert node.status().backup.gaps == 1
-        assert newest[0].name in node.status().backup.gap
+        assert newest[-2].name in node.status().backup.gap
 
 
 @pytest.mark.parametrize("fault", ["changed", "emptied"])
 async def test_a_restore_says_how_to_bypass_a_corrupt_snapshot_unless_it_is_the_only_one(fault, tmp_path, monkeypatch):
-    monkeypatch.setattr(shipper, "LOG_FILES_PER_SNAPSHOT_MAX", 1)
+    monkeypatch.setattr(renewal, "LOG_FILES_PER_SNAPSHOT_MAX", 1)
     async with nodes(1, backup_to=tmp_path, **NEVER) as cluster:
         node, writer = await cluster.leader(), Writer()
         await shipped(node)

@@ -113,8 +113,8 @@ async def test_a_time_after_the_last_write_of_an_idle_cluster_restores_it_with_a
     assert plan.time == Catalog(tmp_path).backups[0].ranges[-1].last_time
 
 
-@pytest.mark.parametrize(("days_passed", "error", "kept"), [(0, 365 * DAY, 6), (365, 0, 3)], ids=["wrong", "right"])
-async def test_retention_needs_cluster_time_to_agree_and_keeps_three_snapshots(
+@pytest.mark.parametrize(("days_passed", "error", "kept"), [(0, 365 * DAY, 6), (365, 0, 2)], ids=["wrong", "right"])
+async def test_retention_needs_cluster_time_to_agree_and_keeps_two_snapshots(
     days_passed, error, kept, tmp_path, clock, monkeypatch
 ):
     monkeypatch.setattr(shipper, "MAINTENANCE_SECONDS_MAX", 0.02)

@@ -1,0 +1,79 @@
+"""Decides which files of a continuous backup the retained points need, and deletes the others."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import Final
+
+from replog.backup.interface import BackupStore, join
+from replog.backup.layout import LOG, SNAPSHOTS, BackupPart, list_log, list_receipts, list_snapshots
+from replog.errors import BackupCorrupt
+
+SNAPSHOTS_KEPT_MIN: Final = 2
+"""If the newest snapshot turns out to be corrupt, a restore can start from the one before it."""
+
+
+def retention_base(
+    store: BackupStore, folder: str, oldest_ms: float, oldest_time: float = math.inf
+) -> BackupPart | None:
+    """The oldest snapshot to keep; None if no snapshot is older than the retention period.
+
+    It covers the points since the Unix time `oldest_ms`, and since the cluster time `oldest_time`.
+    Cluster time never runs fast, so it protects the history from a wall clock that is ahead.
+    """
+    snapshots = list_snapshots(store, folder)
+    for base in reversed(snapshots[: max(1, len(snapshots) - SNAPSHOTS_KEPT_MIN + 1)]):
+        if base.unix_ms <= oldest_ms and (oldest_time == math.inf or _cluster_time(store, base) <= oldest_time):
+            return base
+    return None
+
+
+def is_needed(part: BackupPart, base: BackupPart) -> bool:
+    """Whether a point at or after the snapshot `base` can need the file `part`."""
+    if part.base_index == part.last_index:
+        return part.name >= base.name
+    return part.last_index > base.last_index  # a log file may begin long before the snapshot
+
+
+def expired(store: BackupStore, folder: str, base: BackupPart) -> list[list[str]]:
+    """The names that only the points before `base` need, in batches to delete one after another.
+
+    Snapshots go first and receipts last, so that an interruption never leaves a snapshot without
+    its log, or a file without its receipt.
+    """
+    batches = [
+        [part.name for part in parts if not is_needed(part, base)]
+        for parts in (list_snapshots(store, folder), list_log(store, folder))
+    ]
+    batches.append(list_receipts(store, join(folder, SNAPSHOTS), 0, base.last_index - 1))
+    batches.append(list_receipts(store, join(folder, LOG), 0, base.last_index))
+    return [batch for batch in batches if batch]
+
+
+def prune(store: BackupStore, folder: str, base: BackupPart) -> None:
+    """Delete what only the points before the snapshot `base` need."""
+    for batch in expired(store, folder, base):
+        store.delete(batch)
+
+
+def delete_merged(store: BackupStore, folder: str, parts: Sequence[BackupPart], merged: BackupPart) -> None:
+    """Delete log files whose entries are all in the file `merged`, which must be intact.
+
+    A file only ever gives way to a wider one. So whatever two leaders delete at the same time, the
+    widest file with each entry remains.
+    """
+    assert all(merged.covers(part) for part in parts)
+    names = {part.name for part in parts}
+    receipts = list_receipts(store, join(folder, LOG), merged.base_index + 1, merged.last_index)
+    store.delete(sorted(names))
+    store.delete([receipt for receipt in receipts if receipt.rsplit(".", 2)[0] in names])
+
+
+def _cluster_time(store: BackupStore, snapshot: BackupPart) -> float:
+    """At least the cluster time of `snapshot`. A corrupt one never expires its predecessors."""
+    try:
+        manifest = snapshot.inspect(store).manifest
+    except BackupCorrupt:
+        return math.inf
+    return manifest.snapshot_unix_ms - min(anchor.offset_ms for anchor in manifest.anchors)
