@@ -29,13 +29,6 @@ def retention_base(
     return None
 
 
-def is_needed(part: BackupPart, base: BackupPart) -> bool:
-    """Whether a point at or after the snapshot `base` can need the file `part`."""
-    if part.base_index == part.last_index:
-        return part.name >= base.name
-    return part.last_index > base.last_index  # a log file may begin long before the snapshot
-
-
 def expired(store: BackupStore, folder: str, base: BackupPart) -> list[list[str]]:
     """The names that only the points before `base` need, in batches to delete one after another.
 
@@ -43,11 +36,11 @@ def expired(store: BackupStore, folder: str, base: BackupPart) -> list[list[str]
     its log, or a file without its receipt.
     """
     batches = [
-        [part.name for part in parts if not is_needed(part, base)]
-        for parts in (list_snapshots(store, folder), list_log(store, folder))
+        [snapshot.name for snapshot in list_snapshots(store, folder) if snapshot.name < base.name],
+        [part.name for part in list_log(store, folder, upto=base.last_index)],  # a later one may begin before `base`
+        list_receipts(store, join(folder, SNAPSHOTS), 0, base.last_index - 1),
+        list_receipts(store, join(folder, LOG), 0, base.last_index),
     ]
-    batches.append(list_receipts(store, join(folder, SNAPSHOTS), 0, base.last_index - 1))
-    batches.append(list_receipts(store, join(folder, LOG), 0, base.last_index))
     return [batch for batch in batches if batch]
 
 

@@ -331,11 +331,14 @@ async def test_no_interruption_of_merging_or_pruning_loses_a_point(key, crashes,
 
 
 def prunes_a_file_that_begins_before_the_base(monkeypatch):
-    monkeypatch.setattr(retention, "is_needed", lambda part, base: part.base_index >= base.last_index)
+    def beginning_before(store, name, upto):
+        return [part for part in layout.list_log(store, name) if part.base_index < upto]
+
+    monkeypatch.setattr(retention, "list_log", beginning_before)
 
 
 def prunes_the_base(monkeypatch):
-    monkeypatch.setattr(retention, "is_needed", lambda part, base: part.last_index > base.last_index)
+    monkeypatch.setattr(retention, "retention_base", lambda store, name, *_: layout.list_snapshots(store, name)[-1])
 
 
 def deletes_files_that_only_touch_the_merged_one(monkeypatch):
