@@ -277,23 +277,32 @@ def scan_segment(
         return result
     result.header = decoded
     codec = codec_of(decoded.length_encoding, decoded.checksum_type, entry_bytes_max)
-    segment = result.segment = Segment(path, first_sequence, codec)
-    for offset, buffer, ends, scan in scan_blocks(file, codec, size):
+    result.segment = Segment(path, first_sequence, codec)
+    continue_scan(file, result, size, on_bytes)
+    return result
+
+
+def continue_scan(file: File, result: SegmentScan, size: int, on_bytes: Callable[[int], None] | None = None) -> None:
+    """Add the valid entries after the last one of `result`, in a file that now has `size` bytes."""
+    segment, result.size_bytes = result.segment, size
+    assert segment is not None
+    for offset, buffer, ends, scan in scan_blocks(file, segment.codec, size, segment.end_offset):
         if not buffer:
             result.size_bytes = offset  # truncated concurrently
             break
-        segment.index.add(segment.next_sequence - first_sequence, offset, ends)
+        segment.index.add(segment.next_sequence - segment.first_sequence, offset, ends)
         segment.next_sequence += len(ends)
         segment.end_offset = offset + scan.position
         result.scan = scan._replace(position=segment.end_offset)
         if on_bytes is not None:
             on_bytes(scan.position)
-    return result
 
 
-def scan_blocks(file: File, codec: Codec, size: int) -> Iterator[tuple[int, bytes, list[int], Scan]]:
+def scan_blocks(
+    file: File, codec: Codec, size: int, start: int = HEADER_BYTES
+) -> Iterator[tuple[int, bytes, list[int], Scan]]:
     """Each block of a segment up to its first invalid frame: offset, bytes, frame ends and scan."""
-    offset, needed = HEADER_BYTES, 0
+    offset, needed = start, 0
     while offset < size:
         buffer = file.pread(min(max(BLOCK_BYTES, needed), size - offset), offset)
         ends: list[int] = []

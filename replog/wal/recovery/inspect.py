@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, overload
 
 from replog.deprecated.aliases import add_renamed
@@ -23,6 +24,7 @@ from replog.wal.recovery.torn_write import classify_bad_entry
 from replog.wal.segment import (
     Segment,
     SegmentScan,
+    continue_scan,
     firsts_among,
     is_temporary_name,
     is_zero,
@@ -220,11 +222,30 @@ def _classify_segments(
         next_first = firsts[at + 1] if at < last else None
         may_be_last = at == last or (is_last_unborn and at == last - 1)
         with closing(fs.open(path)) as file:
-            findings.append(
-                _classify_segment_end(file, scan, next_first, may_be_last=may_be_last, sole_writer=options.sole_writer)
+            classify = partial(
+                _classify_segment_end, file, scan, next_first, may_be_last=may_be_last, sole_writer=options.sole_writer
             )
+            findings.append(_despite_appends(file, scan, classify) if at == last else classify())
         previous = scan.segment
     return findings
+
+
+def _despite_appends(file: File, scan: SegmentScan, classify: Callable[[], Finding]) -> Finding:
+    """Classify the end of the last segment, to which a writer may have appended since `scan`.
+
+    Its new entries look like corruption behind the last one that was scanned. The scan therefore
+    continues until it has passed all the bytes in question, or is stuck at the same entry twice.
+    """
+    segment, stuck = scan.segment, 0
+    assert segment is not None
+    while (finding := classify()).row.action is Action.REFUSE and stuck < 2:
+        continue_scan(file, scan, file.size())
+        if segment.end_offset == finding.offset:
+            stuck += 1
+        elif segment.end_offset >= finding.offset + finding.bytes_behind:
+            end = Symptom.ZEROS if segment.end_offset < scan.size_bytes else Symptom.CLEAN_END
+            return _finding(end, Location.LAST, segment.path, segment.end_offset, segment.next_sequence, end.value)
+    return finding
 
 
 def _check_boundary(previous: Segment, first: int, path: str, *, may_end_early: bool) -> list[Finding]:
