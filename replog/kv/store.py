@@ -70,6 +70,7 @@ from replog.kv.ranges import find_range, gathered, read_range
 from replog.kv.snapshot import Head, MemoryCorruption, StoreSnapshot, leases_of, read_magic, read_state
 from replog.kv.steps import finished
 from replog.kv.transactions import MemoryTransactions, Transactions, check_operation, check_rules, plain_puts
+from replog.kv.upkeep import StoreHost, StoreUpkeep
 from replog.kv.versions.keyspace import CompactionPolicy, KeySpace
 from replog.kv.versions.past import HistoryCursor, written_to
 from replog.kv.versions.version import MARK_MASK, VERSION_BYTES
@@ -606,6 +607,9 @@ class KeyValueStore(BuiltInStateMachine):
 
     def _query_waiters(self, caller_bytes_max: int) -> WatchHub:
         return WatchHub(self, caller_bytes_max)
+
+    def _replog_upkeep(self, node: StoreHost, name: str, room_bytes: Callable[[], float]) -> StoreUpkeep:
+        return StoreUpkeep(self, node, name, room_bytes)
 
     # -- snapshots --------------------------------------------------------------------------------
 

@@ -26,6 +26,7 @@ from replog.config import ClusterConfig, NodeConfig
 from replog.deprecated import attributes
 from replog.errors import ConfigError, DirectoryLocked, NodeStopped, NotLeader, Unavailable
 from replog.filesystem import OS_FILE_SYSTEM, StrPath
+from replog.net.scheduling import cancel_and_wait
 from replog.node import on_sigterm, operations
 from replog.node.backup.exporter import Exporter
 from replog.node.backup.shipper import Shipper
@@ -40,7 +41,7 @@ from replog.node.joining.service import JoinService
 from replog.node.operations import first_query, query
 from replog.node.ordered import LocalCall, ordered_proposals
 from replog.node.paths import with_absolute_paths
-from replog.node.services.interfaces import MoreServices
+from replog.node.services.interfaces import MoreServices, NeedsUpkeep, Upkeep
 from replog.node.services.membership_plans import MembershipPlan
 from replog.node.status import NodeStatus, describe, not_ready_reason
 from replog.object_access import ObjectAccess
@@ -129,6 +130,8 @@ class Node(ObjectAccess):
         self._group = Group(cluster, config, state_machine, clock)
         self._exporter = Exporter(self._group, state_machine)
         self._shipper = Shipper(self._group, self._exporter) if config.backup_to else None
+        self._replog_upkeep: Upkeep | None = None
+        self._replog_upkeep_task: asyncio.Task[None] | None = None
         self._host: Host | None = None
         self._endpoints: Endpoints | None = None
         self._joiner = Joiner(self._group)
@@ -192,6 +195,8 @@ class Node(ObjectAccess):
             raise
         if not replica.core.last_index:
             _check_is_initial_member(self.cluster, self.config)
+        if isinstance(machine := self.state_machine, NeedsUpkeep):
+            self._replog_upkeep = machine._replog_upkeep(self, config.node_id, lambda: replica.space.room_bytes)
         services = self._services(self) if self._services is not None else None
         self._join_service = joins = JoinService(self._group, self._joiner, host.audit)
         self._endpoints = endpoints = Endpoints(
@@ -204,6 +209,8 @@ class Node(ObjectAccess):
         await endpoints.start(owner)
         self._group.start()
         self._joiner.start()
+        if self._replog_upkeep is not None:
+            self._replog_upkeep_task = asyncio.create_task(self._replog_upkeep.run(), name="replog-upkeep")
         if self._shipper is not None:
             self._shipper.start()
         on_sigterm.stop_on_sigterm(self.stop, self._group.loop_affinity.leave_to_parent)
@@ -249,6 +256,8 @@ class Node(ObjectAccess):
                     steps.push_async_callback(self._host.stop)
                 if self._endpoints is not None:
                     steps.push_async_callback(self._endpoints.stop)
+                if self._replog_upkeep_task is not None:
+                    steps.push_async_callback(cancel_and_wait, self._replog_upkeep_task)
                 steps.push_async_callback(self._group.end)
         finally:
             on_sigterm.forget(self.stop)

@@ -37,6 +37,7 @@ class ServiceContext:
         self._node = node
         self._group = group = node._group
         self.query_waiters: Final = group.query_waiters
+        self.upkeep: Final = node._replog_upkeep
         self.bursts: Final = group.bursts
         # These are bound here, because most of them run for every batch of requests.
         self.propose_for: Final = group.propose_for
@@ -73,11 +74,6 @@ class ServiceContext:
     def restored_at(self) -> int:
         """The membership's `restored_at`, which changes with each restore from a backup."""
         return self._replica.core.membership.restored_at
-
-    @property
-    def room_bytes(self) -> float:
-        """What the state may grow before the node refuses writes for disk space or memory."""
-        return self._replica.space.room_bytes
 
     @property
     def is_corrupt(self) -> bool:

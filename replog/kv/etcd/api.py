@@ -119,7 +119,6 @@ class EtcdApi(Backend):
             self.hub.poll()
             self._clock.poll(has_leader=self.has_leader)
             self._batcher.poll()
-            self._keep_room()
             # Writes through other nodes may have exceeded this node's quota.
             if not self.fits_quota(0) and alarm not in self.store.alarms and (raising is None or raising.done()):
                 raising = self.later(self._claim_quota(0))

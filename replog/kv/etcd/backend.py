@@ -14,18 +14,18 @@ from typing import Any, Final
 from google.protobuf.message import DecodeError, Message
 
 from replog.config import MIB
-from replog.errors import Busy, CommandFailed, ReplogError, Unavailable
-from replog.kv.commands import HISTORY_BYTES_MAX, Alarm, Command, Compact, decode_answer, encode_command
+from replog.errors import Busy, ReplogError, Unavailable
+from replog.kv.commands import Alarm, Command, Compact, decode_answer, encode_command
 from replog.kv.commands import Answer as StoreAnswer
 from replog.kv.commands.auth import AuthCommand
 from replog.kv.etcd import errors
-from replog.kv.etcd.early_compaction import EarlyCompaction
 from replog.kv.etcd.guard import Guard
 from replog.kv.etcd.methods import CallContext, Encoded, Rpc
 from replog.kv.etcd.methods import Converse as StreamHandler
 from replog.kv.etcd.options import EtcdOptions
 from replog.kv.store import KeyValueStore
 from replog.kv.transactions import copied_bytes_max
+from replog.kv.upkeep import StoreUpkeep
 from replog.kv.watch import WatchHub
 from replog.net import streams
 from replog.net.bursts import BURST_BYTES, UNCHECKED_BYTES
@@ -60,12 +60,8 @@ _KNOWN_SECONDS_MAX: Final = 1.0
 """How long a follower waits to apply a write that the leader has acknowledged."""
 _QUOTA_SLACK_PART: Final = 8
 """The quota may be exceeded by this fraction (1/n) while compacted versions are being freed."""
-_FREED_PER_STEP: Final = 2048
-"""One step of `free_compacted` frees as much as a batch of this many writes."""
 _WITHOUT_REVISION: Final = Alarm | AuthCommand | Compact
 """Commands that affect reads without changing the revision."""
-_LOG_SECONDS: Final = 3600.0
-"""Early compactions are logged at most this often."""
 _LEADERLESS_POLLS: Final = 4
 """Checks without a leader after which a stream that requires one fails."""
 
@@ -138,9 +134,9 @@ class Backend:
         self._clock = ClockEstimate(node, self.store)
         self.now = self._clock.now
         self.guard = Guard(self._replog_context, self.store, self.now, options.token_seconds)
-        self._early_compaction = EarlyCompaction(self.store, self._room_bytes)
-        self._making_room: asyncio.Task[None] | None = None
-        self._logged_at = -_LOG_SECONDS
+        assert isinstance(self._replog_context.upkeep, StoreUpkeep)
+        self._replog_upkeep = self._replog_context.upkeep
+        self._replog_upkeep.quota_room_bytes = lambda: self.options.quota_bytes - self.size_bytes
 
     # -- for the services -------------------------------------------------------------------------
 
@@ -204,44 +200,11 @@ class Backend:
     async def _claim_quota(self, size_bytes: int) -> None:
         """Compact so that `size_bytes` more fit the quota, or raise the alarm and `Refused`."""
         for _ in range(2):  # the work that is in progress may free only a part
-            if self._making_room is None or self._making_room.done():
-                self._making_room = self.later(self._make_room(self._early_compaction.whole_history()))
-            await asyncio.shield(self._making_room)
+            await self._replog_upkeep.compact_all()
             if self.fits_quota(size_bytes):
                 return
         await self.execute(Alarm(self.member_number, pb.NOSPACE, True))
         raise Refused(*errors.NO_SPACE)
-
-    def _room_bytes(self) -> float:
-        """What the store may grow before a write is refused, for any reason."""
-        return min(self.options.quota_bytes - self.size_bytes, self._replog_context.room_bytes)
-
-    def _keep_room(self) -> None:
-        """Compact early if room is short, and free what is compacted. Call this periodically."""
-        if self._making_room is None or self._making_room.done():
-            revision, versions = self._early_compaction.due(), self.store.versions
-            is_short = self._room_bytes() < min(versions.size_bytes, HISTORY_BYTES_MAX)
-            is_held = is_short and versions.kept < versions.compacted
-            if is_held or (revision and self.node.is_leader):
-                self._making_room = self.later(self._make_room(revision if self.node.is_leader else 0))
-
-    async def _make_room(self, revision: int) -> None:
-        """Compact at `revision`, unless it is 0, and free the compacted versions at once."""
-        if revision:
-            self._log_compaction(revision)
-            with suppress(CommandFailed):  # another node was faster
-                await self.execute(Compact(revision))
-        await self.free_compacted()
-
-    def _log_compaction(self, revision: int) -> None:
-        if (now := asyncio.get_running_loop().time()) >= self._logged_at + _LOG_SECONDS:
-            self._logged_at = now
-            logger.warning(
-                "%s: compacting the history early, at revision %d, because memory, disk space or quota_bytes is short;"
-                " add room to keep more of it",
-                self.node.config.node_id,
-                revision,
-            )
 
     def check_not_corrupt(self) -> None:
         """Raise `Refused` while a CORRUPT alarm is active, which freezes keys and leases."""
@@ -250,13 +213,7 @@ class Backend:
 
     async def free_compacted(self) -> None:
         """Free the memory of compacted history on this node now, not after the grace period."""
-        while True:
-            with self.store.changing:
-                if not self.store.versions.hurry():
-                    return
-                self.store.versions.clean(_FREED_PER_STEP)
-                is_pinned = self.store.versions.hurry() and self.store.versions.next_work_at(self.store.time) is None
-            await (asyncio.sleep(POLL_SECONDS) if is_pinned else self.query_time.wait())  # a long read holds them
+        await self._replog_upkeep.free_compacted()
 
     async def propose(self, command: bytes) -> bytes:
         if len(command) > self.options.request_bytes_max:

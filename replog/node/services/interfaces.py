@@ -1,9 +1,9 @@
-"""What the admin service needs of the node, and what a further service provides."""
+"""What the admin service needs of the node, and what services and built-in machines provide."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Protocol
+from typing import Any, Protocol, runtime_checkable
 
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from prometheus_client.metrics_core import Metric
@@ -41,6 +41,21 @@ class ServedForOperators(Protocol):
     async def take_snapshot(self, *, timeout: float | None = None) -> SnapshotMeta | None: ...
 
     async def scrub(self, *, timeout: float | None = None) -> ScrubReport: ...
+
+
+class Upkeep(Protocol):
+    """Background work that a built-in state machine needs of its node."""
+
+    async def run(self) -> None:
+        """Work until the task is cancelled."""
+        ...
+
+
+@runtime_checkable
+class NeedsUpkeep(Protocol):
+    def _replog_upkeep(self, node: Any, name: str, room_bytes: Callable[[], float]) -> Upkeep:
+        """`room_bytes` returns what the state may grow before `node` refuses writes."""
+        ...
 
 
 class MoreServices(Protocol):

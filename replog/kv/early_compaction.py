@@ -9,11 +9,12 @@ early if the operator has turned off the store's limit on bytes.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from threading import Lock
+from typing import Final, Protocol
 
 from replog.config import MIB
-from replog.kv.store import KeyValueStore
-from replog.kv.versions.keyspace import CompactionPolicy
+from replog.kv.versions.keyspace import CompactionPolicy, KeySpace
+from replog.types import Time
 
 _HISTORY_BYTES_MIN: Final = MIB
 """The history is halved no further than this, and a smaller store is not worth compacting."""
@@ -23,10 +24,21 @@ _SPARED_CALLS: Final = 20
 """For this many, the latest revision is left for an operator's script to compact."""
 
 
+class CompactedStore(Protocol):
+    """What compaction needs of `replog.kv.store.KeyValueStore`."""
+
+    revision: int
+    time: Time
+    versions: KeySpace
+    history: CompactionPolicy
+    alarms: frozenset[tuple[int, int]]
+    changing: Lock
+
+
 class EarlyCompaction:
     """Every node follows the writes, so that a new leader knows where its history is halved."""
 
-    def __init__(self, store: KeyValueStore, room_bytes: Callable[[], float]) -> None:
+    def __init__(self, store: CompactedStore, room_bytes: Callable[[], float]) -> None:
         """`room_bytes` returns what the store may grow before writes are refused."""
         self._store = store
         self._room_bytes = room_bytes
