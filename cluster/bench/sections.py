@@ -17,6 +17,7 @@ from typing import Final, TypeVar
 from cluster.bench import beside_etcd, bytecodes, compare, delays, events, sql
 from cluster.bench.audit import audit
 from cluster.bench.backup import backup
+from cluster.bench.backup_growth import WEEK_SECONDS, backup_growth
 from cluster.bench.disk_engine import Workload, engines
 from cluster.bench.etcd_cluster import etcd_version
 from cluster.bench.fast_paths import fast_paths
@@ -238,6 +239,12 @@ SECTIONS: Final = {
     "workloads": Section(lambda run: workloads(run.directory, rounds=run.rounds, seconds=0.7 * run.seconds), 85),
     "watches": Section(lambda run: watches(run.directory, seconds=3 * run.seconds, rate=run.pick(5_000, 200)), 20),
     "backup": Section(lambda run: backup(run.directory, keys=run.keys, seconds=6 * run.seconds), 50),
+    "backup-growth": Section(
+        lambda run: backup_growth(
+            run.directory, state_bytes=run.pick(200, 2) * MIB, seconds=run.pick(WEEK_SECONDS, 300)
+        ),
+        600,
+    ),
     "restore": Section(lambda run: restore(run.directory, files=run.pick(4_096, 20)), 100),
     "rollback": Section(lambda run: rollback(run.pick(LARGE_ITEMS, 1_000)), 90),
     "audit": Section(
