@@ -13,6 +13,7 @@ from replog.raft.rules.membership import RemoveNode
 from replog.testing.disks.virtual import VirtualDisk
 from tests.simulation.disks.support import virtual
 from tests.simulation.joining.support import SeededCluster
+from tests.simulation.joining.test_replacement import Fleet
 
 OLD, NEW = ("n1", "n2", "n3"), ("n4", "n5", "n6")
 
@@ -50,6 +51,19 @@ async def test_an_idle_client_survives_the_replacement_of_every_machine(power, s
     async with Replaceable() as cluster, cluster.client(["n1:7000"]) as client:
         await client.propose(b"cluster=ours")
         await cluster.replace_all(power=power, seconds=seconds)
+        assert await client.query(b"cluster", timeout=1) == b"ours"
+
+
+@virtual
+async def test_an_idle_client_survives_a_blue_green_replacement():
+    async with Fleet(6) as fleet, fleet.client(["n1:7000"]) as client:
+        await client.propose(b"cluster=ours")
+        for name in NEW:
+            await fleet.launch(name)
+        for name in NEW:
+            await fleet.ready(name)
+        await fleet.stop(*OLD)
+        await fleet.settles()
         assert await client.query(b"cluster", timeout=1) == b"ours"
 
 
