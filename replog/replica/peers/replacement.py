@@ -27,7 +27,8 @@ and falls only when an operator removes or demotes a voter (`replog.raft.rules.m
 
 **A standby** is a learner without a seat: the voters already number its `expected_size`. A learner
 that states no size may be meant to grow the cluster, so it is promoted. That leaves the intended
-size as it is, so the extra voters are demoted again when they stop.
+size as it is, so the extra voters are demoted again when they stop. A voter that was demoted
+without a successor keeps its seat, whatever size it states, so an outage does not undo that growth.
 """
 
 from __future__ import annotations
@@ -84,6 +85,10 @@ class Replacement:
         """The sizes above the recorded one that learners and commands have asked for."""
         self._invited: set[NodeId] = set()
         """The learners that an operator has added. They get a vote whatever size they state."""
+        self._vacated: set[int] = set()
+        """The incarnations of the surplus voters that were demoted without a successor."""
+        self._membership = context.core.membership
+        """As of the previous tick."""
         self._term: Term = 0
         self._committed_index: Index = 0
         """As of the previous tick. Under load, a follower always lacks the latest entries."""
@@ -161,6 +166,7 @@ class Replacement:
         if not self.is_enabled:
             return
         self._follow_commands()
+        self._follow_demotions()
         if not core.is_leader:
             return
         self._observe()
@@ -183,6 +189,17 @@ class Replacement:
             self._stated_sizes.add(_odd(len(membership.voters)))
         self._invited.intersection_update(membership.learners)
         self._stated_sizes = {size for size in self._stated_sizes if membership.intended_voters < size <= VOTERS_MAX}
+
+    def _follow_demotions(self) -> None:
+        """Every node does this too. A restart forgets it, which leaves a standby at worst."""
+        before, now = self._membership, self._core.membership
+        if before is now:
+            return
+        self._membership = now
+        if {*now.voters} < {*before.voters} and len(now.voters) >= now.intended_voters:
+            self._vacated.update(before.members[node].incarnation for node in before.voters)
+        waiting = [each.incarnation for node, each in now.members.items() if node not in now.voters]
+        self._vacated.intersection_update((*waiting, *now.retired))
 
     def _observe(self) -> None:
         core, membership = self._core, self._core.membership
@@ -298,6 +315,8 @@ class Replacement:
         membership, intents = self._core.membership, self._intents
         count = len(membership.voters)
         if not membership.intended_voters or count < membership.intended_voters or learner in self._invited:
+            return True
+        if membership.members[learner].incarnation in self._vacated:
             return True
         # A voter of an earlier release stops without a handover, so its successor must vote before.
         if any(intents.is_connected(node) and not intents.takes_part(node) for node in (learner, *membership.voters)):

@@ -321,15 +321,16 @@ async def test_a_cluster_grows_and_keeps_its_stated_size():
         assert (membership.voters, membership.intended_voters) == (fleet.names, 5)
 
 
+@pytest.mark.parametrize("founders", [("n1",), ("n1", "n2")], ids=str)
 @virtual
-async def test_a_cluster_that_has_grown_without_a_stated_size_regains_a_voter_after_a_long_outage():
+async def test_a_cluster_that_has_grown_without_a_stated_size_regains_its_voters_after_a_long_outage(founders):
     async with Fleet(5) as fleet:
-        fleet.options["n1"]["expected_size"] = 0
         await fleet.grow("n4", "n5")
-        await fleet.stop("n1")
+        await fleet.stop(*founders)
         await fleet.settles()
+        await fleet.nodes[await fleet.leader()].transfer_leadership()
 
-        await fleet.start("n1")
+        await fleet.start(*founders)
 
         await fleet.settles()
 
@@ -368,7 +369,6 @@ async def test_a_rolling_restart_demotes_only_from_an_even_surplus_and_each_vote
         for name in fleet.names:
             await fleet.stop(name)
             await asyncio.sleep(2)
-            fleet.options[name]["expected_size"] = 0
             await fleet.start(name)
             await fleet.settles()
         await asyncio.sleep(GONE)
