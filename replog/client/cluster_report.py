@@ -39,6 +39,8 @@ class NodeRow:
     member: str
     """voter, outgoing (a voter until the joint membership is left), learner, or none."""
     stays_learner: bool = False
+    standby: bool = False
+    """It is a learner that takes the vote of a voter that stops or is absent."""
     answers: bool = False
     why_silent: str = ""
     role: str | None = None

@@ -16,6 +16,7 @@ _ADDED: Final[dict[str, Any]] = {
     "silent_seconds": {},
     "leaderless_seconds": 0.0,
     "staleness_seconds": None,
+    "standby": False,
     "disk_stalls": False,
     "disk_free_bytes": None,
     "disk_headroom_bytes": None,

@@ -110,6 +110,8 @@ class NodeStatus:
     """The current limit on the bytes of proposals in one batch. Slow syncs lower it."""
     transfer_target: NodeId | None = None
     """The target of a leadership transfer in progress."""
+    standby: bool = False
+    """The leader keeps this learner ready to take the vote of a voter that stops or is absent."""
     removed: bool = False
     """This node was removed from the membership, and no longer serves."""
     fenced_by_epoch: int = 0
@@ -266,6 +268,7 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
         snapshot_progress=replica.state.snapshots.progress(),
         turn_bytes_max=owner.inbox.turn_bytes_max,
         transfer_target=core.transfer_target,
+        standby=replica.peers.intents.is_standby and replica.config.node.auto_promote,
         removed=replica.peers.members.removed,
         fenced_by_epoch=identity.durable_fence.epoch if identity.durable_fence is not None else 0,
         fenced=identity.fenced if identity.durable_fence is not None else "",

@@ -7,7 +7,7 @@ from rich.text import Text
 
 from replog.cli.output import format_number, format_size
 from replog.cli.rendering import ROLE_STYLES, new_table, print_table, styled
-from replog.client.cluster_report import ClusterReport, duration
+from replog.client.cluster_report import ClusterReport, NodeRow, duration
 
 _GROUPED_MAX = 10_000_000
 """From here on, five columns of numbers with separators are wider than 80 characters."""
@@ -31,6 +31,8 @@ def print_status(console: Console, report: ClusterReport) -> None:
             role = "fenced"
         elif row.member == "none":
             role = "removed" if row.removed else "no member"
+        elif row.member == "learner":
+            role = _kind(row)
         style = ROLE_STYLES.get(row.role or "", "")
         numbers = (row.committed_index, row.applied_index, row.last_index, row.snapshot_index, row.lag)
         table.add_row(row.node, styled(role or "", style), number(row.term), *map(number, numbers))
@@ -60,13 +62,19 @@ def print_members(console: Console, report: ClusterReport) -> None:
     )
     for row in report.nodes:
         now = row.role or "no answer"
-        kind = "read replica" if row.stays_learner else row.member
         style = "red" if not row.answers else ROLE_STYLES.get(now, "")
         table.add_row(
-            row.node, kind, row.address, str(row.incarnation or "-"), format_number(row.lag), styled(now, style)
+            row.node, _kind(row), row.address, str(row.incarnation or "-"), format_number(row.lag), styled(now, style)
         )
     print_table(console, table)
     _print_notes(console, report)
+
+
+def _kind(row: NodeRow) -> str:
+    """The kind of member. A plain learner has yet to become a voter or a standby."""
+    if row.stays_learner:
+        return "read replica"
+    return "standby" if row.standby and row.member == "learner" else row.member
 
 
 def _headline(report: ClusterReport) -> Text:

@@ -62,6 +62,7 @@ async def surplus_nodes_wait():
         assert {each.voters for each in fleet.memberships} == {THREE}, "it has grown"
         assert (await fleet.membership()).intended_voters == 3
         assert not any(node.not_ready_reason() for node in fleet.nodes.values())
+        assert {name for name, node in fleet.nodes.items() if node.status().standby} == {*GREEN}
 
 
 def test_nodes_beyond_the_stated_size_are_ready_standbys_under_every_leader():

@@ -329,6 +329,22 @@ def test_a_read_replica_is_called_one() -> None:
     assert "2 voters, 1 learner" in text
 
 
+@pytest.mark.parametrize("show", [print_status, print_members])
+@pytest.mark.parametrize(
+    ("stays", "standby", "kind"), [(True, False, "read replica"), (False, True, "standby"), (False, False, "learner")]
+)
+def test_the_kinds_of_learners_are_told_apart(show: Any, stays: bool, standby: bool, kind: str) -> None:
+    learner = replace(MEMBERSHIP.members["n3"], stays_learner=stays)
+    membership = replace(
+        MEMBERSHIP, voters=("n1", "n2"), learners=("n3",), members={**MEMBERSHIP.members, "n3": learner}
+    )
+    found = answers(replace(LEADER, membership=membership), status("n3", role="learner", standby=standby))
+
+    rows = [" ".join(line.split()) for line in shown(found, show).splitlines()]
+
+    assert any(row.startswith(f"n3 {kind} ") for row in rows)
+
+
 def test_a_recovered_cluster_counts_before_the_one_it_came_from() -> None:
     """By its epoch, whatever the term of the old members."""
     recovered = replace(MEMBERSHIP, voters=("n3",), members={"n3": MEMBERSHIP.members["n3"]}, epoch=1)
