@@ -60,6 +60,13 @@ def is_released(pledge: Pledge, view: View) -> bool:
     )
 
 
+def describe_pledge(node: Profile) -> str:
+    """Why `node`, which is bound to a proposal, takes part in no other."""
+    if node.pledged_to == node.node_id:
+        return f"{node.node_id} is founding the cluster"
+    return f"{node.node_id} is waiting for {node.pledged_to} to found the cluster"
+
+
 def obstacle(own: Profile, view: View) -> str:
     """Why this node must neither propose nor pledge for now; empty if it may."""
     for refusal in view.refusals.values():
@@ -92,7 +99,7 @@ def shortfall(own: Profile, view: View, waited_timeouts: float) -> str:
         return "no seed knows of a cluster, and expected_size is not set"
     for other in view.profiles.values():
         if other.pledged_to and other.node_id != own.node_id:
-            return f"{other.node_id} is waiting for {other.pledged_to} to found the cluster"
+            return describe_pledge(other)
     nodes = [each.node_id for each in founders(own, view)]
     if len(nodes) < own.expected_size:
         return f"found {len(nodes)} of {own.expected_size} nodes for a new cluster ({', '.join(sorted(nodes))})"

@@ -25,6 +25,7 @@ from replog.node.joining.profile import Profile, View
 from replog.node.joining.search import search_members
 from replog.node.joining.seeds import Seeds
 from replog.node.status import machine_name
+from replog.replica.admission.status import REMEDY_TIMEOUTS
 from replog.replica.log.entries import range_with_memberships
 from replog.replica.replica import Replica
 from replog.rpc import methods
@@ -45,6 +46,7 @@ _POLL_SECONDS: Final = 0.05
 _TIMEOUT_SECONDS_MIN: Final = 2.0
 """Founding counts an election timeout as at least this long, since members redial once a second."""
 _ERRORS_SHOWN_MAX: Final = 3
+_RECOVER: Final = "if a majority has lost its data, see `replog recover DATA_DIR`"
 _START_OVER: Final = "if it is lost for good, stop all empty nodes and run `replog reset DATA_DIR --yes` on each"
 
 
@@ -74,6 +76,8 @@ class Joiner:
         self._is_confirmed = False
         """The leader has reported that this node's membership is committed."""
         self._outcome = "asking the seeds"
+        self._stalled: tuple[str, float] | None = None
+        """The reason to wait that the latest round has found, and since when it has applied."""
         self._task: asyncio.Task[None] | None = None
         self._search: asyncio.Task[None] | None = None
 
@@ -172,7 +176,7 @@ class Joiner:
         if own.knows_cluster:
             return f"{own.node_id} knows of an existing cluster"
         if own.pledged_to:
-            return f"{own.node_id} is waiting for {own.pledged_to} to found the cluster"
+            return founding.describe_pledge(own)
         if self._obstacle or not self.waiting_for:
             return f"{own.node_id} founds no cluster: {self._obstacle or 'it is stopping'}"
         pledge = Pledge(
@@ -222,7 +226,13 @@ class Joiner:
 
     async def _round(self, waited_timeouts: float) -> str:
         """Ask the seeds, act on their answers, and return what the node is waiting for."""
-        pledge = self._record.pledge
+        pledge, stalled, self._stalled = self._record.pledge, self._stalled, None
+
+        def once_overdue(reason: str, remedy: str) -> str:
+            """Add `remedy`, which can lose data, once every round has found `reason` for long."""
+            self._stalled = stalled if stalled is not None and stalled[0] == reason else (reason, waited_timeouts)
+            return f"{reason}; {remedy}" if waited_timeouts - self._stalled[1] >= REMEDY_TIMEOUTS else reason
+
         if pledge is not None:
             self.seeds.add(pledge.address)
         view = await self.seeds.discover(self.profile())
@@ -237,19 +247,17 @@ class Joiner:
         if leaders:
             return await self._join(leaders[0])
         if witness is not None and witness.term:
-            reason = (
-                f"{witness.node_id} knows no leader; if a majority has lost its data, see `replog recover DATA_DIR`"
-            )
-            return _with_errors(f"the cluster exists, but {reason}", view)
+            reason = f"the cluster exists, but {witness.node_id} knows no leader"
+            return _with_errors(once_overdue(reason, _RECOVER), view)
         if self.profile().knows_cluster:
             source = self._record.cluster_seen_at or "this node's earlier contacts"
-            reason = f"the cluster exists, according to {source}, but no member answers; {_START_OVER}"
-            return _with_errors(reason, view)
+            reason = f"the cluster exists, according to {source}, but no member answers"
+            return _with_errors(once_overdue(reason, _START_OVER), view)
         if pledge is not None and founding.is_released(pledge, view):
             self._store(NO_RECORD)
         self._obstacle = founding.obstacle(self.profile(), view)
         if (pledge := self._record.pledge) is not None:
-            return f"waiting for {pledge.node_id} at {pledge.address} to found the cluster; {_START_OVER}"
+            return once_overdue(f"waiting for {pledge.node_id} at {pledge.address} to found the cluster", _START_OVER)
         if self._obstacle:
             return self._obstacle
         if reason := founding.shortfall(self.profile(), view, waited_timeouts):

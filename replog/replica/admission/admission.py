@@ -101,7 +101,8 @@ class Admission:
         the applied state.
         """
         core, identity = self._core, self.identity
-        self.leaders.now_ticks = self.status.now_ticks = now_ticks
+        self.leaders.now_ticks = now_ticks
+        self.status.tick(now_ticks)
         self.routes.tick(now_ticks)
         self._stored.tick(now_ticks)
         if cluster_version >= VERSION_14 and core.leader is not None and not self.routes.stays_apart:

@@ -12,6 +12,11 @@ from replog.types import NodeId
 
 _CONFLICT_MS: Final = 10_000
 """A conflict is reported for this long after the last contact with its node."""
+REMEDY_TIMEOUTS: Final = 5
+"""A remedy that can lose data is named only after a wait of this many maximum election timeouts.
+
+Healthy starts and elections pass through the same conditions.
+"""
 
 
 def _difference(rule: Rule, contact: Contact) -> str:
@@ -27,33 +32,45 @@ class AdmissionStatus:
         self._core = context.core
         self._identity = identity
         self._readmission = readmission
-        self.now_ticks = 0
+        self._now_ticks = 0
+        self._waited_ticks = 0
+        """For how long this node has lacked both a leader, and data that it knows to exist."""
         self._conflicts: dict[NodeId, tuple[int, str, str]] = {}
         """For each conflicting peer: the tick of the last contact, the rule, and the difference."""
         self._copies: dict[tuple[NodeId, str], tuple[int, str]] = {}
         """By node and difference: the tick of the last contact with a copy, and the rule."""
+
+    def tick(self, now_ticks: int) -> None:
+        core, identity = self._core, self._identity
+        lacks_data = identity.is_missing_commit or (identity.holders and not core.last_index)
+        is_waiting = lacks_data and (core.leader is None or core.is_cut_off)
+        self._waited_ticks = self._waited_ticks + now_ticks - self._now_ticks if is_waiting else 0
+        self._now_ticks = now_ticks
+
+    def _once_overdue(self, remedy: str) -> str:
+        return remedy if self._waited_ticks >= REMEDY_TIMEOUTS * self._cluster.election_timeout_ticks_max else ""
 
     def note_history(self, contact: Contact, rule: Rule | None) -> None:
         """Note the rule of `table.OF_HISTORY` that has refused the peer, or that none has."""
         peer = contact.peer
         self._conflicts.pop(peer.node, None)
         if rule is not None and len(self._conflicts) < NODES_MAX and (rule.name != "fenced" or peer.fence):
-            self._conflicts[peer.node] = self.now_ticks, rule.name, _difference(rule, contact)
+            self._conflicts[peer.node] = self._now_ticks, rule.name, _difference(rule, contact)
 
     def note_copy(self, contact: Contact, rule: Rule) -> None:
         """Note the rule of `table.OF_COPY` that has shown the peer to be a copy."""
         if len(self.copies()) < NODES_MAX:
-            self._copies[contact.peer.node, _difference(rule, contact)] = self.now_ticks, rule.name
+            self._copies[contact.peer.node, _difference(rule, contact)] = self._now_ticks, rule.name
 
     def conflicts(self) -> dict[NodeId, tuple[str, str]]:
         """The nodes whose data conflicts with this node's, with the rule and the difference."""
-        oldest = self.now_ticks - _CONFLICT_MS // self._cluster.tick_ms
+        oldest = self._now_ticks - _CONFLICT_MS // self._cluster.tick_ms
         self._conflicts = {node: each for node, each in self._conflicts.items() if each[0] >= oldest}
         return {node: (rule, text) for node, (_, rule, text) in sorted(self._conflicts.items())}
 
     def copies(self) -> list[tuple[NodeId, str, str]]:
         """The copies that have called, each with its node id, the rule and the difference."""
-        oldest = self.now_ticks - _CONFLICT_MS // self._cluster.tick_ms
+        oldest = self._now_ticks - _CONFLICT_MS // self._cluster.tick_ms
         self._copies = {key: each for key, each in self._copies.items() if each[0] >= oldest}
         return [(node, rule, text) for (node, text), (_, rule) in sorted(self._copies.items())]
 
@@ -66,8 +83,9 @@ class AdmissionStatus:
         if holders := self._identity.holders:
             return (
                 f"this data directory is empty, but {', '.join(sorted(holders))} of the same cluster has a log: "
-                "if it was wiped or is late, a leader must admit it, so start the other members; "
-                "if a majority has no data, see `replog recover DATA_DIR`; "
+                "if it was wiped or is late, a leader must admit it, so start the other members"
+            ) + self._once_overdue(
+                "; if a majority has no data, see `replog recover DATA_DIR`; "
                 "to found a new cluster, stop all nodes and run `replog reset DATA_DIR --yes` on each"
             )
         return "this data directory is empty: waiting for all of initial_members to confirm that the cluster is new"
@@ -77,7 +95,5 @@ class AdmissionStatus:
         if not self._identity.is_missing_commit:
             return ""
         index = self._identity.known_commit.index
-        return (
-            f"entry {index} is committed, and this log lacks it: waiting for a member that has it; "
-            "only if all of those are lost, see `replog recover DATA_DIR`"
-        )
+        remedy = self._once_overdue("; only if all of those are lost, see `replog recover DATA_DIR`")
+        return f"entry {index} is committed, and this log lacks it: waiting for a member that has it{remedy}"
