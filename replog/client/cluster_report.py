@@ -321,7 +321,8 @@ def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_n
                 f"{row.node}: its data directory ({row.incarnation_shown}) is not the recorded one "
                 f"({row.incarnation}), so it is refused until the leader readmits it as a learner. If that does not "
                 "happen, check that no second process has this id, and that the directory is from this cluster; "
-                f"without auto_readmit, run `replog member readmit {row.node}`"
+                f"without auto_readmit, run `replog member readmit {row.node}`. Do not readmit a copy that runs on "
+                f"another machine, as for staging: stop it, and start the real {row.node} at {row.address}"
             )
         if not row.answers and row.node not in busy:
             since = f" for {duration(row.silent_seconds)}" if row.silent_seconds is not None else ""

@@ -164,7 +164,7 @@ class BackupEndRequest(_message.Message):
     def __init__(self, id: _Optional[int] = ..., is_complete: bool = ...) -> None: ...
 
 class NodeProfile(_message.Message):
-    __slots__ = ("cluster_id", "node_id", "incarnation", "address", "settings", "state_machine", "cluster_version_max", "knows_cluster", "term", "leader_address", "has_initial_members", "expected_size", "can_pledge", "proposal", "pledged_to", "member_of")
+    __slots__ = ("cluster_id", "node_id", "incarnation", "address", "settings", "state_machine", "cluster_version_max", "knows_cluster", "term", "leader_address", "has_initial_members", "expected_size", "can_pledge", "proposal", "pledged_to", "member_of", "has_stray_seeds")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
@@ -181,6 +181,7 @@ class NodeProfile(_message.Message):
     PROPOSAL_FIELD_NUMBER: _ClassVar[int]
     PLEDGED_TO_FIELD_NUMBER: _ClassVar[int]
     MEMBER_OF_FIELD_NUMBER: _ClassVar[int]
+    HAS_STRAY_SEEDS_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     node_id: str
     incarnation: int
@@ -197,7 +198,8 @@ class NodeProfile(_message.Message):
     proposal: int
     pledged_to: str
     member_of: str
-    def __init__(self, cluster_id: _Optional[str] = ..., node_id: _Optional[str] = ..., incarnation: _Optional[int] = ..., address: _Optional[str] = ..., settings: _Optional[str] = ..., state_machine: _Optional[str] = ..., cluster_version_max: _Optional[int] = ..., knows_cluster: bool = ..., term: _Optional[int] = ..., leader_address: _Optional[str] = ..., has_initial_members: bool = ..., expected_size: _Optional[int] = ..., can_pledge: bool = ..., proposal: _Optional[int] = ..., pledged_to: _Optional[str] = ..., member_of: _Optional[str] = ...) -> None: ...
+    has_stray_seeds: bool
+    def __init__(self, cluster_id: _Optional[str] = ..., node_id: _Optional[str] = ..., incarnation: _Optional[int] = ..., address: _Optional[str] = ..., settings: _Optional[str] = ..., state_machine: _Optional[str] = ..., cluster_version_max: _Optional[int] = ..., knows_cluster: bool = ..., term: _Optional[int] = ..., leader_address: _Optional[str] = ..., has_initial_members: bool = ..., expected_size: _Optional[int] = ..., can_pledge: bool = ..., proposal: _Optional[int] = ..., pledged_to: _Optional[str] = ..., member_of: _Optional[str] = ..., has_stray_seeds: bool = ...) -> None: ...
 
 class JoinRequest(_message.Message):
     __slots__ = ("sender",)

@@ -49,7 +49,7 @@ _OF_TIMING: Final = (
     "lease_drift_percent",
     "state_digest_entries",
 )
-_UNCHECKED_SEEDS: Final = FieldMismatch("join", "edited seeds", "seeds that do not lead to a copy of the cluster")
+_UNCHECKED_SEEDS: Final = FieldMismatch("join", "edited seeds", "seeds that lead to a member")
 _OF_DIRECTORY: Final = ("source", "incarnation", "cluster_version", DUPLICATE, *OF_ROLLBACK)
 OF_INITIAL_MEMBERS: Final = ("initial_members.", "members_fingerprint")
 
@@ -268,7 +268,7 @@ def describe(refused: pb.Refused) -> str:
         ),
         DUPLICATE: "; the node is a copy of a member that was running: stop the copy, or make it independent "
         "(`replog recover DATA_DIR --as-new-cluster`)",
-        "join": "; the refusing node is still checking its seeds, or seems to be a copy: see its `/readyz`",
+        "join": "; the refusing node is still checking its seeds, or seems to be a copy: see its log",
         "process": "; another process with this node id is connected",
         "addresses": "; the node belongs to a copy of this cluster, or its members have moved and are not reached yet",
         "entry_bytes_max": "; a rolling restart can change it only below 16 MiB, and from cluster version 4 on",

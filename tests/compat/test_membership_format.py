@@ -40,3 +40,8 @@ def test_invalid_fields_are_named(old, new):
 def test_the_request_to_return_is_frozen():
     profile = Profile(cluster_id="c", node_id="n", incarnation=1, address="h:1", member_of="ab")
     assert profile.encode().SerializeToString().hex() == "0a016312016e1901000000000000002203683a318201026162"
+
+
+def test_the_report_of_stray_seeds_is_frozen():
+    profile = Profile(cluster_id="c", node_id="n", incarnation=1, address="h:1", has_stray_seeds=True)
+    assert profile.encode().SerializeToString().hex() == "0a016312016e1901000000000000002203683a31880101"

@@ -163,6 +163,7 @@ class Joiner:
             can_pledge=not (knows_cluster or pledged_to or self._obstacle),
             proposal=self._proposal,
             pledged_to=pledged_to,
+            has_stray_seeds=replica.admission.routes.has_stray_seeds,
         )
 
     def called_by(self, other: Profile) -> None:

@@ -44,6 +44,9 @@ class Profile:
     A request has it if the node has data and looks for its leader. A reply has it from cluster
     version 14 on.
     """
+    has_stray_seeds: bool = False
+    """It has started with edited seeds that lead nowhere. It is never set below cluster version 14.
+    """
 
     @property
     def process(self) -> tuple[NodeId, int, str]:
@@ -96,3 +99,8 @@ class View:
     """Why each of the other addresses has no profile."""
     refusals: Mapping[str, str] = field(default_factory=dict)
     """Addresses whose latest answer, in this round or an earlier one, was a refusal."""
+
+    def at_seeds(self) -> dict[str, Profile]:
+        """The processes that answer at a seed, under all addresses at which they were asked."""
+        seeded = {self.profiles[address].process for address in self.seeds if address in self.profiles}
+        return {address: found for address, found in self.profiles.items() if found.process in seeded}

@@ -6,31 +6,35 @@ to the members that it does not know. If the leader has removed this node as dea
 
 It does either only towards the cluster that its seeds mean. The seeds of a staging copy name other
 copies, while its log still names the real members. A copy at its original's address has nothing to
-tell, so a node whose seeds were edited asks them once before it works with any peer.
+tell, so a node whose seeds were edited checks them before it works with any peer
+(`replog.node.joining.edited_seeds`).
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Final
 
 from replog.node.group import Group
+from replog.node.joining.edited_seeds import SeedCheck
 from replog.node.joining.profile import Profile, View
-from replog.node.joining.returning import ask_to_return, history_id_of, tell_address
+from replog.node.joining.returning import ask_to_return, tell_address, with_history
 from replog.node.joining.seeds import Seeds
 from replog.replica.admission.routes import Standing
 from replog.replica.replica import Replica
 from replog.system import random
 from replog.text.loggers import named_logger
-from replog.types import NodeId
 
 logger = named_logger("replog")
 
 _PAUSE_SECONDS_MIN: Final = 1.0
 _PAUSE_SECONDS_MAX: Final = 30.0
 """The pause between requests to return doubles up to this while the node stays out."""
+_CHECK_SECONDS_MIN: Final = 0.1
+_CHECK_SECONDS_MAX: Final = 2.0
+"""The pause between checks of edited seeds doubles up to this."""
 
 
 async def search_members(group: Group, profile: Callable[[], Profile]) -> None:
@@ -47,14 +51,7 @@ async def search_members(group: Group, profile: Callable[[], Profile]) -> None:
         return replace(view, seeds=(*view.seeds, *edited))
 
     if routes.stays_apart:
-        copy = None
-        try:
-            # At a new address, no member dials it until the seeds vouch for that.
-            members = routes.others()
-            if not routes.new_address() and set(routes.seeds()).isdisjoint(members.values()):
-                copy = _seeded_copy(await discover(*members.values()), members)
-        finally:
-            routes.seeds_checked(f"{copy.node_id} at {copy.address}" if copy is not None else "")
+        await _check_seeds(group, profile, discover)
 
     while group.is_running and not routes.stays_apart:
         await asyncio.sleep(pause * random.uniform(0.5, 1.5))
@@ -62,7 +59,7 @@ async def search_members(group: Group, profile: Callable[[], Profile]) -> None:
             pause = min(2 * pause, _PAUSE_SECONDS_MAX)
             view = await discover(*(member.address for member in replica.core.peers.values()))
             if _has_rival(view):
-                view = replace(view, profiles=_at_seeds(view))
+                view = replace(view, profiles=view.at_seeds())
             refusal = await ask_to_return(seeds, view, profile(), identity)
             if refusal and refusal != logged:
                 logger.info("%s: cannot rejoin: %s", group.config.node_id, refusal)
@@ -85,46 +82,52 @@ async def search_members(group: Group, profile: Callable[[], Profile]) -> None:
                 await tell_address(seeds, [*filter(routes.may_tell, addresses)], profile(), identity)
 
 
+async def _check_seeds(group: Group, profile: Callable[[], Profile], discover: Callable[..., Awaitable[View]]) -> None:
+    """Ask the edited seeds until they lead to the members, or prove that this node is a copy."""
+    replica, pause = group.started().replica, _CHECK_SECONDS_MIN
+    routes = replica.admission.routes
+    seeds = {*routes.seeds()}
+    # A node that is its own only seed names no other cluster. One at a new address is dialled only
+    # once its seeds vouch for that, unless it leads by itself.
+    is_only_voter = replica.core.membership.all_voters == {group.config.node_id}
+    if (
+        seeds == {profile().address}
+        or seeds & {*routes.others().values()}
+        or (routes.new_address() and not is_only_voter)
+    ):
+        routes.trust_seeds()
+    while group.is_running and routes.stays_apart:
+        members = routes.others()
+        view = await discover(*members.values())
+        check = SeedCheck(view, with_history(profile(), replica.admission.identity), members)
+        routes.has_stray_seeds = check.leads_nowhere
+        if check.leads_to_members() or check.is_shared_mistake(replica.core.membership.voters):
+            routes.trust_seeds()
+        elif (copy := check.copy()) is not None:
+            routes.doubt_seeds(f"{copy.node_id} at {copy.address}")
+            return  # it would otherwise take its original's seat when the other originals restart
+        else:
+            routes.doubt_seeds()
+            await asyncio.sleep(pause * random.uniform(0.5, 1.5))
+            pause = min(2 * pause, _CHECK_SECONDS_MAX)
+
+
 def _strangers(view: View, replica: Replica) -> list[str]:
     """The addresses of the nodes in `view` that this node's membership lacks."""
     members = replica.core.membership.members
     return sorted({found.address for found in view.profiles.values() if found.node_id not in members})
 
 
-def _at_seeds(view: View) -> dict[str, Profile]:
-    """The processes that answer at a seed, under all addresses at which they were asked."""
-    seeded = {view.profiles[address].process for address in view.seeds if address in view.profiles}
-    return {address: found for address, found in view.profiles.items() if found.process in seeded}
-
-
 def _has_rival(view: View) -> bool:
     """Whether one node id answers at a seed, and as another process at a member's address."""
-    seeded = _at_seeds(view)
+    seeded = view.at_seeds()
     nodes = {found.node_id for found in seeded.values()}
     return any(found.node_id in nodes for address, found in view.profiles.items() if address not in seeded)
 
 
-def _seeded_copy(view: View, members: Mapping[NodeId, str]) -> Profile | None:
-    """The copy that a seed leads to, if the seeds mean another cluster than the log does.
-
-    `members` has the addresses of the other members. Seeds that lead nowhere prove nothing, since
-    they may be mistyped. The original must have a leader: a process without one may be the old
-    machine of a member that has moved to the seed's address while this node was down.
-    """
-    seeded = _at_seeds(view)
-    if any(address in seeded or address in view.seeds for address in members.values()):
-        return None
-    leaders = {"", *(found.leader_address for found in seeded.values())}
-    originals = [view.profiles[address] for address in members.values() if address in view.profiles]
-    # The incarnation cannot tell: a copy of the files has a new one, and so has a refused image.
-    serving = {(each.node_id, history_id_of(each)) for each in originals if each.leader_address not in leaders}
-    copies = (found for found in seeded.values() if (found.node_id, history_id_of(found)) in serving)
-    return next((found for found in copies if found.member_of), None)
-
-
 def _names_member(view: View, replica: Replica) -> bool:
     """Whether a seed is the recorded address of a member, and no other node answers there."""
-    found, seeds = _at_seeds(view), {*replica.admission.routes.seeds(), *view.seeds}
+    found, seeds = view.at_seeds(), {*replica.admission.routes.seeds(), *view.seeds}
     return any(
         found[member.address].node_id == node if member.address in found else member.address in seeds
         for node, member in replica.core.membership.members.items()
@@ -139,7 +142,7 @@ def _vouched(view: View, replica: Replica) -> set[str]:
     earlier moves may have outdated. A rival voids that conclusion, since a copy
     may have been given an address that a member once had.
     """
-    routes, found = replica.admission.routes, _at_seeds(view)
+    routes, found = replica.admission.routes, view.at_seeds()
     addresses = {*routes.seeds(), *view.seeds, *found}
     if (routes.has_unedited_seeds or _names_member(view, replica)) and not _has_rival(view):
         found = {**view.profiles}

@@ -137,7 +137,10 @@ class JoinService:
         replica = self._group.running().replica
         if not replica.core.is_leader:
             raise replica.not_leader()
-        identity = replica.admission.identity
+        identity, routes = replica.admission.identity, replica.admission.routes
+        if routes.stays_apart and routes.others():  # the joiner would get no log
+            node = self._group.config.node_id
+            raise MembershipRefused(f"the edited seeds of {node} have led to none of its members; see its log")
         if joiner.member_of and (refusal := return_refusal(joiner, replica.core.membership, identity)):
             raise MembershipRefused(refusal)
         refusal = join_refusal(

@@ -54,10 +54,13 @@ class Admission:
         """A counter that rises whenever open connections were accepted under an outdated decision.
         """
 
-        self.directories = directories = Directories(core, context.node_id, found, memberships)
+        self.directories = directories = Directories(
+            core, context.node_id, found, memberships, lambda: self.routes.is_catching_up
+        )
         self.processes = Processes(announcer.is_connected)
-        self.readmission = readmission = Readmission(context, directories, announcer.is_connected)
-        self.routes = routes = Routes(context, record, announcer.is_connected, lambda: self.identity.lacks_commit)
+        self.readmission = readmission = Readmission(context, directories, self.processes, announcer.is_connected)
+        routes = Routes(context, record, announcer.is_connected, lambda: self.identity.lacks_commit)
+        self.routes: Routes = routes
         self._stored = Acknowledged(context, directories, routes.patience_ticks)
         self.identity: Identity = Identity(
             context, record, announcer=announcer, directories=directories, readmission=readmission, routes=routes

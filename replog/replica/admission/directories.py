@@ -15,7 +15,7 @@ accepts an incarnation that its own history has committed beyond the end of its 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
 
@@ -35,7 +35,14 @@ _KNOWN_MAX: Final = 256
 class Directories:
     """The directories that nodes have presented, and those in the membership."""
 
-    def __init__(self, core: RaftCore, own: NodeId, found: Recovered, memberships: Iterable[Membership]) -> None:
+    def __init__(
+        self,
+        core: RaftCore,
+        own: NodeId,
+        found: Recovered,
+        memberships: Iterable[Membership],
+        is_catching_up: Callable[[], bool],
+    ) -> None:
         """`memberships` are all memberships in this node's snapshot and log, oldest first."""
         self.seen: dict[NodeId, int] = {own: found.incarnation}
         """The incarnation that each node presented last. It includes this node's own."""
@@ -45,6 +52,7 @@ class Directories:
         self.unsaved_runs: dict[NodeId, PeerRun] = {}
         self._core = core
         self._own = own
+        self._is_catching_up = is_catching_up
         self._runs = {one.node: one for one in found.met}
         self._members = frozenset(core.membership.members)
         self._proven: dict[NodeId, tuple[EntryId, int]] = {}
@@ -56,15 +64,15 @@ class Directories:
         """The incarnation that `node` must present: 0 accepts any, and None refuses the node.
 
         Members must present their recorded one, as must a removed node that is still being
-        notified. Other nodes are refused, except while this node is joining or knows no leader: a
-        leader may then exist whose membership has not arrived yet.
+        notified. Other nodes are refused, except while this node is joining, catches up or knows no
+        leader: they may then be in a membership that has not arrived yet.
         """
         core = self._core
         member = core.membership.members.get(node) or core.peers.get(node)
         if member is not None:
             proven = self._proven.get(node)
             return proven[1] if proven is not None and proven[0] > core.last_entry else member.incarnation
-        return 0 if not core.membership.members or core.leader in (None, node) else None
+        return 0 if not core.membership.members or core.leader in (None, node) or self._is_catching_up() else None
 
     def recorded(self, node: NodeId) -> int:
         """The incarnation of a member, from the hard state if the log has lost it; or else 0."""

@@ -49,6 +49,10 @@ class Processes:
         """Whether `peer` is the process that this node reaches at the address of its id."""
         return self._answerers.get(peer.node) == peer.run.latest
 
+    def is_mere_caller(self, node: NodeId) -> bool:
+        """Whether the process that is connected as `node` has never answered at its address."""
+        return node in self._callers and not self._callers[node][1]
+
     def is_rival(self, peer: Claim) -> bool:
         """Whether `peer` has data, and calls under the id of another process that is connected."""
         caller, has_answered = self._callers.get(peer.node, (None, False))

@@ -3,7 +3,9 @@
 **With a leader**, that leader records the new incarnation and demotes the member in one change.
 That is safe, because a learner is in no quorum. It acts when the new directory has answered at the
 member's recorded address for an election timeout, and the recorded directory is not connected. So
-of two live processes with one id, the member stays the member.
+of two live processes with one id, the member stays the member. The exception is a copy that an
+operator has readmitted by mistake: a directory that only calls from elsewhere does not keep out
+the member's earlier directory, which answers at the member's address.
 
 **Without a leader**, the node resumes its recorded incarnation, once the other members have
 attested to bounds on what it may have promised. That needs either of these:
@@ -42,6 +44,7 @@ from typing import Final, NamedTuple
 from replog.errors import MembershipRefused, NotLeader, TryLater
 from replog.raft.rules.membership import AddLearner
 from replog.replica.admission.directories import Directories
+from replog.replica.admission.processes import Processes
 from replog.replica.claims import Attestation, Claim
 from replog.replica.context import ReplicaContext
 from replog.storage.changes import Reclaimed
@@ -85,7 +88,11 @@ class Readmission:
     """Implements readmission for the members that take a node back, and for the node itself."""
 
     def __init__(
-        self, context: ReplicaContext, directories: Directories, is_connected: Callable[[NodeId], bool]
+        self,
+        context: ReplicaContext,
+        directories: Directories,
+        processes: Processes,
+        is_connected: Callable[[NodeId], bool],
     ) -> None:
         """`is_connected` tells whether a member's recorded directory is connected to this node."""
         cluster, config, found = context.cluster, context.config, context.storage.recovered
@@ -93,6 +100,7 @@ class Readmission:
         self._node_id = config.node_id
         self._core = context.core
         self._directories = directories
+        self._processes = processes
         self._is_connected = is_connected
         self._former = found.reclaimable if config.auto_readmit else 0
         self._patience_ticks = cluster.election_timeout_ticks_min
@@ -145,10 +153,11 @@ class Readmission:
 
     def _is_outdated(self, node: NodeId, applicant: _Applicant) -> bool:
         member = self._core.membership.members.get(node)
+        is_original = applicant.incarnation in self._directories.known and self._processes.is_mere_caller(node)
         return (
             member is None
             or member.incarnation in (0, applicant.incarnation)
-            or self._is_connected(node)
+            or (self._is_connected(node) and not is_original)
             or self._now_ticks - applicant.last_tick > self._answer_ticks_max
         )
 

@@ -12,7 +12,7 @@ The log decides who is a member. An address in it is only a route, and two sourc
 A copy that was made for staging still has the real members in its log, but its seeds name other
 nodes. So a node states a new address only to the peers that its seeds vouch for
 (`replog.node.joining.search`), and no other peer ever dials it. A copy at its original's address
-is dialled anyway. So a node whose seeds were edited stays apart until it has asked them.
+is dialled anyway. So a node whose seeds were edited stays apart until they lead to a member.
 """
 
 from __future__ import annotations
@@ -109,15 +109,19 @@ class Routes:
         self._seeds_checksum = crc32(",".join(sorted(self._join)).encode())
         self.confirmed_seeds = record.seeds or 0
         """The checksum of the `join` with which this directory last had a leader."""
-        records_seeds = context.storage.recovered.cluster_version >= VERSION_14
+        # A recovery or a restore discards the record, and with it what the seeds were.
+        records_seeds = context.storage.recovered.cluster_version >= VERSION_14 and record.history is not None
         has_edited_seeds = records_seeds and bool(self._join) and not self.has_unedited_seeds
         self.stays_apart = has_edited_seeds and not self._started_empty
         """This node neither dials nor accepts a peer, because its edited seeds may lead to copies.
 
-        It is set only at the start, and `seeds_checked` ends it unless they do.
+        It is set only at the start. `replog.node.joining.edited_seeds` decides when it ends.
         """
-        self._seeded_copy = ""
-        """The copy that the seeds have led to, with its address."""
+        self.has_stray_seeds = False
+        """The edited seeds led nowhere when they were last checked."""
+        self._seed_problem = ""
+        """What the check of the seeds has found, while this node `stays_apart`."""
+        self._former_peers = frozenset(context.core.peers)
         self._node_id = context.node_id
         self._core = context.core
         self._storage = context.storage
@@ -145,9 +149,9 @@ class Routes:
     def address_of(self, node: NodeId) -> str | None:
         """The best known address of a member, for clients and for the claims of this node."""
         route = self._routes.get(node)
-        if route is not None and (route.on_trial_since is None or self._is_catching_up):
+        if route is not None and (route.on_trial_since is None or self.is_catching_up):
             return route.address
-        if self._is_catching_up and node != self._node_id and not self.stays_apart:
+        if self.is_catching_up and node != self._node_id and not self.stays_apart:
             return None if self._has_leaders_addresses else (self._dialled or {}).get(node)
         return self._recorded(node)
 
@@ -185,14 +189,15 @@ class Routes:
         before, self.confirmed_seeds = self.confirmed_seeds, self._seeds_checksum
         return before != self.confirmed_seeds
 
-    def seeds_checked(self, copy: str) -> None:
-        """End `stays_apart`, unless the seeds have led to `copy`, given as a node and its address.
+    def trust_seeds(self) -> None:
+        """End `stays_apart`."""
+        self.stays_apart, self._seed_problem = False, ""
 
-        That decision lasts until the process ends. Otherwise this node would take its original's
-        seat as soon as the other copies restart.
-        """
-        self.stays_apart, self._seeded_copy = bool(copy), copy
-        if copy:
+    def doubt_seeds(self, copy: str = "") -> None:
+        """Report that the seeds lead to no member. `copy` names a copy that they lead to."""
+        found = "its edited seeds lead to no member" + (copy and f", but to a copy of {copy}")
+        if self.stays_apart and self._former_peers and found != self._seed_problem:
+            self._seed_problem = found
             logger.warning("%s: %s", self._node_id, self.problem())
 
     def may_tell(self, address: str) -> bool:
@@ -246,11 +251,10 @@ class Routes:
                 "stop this node, or make it a test cluster with `replog recover DATA_DIR --as-new-cluster`; to let it "
                 f"replace the other, stop that and run {update}"
             )
-        if self._seeded_copy:
+        if self._seed_problem:
             return (
-                f"this node seems to be a copy: its seeds lead to no member, but to a copy of {self._seeded_copy}; "
-                f"if it is the real {node}, correct its seeds or stop that copy, and restart this node; otherwise stop "
-                "it, or make it a test cluster with `replog recover DATA_DIR --as-new-cluster`"
+                f"this node stays apart, since it may be a copy: {self._seed_problem}; if it is the real {node}, "
+                "correct or remove `join`, and restart it"
             )
         if not self.new_address():
             return ""
@@ -281,7 +285,8 @@ class Routes:
         return self._core.last_index < self._leaders_commit
 
     @property
-    def _is_catching_up(self) -> bool:
+    def is_catching_up(self) -> bool:
+        """Whether this log lacks committed entries, so that its membership may be outdated."""
         return self._has_leaders_addresses or self._lacks_commit()
 
     # -- what claims show -------------------------------------------------------------------------
@@ -347,6 +352,8 @@ class Routes:
     def tick(self, now_ticks: int) -> None:
         """Try the offered addresses that are due, and give up those that have not answered."""
         self._now_ticks = now_ticks
+        if self.stays_apart and self._core.peers and self._former_peers.isdisjoint(self._core.peers):
+            self.trust_seeds()  # it is the only voter, and has added all its peers itself
         if not self._had_leader and self._core.leader is not None:
             self._had_leader = True
             if self._vouched:  # it has moved, and may now tell the peers that its seeds do not know
@@ -389,7 +396,7 @@ class Routes:
         if self.stays_apart:
             return {}
         core = self._core
-        if not self._is_catching_up:
+        if not self.is_catching_up:
             self._drop_superseded()
             known = {node: self._recorded(node) for node in core.peers}
         elif self._has_leaders_addresses:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import re
 from contextlib import suppress
 from unittest import mock
@@ -10,6 +11,7 @@ from unittest import mock
 import pytest
 
 from replog import ReplogError
+from replog.client.cluster_report import report_of
 from replog.raft.rules.membership import AddLearner, UpdateMember
 from replog.replica.admission.identity import Identity
 from replog.rpc import methods
@@ -170,6 +172,40 @@ def test_a_copy_that_does_not_know_its_address_forwards_no_client():
     run(a_clone_has_the_settings_of_its_original(), seed=1)
 
 
+async def a_copy_is_readmitted_by_mistake():
+    async with Production() as cluster:
+        await cluster.stop("n3")
+        cluster.copy("n3", join=STAGING)
+        cluster.disks["n6"] = files_of(cluster.disks["n6"])
+        await cluster.start("n6")
+        await asyncio.sleep(3)
+        for names in (("n1", "n2"), ("n1", "n2", "n6")):
+            statuses = {cluster.addresses[name]: json.loads(cluster.nodes[name].status().to_json()) for name in names}
+            (advice,) = [note for note in report_of(statuses).notes if "member readmit" in note]
+            assert "Do not readmit a copy" in advice
+        assert "Do not readmit a copy" in cluster.nodes["n6"].not_ready_reason()
+        with suppress(ReplogError):
+            await cluster.nodes["n1"].readmit_member("n3", timeout=3)
+        assert cluster.nodes["n1"].status().membership.members["n3"] != cluster.members["n3"]
+
+        await cluster.start("n3")
+
+        await until(lambda: len(cluster.nodes["n1"].status().membership.voters) == 3, "the real n3 votes", 15)
+        await cluster.is_unharmed()
+
+
+def test_the_advice_to_readmit_warns_of_copies_and_the_real_member_returns_beside_one(monkeypatch):
+    monkeypatch.setattr(hard_state, "file_number", file_number)
+    run(a_copy_is_readmitted_by_mistake(), seed=1)
+
+
+def test_mutant_that_lets_a_readmitted_copy_keep_its_original_out(monkeypatch):
+    monkeypatch.setattr(hard_state, "file_number", file_number)
+    mutant = Edit("replog.replica.admission.readmission", "Readmission._is_outdated", " and not is_original", "")
+    with edited(mutant), pytest.raises(AssertionError, match="the real n3 votes"):
+        run(a_copy_is_readmitted_by_mistake(), seed=1)
+
+
 @pytest.mark.parametrize("seed", ["n2:7000", "n3:7000", "second:7000", "all:7000"])
 @virtual
 async def test_a_real_move_needs_only_one_seed_that_is_a_member_or_its_own_former_address(seed):
@@ -207,10 +243,10 @@ async def test_a_member_that_is_taken_for_a_copy_names_remedies_that_work(cause,
         assert await cluster.nodes["n6"].propose(b"k=moved", timeout=5) == b"ok"
 
 
-async def a_copy_has_the_address_of_a_retired_member():
+async def a_copy_has_the_address_of_a_retired_member(version=13):
     cluster = Production()
     for options in cluster.options.values():
-        options["dead_member_seconds"] = 8
+        options |= {"dead_member_seconds": 8, "cluster_version_max": version}
     async with cluster:
         seeds = ["n4:7000", "n5:7000", "n3:7000"]
         machines = cluster.copy("n1", "n2", join=seeds)
@@ -227,8 +263,9 @@ async def a_copy_has_the_address_of_a_retired_member():
         assert cluster.nodes["n1"].status().membership.nodes == ("n1", "n2", "n7")
 
 
-def test_a_copy_does_not_return_in_place_of_a_member_that_was_removed_as_dead():
-    run(a_copy_has_the_address_of_a_retired_member(), seed=1)
+@pytest.mark.parametrize("version", [13, 14])
+def test_a_copy_does_not_return_in_place_of_a_member_that_was_removed_as_dead(version):
+    run(a_copy_has_the_address_of_a_retired_member(version), seed=1)
 
 
 async def start_at_the_address_of_n3(cluster, seeds):
@@ -267,35 +304,143 @@ def test_a_copy_at_the_address_of_its_original_takes_no_seat_if_its_seeds_lead_t
     run(a_copy_has_the_address_of_its_original(seeds), seed=1)
 
 
-@pytest.mark.parametrize("remedy", ["correct the seeds", "stop the copies"])
-@virtual
-async def test_a_member_whose_seeds_lead_only_to_copies_names_remedies_that_work(remedy):
+async def a_copy_at_the_address_of_its_original_starts_first(seeds=("n4:7000", "n5:7000", "n3:7000"), *, down=()):
     async with Production() as cluster:
-        await start_at_the_address_of_n3(cluster, ["n4:7000"])
-        await asyncio.sleep(3)
-        assert "its seeds lead to no member, but to a copy of n1 at n4:7000" in cluster.nodes["n3"].not_ready_reason()
+        cluster.network.aliases["staging"] = ["n3"]  # it lists the machines that have booted
+        await cluster.stop("n3", *down)
+        machines = cluster.copy("n1", "n2", join=["n4:7000", "n5:7000"])
+        cluster.options["n3"]["join"], cluster.settings["n3"] = seeds, {}
+        await cluster.start("n3")
+        for _ in range(2):
+            await asyncio.sleep(6)
+            with suppress(ReplogError):
+                await cluster.nodes["n3"].propose(b"staging=1", timeout=2)
+            assert "staging" not in cluster.nodes["n1"].state_machine.pairs
+            assert "n3" in cluster.nodes["n1"].status().peer_errors
+            if machines:
+                await cluster.start(machines.pop(0))
 
-        if remedy == "correct the seeds":
-            cluster.options["n3"]["join"] = ["n2:7000"]
-        else:
-            await cluster.stop("n4", "n5")
+
+@pytest.mark.parametrize("down", [(), ("n2",)], ids=["with a leader", "without a leader"])
+@pytest.mark.parametrize("seeds", [("n4:7000", "n5:7000", "n3:7000"), ("unknown:7000",), ("staging:7000",)], ids=str)
+def test_a_copy_at_the_address_of_its_original_takes_no_seat_if_it_starts_first(seeds, down):
+    run(a_copy_at_the_address_of_its_original_starts_first(seeds, down=down), seed=1)
+
+
+async def two_copies_of_five_have_the_addresses_of_their_originals():
+    async with Production(("n1", "n2", "n3", "n4", "n5")) as cluster:
+        await cluster.stop("n4", "n5")
+        for name in ("n4", "n5"):
+            cluster.options[name]["join"], cluster.settings[name] = ["unknown:7000"], {}
+        await cluster.start("n4", "n5")
+        await asyncio.sleep(6)
+        assert sorted(cluster.nodes["n1"].status().peer_errors) == ["n4", "n5"]
+
+
+def test_a_minority_of_copies_at_the_addresses_of_their_originals_takes_no_seat():
+    run(two_copies_of_five_have_the_addresses_of_their_originals(), seed=1)
+
+
+async def add_read_replica(cluster):
+    cluster.options["n2"] = {}
+    await cluster.start("n2")
+    await cluster.nodes["n1"].change_membership([AddLearner(node="n2", address="n2:7000", stays=True)])
+    await asyncio.sleep(3)
+
+
+async def the_only_voter_is_copied(machine="n1"):
+    async with Production(("n1",)) as cluster:
+        await add_read_replica(cluster)
+        await cluster.stop("n1")
+        cluster.copy("n1")
+        cluster.options[machine]["join"], cluster.settings[machine] = [f"{machine}:7000", "n5:7000"], {}
+        for _ in range(2):  # having led does not confirm its seeds
+            await cluster.start(machine)
+            assert await cluster.nodes[machine].propose(b"staging=1", timeout=5) == b"ok"
+            await asyncio.sleep(8)
+            assert "staging" not in cluster.nodes["n2"].state_machine.pairs
+            await cluster.stop(machine)
+
+
+@pytest.mark.parametrize("machine", ["n1", "n4"], ids=["at its address", "at another address"])
+def test_a_copy_of_the_only_voter_does_not_lead_the_real_read_replica(machine):
+    run(the_only_voter_is_copied(machine), seed=1)
+
+
+@virtual
+async def test_a_copy_of_the_only_voter_adds_no_node_to_the_real_read_replica():
+    async with Production(("n1",)) as cluster:
+        await add_read_replica(cluster)
+        cluster.options["n1"]["join"], cluster.settings["n1"] = ["n1:7000", "n5:7000"], {}
+        await cluster.restart("n1")
+        cluster.options["n5"]["join"] = ["n1:7000"]
+        await cluster.start("n5")
+        await cluster.says("n5", "the edited seeds of n1 have led to none of its members")
+
+
+async def a_single_node_grows_after_its_seeds_were_edited():
+    async with Production(("n1",)) as cluster:
+        cluster.options["n1"]["join"], cluster.settings["n1"] = ["unknown:7000"], {}
+        await cluster.restart("n1")
+        await cluster.start("n2", "n3")
+        await cluster.formed()
+
+
+def test_a_single_node_with_edited_seeds_can_grow():
+    run(a_single_node_grows_after_its_seeds_were_edited(), seed=1)
+
+
+@pytest.mark.parametrize("remedy", [["n2:7000"], []], ids=["correct the seeds", "remove them"])
+@pytest.mark.parametrize(("seed", "cause"), [("n4:7000", "but to a copy of n1 at n4:7000"), ("mistyped:7000", "")])
+@virtual
+async def test_a_member_whose_seeds_lead_to_no_member_names_remedies_that_work(seed, cause, remedy):
+    async with Production() as cluster:
+        await start_at_the_address_of_n3(cluster, [seed])
+        await asyncio.sleep(3)
+        reason = cluster.nodes["n3"].not_ready_reason()
+        assert "seeds lead to no member" in reason
+        assert cause in reason
+        assert "correct or remove `join`" in reason
+
+        cluster.options["n3"]["join"] = remedy
         await cluster.restart("n3")
 
         await cluster.is_unharmed()
 
 
+@virtual
+async def test_a_member_rejoins_without_a_restart_once_its_edited_seed_resolves():
+    async with Production() as cluster:
+        cluster.options["n3"]["join"], cluster.settings["n3"] = ["later:7000"], {}
+        await cluster.restart("n3")
+        await asyncio.sleep(20)
+        cluster.network.aliases["later"] = ["n2"]
+        await cluster.is_unharmed()
+
+
+@virtual
+async def test_a_member_that_stays_follows_the_others_to_the_addresses_in_its_edited_seeds():
+    async with Production() as cluster:
+        await cluster.stop()
+        seeds = ["n4:7000", "n5:7000", "n3:7000"]
+        cluster.options["n3"]["join"], cluster.settings["n3"] = seeds, {}
+        await cluster.start("n3")
+        await asyncio.sleep(5)
+        await cluster.start(*cluster.copy("n1", "n2", join=seeds))
+        assert await cluster.nodes["n3"].propose(b"k=moved", timeout=30) == b"ok"
+
+
 async def a_member_restarts_with_edited_seeds(seeds):
     async with Production() as cluster:
         cluster.network.aliases["second"] = ["n2"]
-        cluster.network.part(["n3"], ["n7"])
         await start_at_the_address_of_n3(cluster, seeds)
         await cluster.is_unharmed()
 
 
 @pytest.mark.parametrize(
     "seeds",
-    [["mistyped:7000"], ["n7:7000"], ["n3:7000"], ["n4:7000", "n2:7000"], ["n4:7000", "second:7000"], ["all:7000"]],
-    ids=["mistyped", "silent", "only itself", "a copy and a member", "a copy and an alias", "every machine"],
+    [["n3:7000"], ["n4:7000", "n2:7000"], ["n4:7000", "second:7000"], ["all:7000"]],
+    ids=["only itself", "a copy and a member", "a copy and an alias", "every machine"],
 )
 def test_a_member_with_edited_seeds_rejoins_beside_copies(seeds):
     run(a_member_restarts_with_edited_seeds(seeds), seed=1)
@@ -320,13 +465,16 @@ async def test_a_copy_of_a_member_that_was_catching_up_stays_apart_too():
 
 
 @virtual
-async def test_a_member_whose_seed_leads_to_an_unrelated_node_with_a_members_id_rejoins():
+async def test_an_unrelated_node_with_a_members_id_neither_vouches_nor_passes_for_a_copy():
     async with Production() as cluster:
         cluster.options["n4"], cluster.settings["n4"] = {"node_id": "n1"}, {"initial_members": {"n1": "n4:7000"}}
         await cluster.start("n4")
         await cluster.nodes["n4"].propose(b"k=unrelated", timeout=10)
-        cluster.options["n3"]["join"], cluster.settings["n3"] = ["n4:7000"], {}
+        cluster.options["n3"]["join"], cluster.settings["n3"] = ["n4:7000", "later:7000"], {}
         await cluster.restart("n3")
+        await asyncio.sleep(3)
+        assert "its edited seeds lead to no member;" in cluster.nodes["n3"].not_ready_reason()
+        cluster.network.aliases["later"] = ["n2"]
         await cluster.is_unharmed()
 
 
@@ -349,7 +497,7 @@ async def test_the_refusal_of_a_node_that_stays_apart_is_pinned():
         await start_at_the_address_of_n3(cluster, ["n4:7000"])
         caller, copy = (cluster.nodes[name]._endpoints.identity for name in ("n1", "n3"))
         assert copy.validate_hello(caller.hello("n3")).SerializeToString() == (
-            b"\n\x04join\x12\x0cedited seeds\x1a/seeds that do not lead to a copy of the cluster"
+            b"\n\x04join\x12\x0cedited seeds\x1a\x1bseeds that lead to a member"
         )
 
 
@@ -375,14 +523,23 @@ async def test_copies_whose_addresses_were_set_offline_serve_with_their_own_seed
         await cluster.is_unharmed()
 
 
-@virtual
-async def test_a_whole_cluster_restarts_with_mistyped_seeds():
-    async with Production() as cluster:
-        await cluster.stop()
-        for name in THREE:
-            cluster.options[name]["join"], cluster.settings[name] = ["mistyped:7000"], {}
-        await cluster.start(*THREE)
+async def all_seeds_are_mistyped(names=THREE, *, is_rolling=False):
+    async with Production(names) as cluster:
+        if not is_rolling:
+            await cluster.stop()
+        for name in names:
+            cluster.options[name]["join"], cluster.settings[name] = [f"mistyped-on-{name}:7000"], {}
+            await (cluster.restart if is_rolling else cluster.start)(name)
+            await asyncio.sleep(5)
         await cluster.is_unharmed()
+        await cluster.restart(names[-1])
+        await cluster.is_unharmed()
+
+
+@pytest.mark.parametrize("is_rolling", [False, True], ids=["at once", "rolling"])
+@pytest.mark.parametrize("size", [1, 2, 3, 5])
+def test_a_whole_cluster_restarts_with_mistyped_seeds(size, is_rolling):
+    run(all_seeds_are_mistyped((*THREE, "n4", "n5")[:size], is_rolling=is_rolling), seed=1)
 
 
 async def a_seed_names_a_moved_member_whose_old_machine_runs():
@@ -467,6 +624,7 @@ async def test_a_copy_of_the_only_voter_refers_no_client_to_a_real_learner():
 
 ROUTES, ACKNOWLEDGED = "replog.replica.admission.routes", "replog.replica.admission.acknowledged"
 SEARCH, HANDSHAKE = "replog.node.joining.search", "replog.transport.handshake"
+CHECK = "replog.node.joining.edited_seeds"
 
 
 @pytest.mark.parametrize(
@@ -477,13 +635,24 @@ SEARCH, HANDSHAKE = "replog.node.joining.search", "replog.transport.handshake"
         ((ROUTES, "Routes.is_admitted", "self._started_empty", "True"), a_clone_has_the_settings_of_its_original),
         ((SEARCH, "_has_rival", "return any", "return False and any"), a_copy_has_a_former_address_of_its_original),
         ((SEARCH, "_has_rival", "return any", "return False and any"), a_copy_has_the_address_of_a_retired_member),
-        ((ROUTES, "Routes.seeds_checked", "bool(copy)", "False"), a_copy_has_the_address_of_its_original),
+        (
+            (CHECK, "SeedCheck.leads_to_members", "not (has_rival or", "not (False and"),
+            a_copy_has_the_address_of_its_original,
+        ),
+        ((CHECK, "SeedCheck.leads_to_members", "bool(self._seeded) and", ""), the_only_voter_is_copied),
+        ((CHECK, "SeedCheck.is_shared_mistake", "bool(others) and", ""), the_only_voter_is_copied),
+        (
+            (CHECK, "SeedCheck.is_shared_mistake", "2 * count >= len(voters)", "True"),
+            two_copies_of_five_have_the_addresses_of_their_originals,
+        ),
+        ((CHECK, "SeedCheck.is_shared_mistake", "bool(others)", "False"), all_seeds_are_mistyped),
+        ((ROUTES, "Routes.tick", "self.trust_seeds()", "pass"), a_single_node_grows_after_its_seeds_were_edited),
         (
             (HANDSHAKE, "ReplicaHandshake.validate_hello", "admission.routes.stays_apart", "False"),
             a_copy_has_the_address_of_its_original,
         ),
         (
-            (SEARCH, "_seeded_copy", "each.leader_address not in leaders", "True"),
+            (CHECK, "SeedCheck.leads_to_members", "not self._seeded_leaders.isdisjoint", "False and set"),
             a_seed_names_a_moved_member_whose_old_machine_runs,
         ),
         ((ACKNOWLEDGED, "Acknowledged.is_outdated", "or lacks_entries", ""), an_outdated_copy_has_the_real_seeds),
