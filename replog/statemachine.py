@@ -518,7 +518,8 @@ class HasStateFiles(ABC):
         """The files in which a read has met corruption since the last call. None by default.
 
         The node polls this on every tick, and repairs them. Meanwhile, let a query that needs such
-        a file raise `RepairPending`, so that the client tries again.
+        a file raise `RepairPending`, so that the client tries again. A command must raise
+        `StateCorrupt` instead, since any other error would become its result on this node alone.
         """
         return ()
 

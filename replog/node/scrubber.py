@@ -89,7 +89,7 @@ class Scrubber:
         if self._repair.repairer is None:
             return 0
         steps, total_bytes, is_over = self._repair.repairer.scrub(snapshots_only=snapshots_only), 0, False
-        if self._repair.files is not None:  # a snapshot may only list them
+        if self._repair.files is not None and not snapshots_only:
             steps = chain(steps, self._repair.files.scrub())
         while not is_over:
             if self._owner.has_ended:

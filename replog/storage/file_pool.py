@@ -13,13 +13,14 @@ from __future__ import annotations
 from collections.abc import Collection, Hashable, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
+from errno import ENOENT
 from hashlib import sha256
 from pathlib import Path
 from threading import Lock
 from typing import Final
 
 from replog.filesystem import OS_FILE_SYSTEM as FILES
-from replog.filesystem import free_bytes, join, list_if_present, remove_if_present, write_all
+from replog.filesystem import free_bytes, is_disk_full, join, list_if_present, remove_if_present, write_all
 from replog.statemachine import StateFile
 
 PIECE_BYTES: Final = 256 * 1024
@@ -74,6 +75,7 @@ class FilePool:
         self._state_directory = Path(state_directory)
         self.directory = f"{state_directory}.files"
         self.is_swept = not FILES.exists(self.directory)
+        self._has_links: bool | None = None
         self._lock = Lock()
         self._owners: dict[Hashable, set[str]] = {}
         self._verified: set[str] = set()
@@ -106,6 +108,40 @@ class FilePool:
                 if not any(name.partition(".")[0] in keys for keys in self._owners.values()):
                     self._verified.discard(name)
                     remove_if_present(FILES, join(self.directory, name))
+
+    def unlink_reused(self) -> None:
+        """Remove the discarded files that the state machine uses again.
+
+        They are no copies, and would keep their space after the state machine has deleted them.
+        """
+        if discarded := self._discarded_paths():
+            in_use = set(map(_identity, self.state_paths())) - {None}
+            for path in discarded:
+                if _identity(path) in in_use:
+                    FILES.remove(path)
+
+    def evict(self, paths: Iterable[str], free_bytes: int) -> None:
+        """Delete discarded files, and then `paths`, until that much is free.
+
+        Files that the pool has taken stay.
+        """
+        taken = {_identity(join(self.directory, name)) for name in list_if_present(FILES, self.directory)}
+        for path in (*self._discarded_paths(), *paths):
+            if self.free_bytes < free_bytes and _identity(path) not in taken:
+                remove_if_present(FILES, path)
+
+    def can_link(self, path: str) -> bool:
+        """Whether the pool can share the state machine's file at `path`. It raises nothing."""
+        if self._has_links is None:
+            probe = Path(f"{self.directory}.probe")
+            try:
+                probe.unlink(missing_ok=True)
+                probe.hardlink_to(path)
+                probe.unlink()
+                self._has_links = True
+            except OSError as error:
+                self._has_links = None if error.errno == ENOENT or is_disk_full(error) else False
+        return self._has_links is not False
 
     # -- adding files --
 
@@ -148,13 +184,10 @@ class FilePool:
         FILES.remove(path)
         return False
 
-    def search(
-        self, files: Sequence[StateFile], paths: Iterable[str], *, moves_discarded: bool = False
-    ) -> Iterator[list[StateFile]]:
+    def search(self, files: Sequence[StateFile], paths: Iterable[str]) -> Iterator[list[StateFile]]:
         """Add those of `files` that are among `paths`, or among the node's discarded files.
 
-        Each step reads one file, and yields what it has found. With `moves_discarded`, a discarded
-        file is moved instead of linked, since it would occupy the disk for good.
+        Each step reads one file, and yields what it has found.
         """
         wanted: dict[int, list[StateFile]] = {}
         for file in files:
@@ -162,8 +195,7 @@ class FilePool:
                 yield [file]
             else:
                 wanted.setdefault(file.size_bytes, []).append(file)
-        discarded = self._files_below(f"{self._state_directory.name}.discarded*") if wanted else []
-        sizes = {path: _size(path) for path in (*paths, *discarded)}
+        sizes = {path: _size(path) for path in (*paths, *self._discarded_paths())} if wanted else {}
         # Only an appended file is longer than its listing, so the others are tried first.
         for is_exact in (True, False):
             for path, size_bytes in list(sizes.items()):
@@ -175,9 +207,6 @@ class FilePool:
                     wanted[file.size_bytes].remove(file)
                 if found:
                     del sizes[path]
-                    if moves_discarded and is_exact and path in discarded:
-                        self.sync()
-                        FILES.remove(path)
                 yield found
 
     def state_paths(self) -> list[str]:
@@ -187,17 +216,22 @@ class FilePool:
         """
         return self._files_below(self._state_directory.name)
 
+    def _discarded_paths(self) -> list[str]:
+        return self._files_below(f"{self._state_directory.name}.discarded*")
+
     def _files_below(self, pattern: str) -> list[str]:
         directories = self._state_directory.parent.glob(pattern)
         return sorted(str(path) for each in directories for path in each.rglob("*") if path.is_file())
 
     def _take(self, path: str, candidates: Sequence[StateFile]) -> list[StateFile]:
         """Add those of `candidates` that the file at `path` begins with."""
-        found = []
+        found: list[StateFile] = []
         for file in _prefixes(path, candidates):
             temporary = f"{self.path(file)}.0"
             FILES.make_dirs(self.directory)
-            if _size(path) == file.size_bytes and (path == self.path(file) or _link(path, temporary)):
+            # Two files with equal contents need two inodes, since either may be appended to.
+            is_whole = not found and _size(path) == file.size_bytes
+            if is_whole and (path == self.path(file) or _link(path, temporary)):
                 if path != self.path(file):
                     FILES.rename(temporary, self.path(file))
                 self._verified.add(_key(file))
@@ -265,6 +299,15 @@ def _link(source: str, target: str) -> bool:
     except OSError:
         return False
     return True
+
+
+def _identity(path: str) -> tuple[int, int] | None:
+    """What hard links have in common. This does not open the file."""
+    try:
+        found = Path(path).stat()
+    except OSError:
+        return None
+    return found.st_dev, found.st_ino
 
 
 def _size(path: str) -> int:

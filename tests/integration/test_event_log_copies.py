@@ -45,7 +45,9 @@ async def restored_records(source, directory):
     node = node_in(directory)
     plan = await asyncio.to_thread(plan_restore, source)
     await asyncio.to_thread(restore_node, plan, node.cluster, node.config, force=True)
-    async with node:
+    async with node, asyncio.timeout(60):
+        while list(directory.glob("state_machine.files/*")):
+            await asyncio.sleep(0.05)
         return [each.data async for each in EventLog(node).read("a")]
 
 
@@ -59,6 +61,7 @@ async def test_neither_a_backup_nor_its_restore_stores_a_second_copy(tmp_path):
         assert await restored_records(tmp_path / "copy.rbk", tmp_path / "new") == RECORDS
         assert stored_bytes(tmp_path / "new", "snapshots/*") < SEGMENT
         assert stored_bytes(tmp_path / "new", "state_machine*/**/*") < 1.3 * 1000 * len(RECORDS)
+    assert len(list(tmp_path.glob("new/state_machine.discarded/**/*.wal"))) <= 1, "expired files would keep their space"
 
 
 async def test_a_corrupt_file_does_not_enter_a_backup(tmp_path):
@@ -92,11 +95,15 @@ async def test_without_room_for_a_copy_a_snapshot_lists_its_files_and_the_export
     with pytest.raises(BackupCorrupt, match="only lists the files"):
         plan_restore(max(tmp_path.glob("old/snapshots/*.snap")))
 
+    identity = ("--node-id", "n1", "--cluster-id", node.cluster.cluster_id)
+    with pytest.raises(subprocess.CalledProcessError):
+        replog("snapshot", "import", tmp_path / "imported", max(tmp_path.glob("old/snapshots/*.snap")), *identity)
+    assert not (tmp_path / "imported").exists()
+
     replog("snapshot", "export", tmp_path / "old", tmp_path / "exported")
 
     assert await restored_records(tmp_path / "exported", tmp_path / "new") == RECORDS
     imported = node_in(tmp_path / "imported")
-    identity = ("--node-id", "n1", "--cluster-id", imported.cluster.cluster_id)
     replog("snapshot", "import", tmp_path / "imported", tmp_path / "exported", *identity)
     async with imported:
         assert [each.data async for each in EventLog(imported).read("a")] == RECORDS

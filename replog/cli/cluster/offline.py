@@ -53,7 +53,7 @@ from replog.storage.quorum_recovery import (
 )
 from replog.storage.snapshots.files import read_header
 from replog.storage.snapshots.format import CORRUPT_SUFFIX, SnapshotHeader, parse_snapshot_name
-from replog.storage.snapshots.store import SnapshotStore, verify_file
+from replog.storage.snapshots.store import SnapshotStore, check_stands_alone, verify_file
 from replog.storage.staging import SNAPSHOT_DIRECTORY, WAL_DIRECTORY
 from replog.storage.state_directory import StateDirectory
 from replog.system import platform
@@ -239,7 +239,8 @@ def import_(
     if not Path(file).is_file():
         raise ConfigError("FILE", file, "a file that can be read")
     cluster, node = _identity(directory, node_id, cluster_id)
-    verify_file(_FS, os.path.realpath(file))  # before the directory is created, or migrated
+    # The file is checked before the directory is created, or migrated.
+    check_stands_alone(verify_file(_FS, os.path.realpath(file)).meta, file)
     is_new = not os.path.exists(directory)
     with keeping_owner(directory):
         storage = DiskStorage.open(directory, cluster, node, _FS, prepare_segments=False)

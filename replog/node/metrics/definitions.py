@@ -219,7 +219,7 @@ METRICS: tuple[MetricRow, ...] = (
     ),
     CounterRow(
         "replog_scrubs",
-        "Complete scrubs of this node's log and snapshots",
+        "Complete scrubs of this node's data directory",
         lambda _, c: c.owner.replica.corruption.scrubs,
     ),
     GaugeRow(

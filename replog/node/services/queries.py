@@ -34,6 +34,7 @@ GATE_SECONDS_MAX: Final = 0.5
 """How long a read waits for a node that is catching up. The client then tries another."""
 _WITHDRAWN_MAX: Final = 1_024
 """As many as a session can have in flight."""
+_ONLY_BYTES: Final = {bytes}
 _ERROR_BYTES: Final = 8 * KIB
 """An error counts as this many bytes, because it takes as long to encode."""
 
@@ -137,8 +138,8 @@ class SessionQueries:
                 return [*answers, overdue], size + _forget_frames(overdue)
             done: list[bytes | Exception] = some  # type: ignore[assignment]
             kinds = set(map(type, some))
-            if RepairPending in kinds:  # the whole request fails, so that the client tries another node
-                raise next(each for each in some if isinstance(each, RepairPending))
+            if kinds != _ONLY_BYTES and (pending := [each for each in some if isinstance(each, RepairPending)]):
+                raise pending[0]  # the whole request fails, so that the client tries another node
             if GeneratorType in kinds:
                 done = [await self._finished(each) if isinstance(each, Generator) else each for each in some]
             answers += done

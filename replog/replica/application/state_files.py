@@ -21,6 +21,7 @@ _COPIES_IN_REPAIR: Final = 4
 """Three corrupt copies of a file, and the one that is made of them."""
 _NAME_BYTES_MAX: Final = 255
 _HASH_BYTES: Final = 32
+_PAIRS: Final = (("snapshot", "snapshot_without_files"), ("restore", "restore_with_files"))
 
 Guard = Callable[[str, Callable[[], Any], Any], Any]
 """Calls the hook of that name. If it fails, that is logged, and the last argument is returned."""
@@ -34,13 +35,8 @@ class StateFiles:
         self._listing: tuple[object, tuple[StateFile, ...] | None] = ((), ())
         """What the hook has last returned, and its validated form."""
         self._counted: tuple[object, int] = (None, 0)
-        # A subclass that extends `snapshot` has state which the inherited methods would leave out.
-        order = type(machine).__mro__
-        whole, partial = (
-            next(at for at, each in enumerate(order) if name in vars(each))
-            for name in ("snapshot", "snapshot_without_files")
-        )
-        self._covers_state = partial <= whole
+        # The inherited methods would bypass what a subclass has added to `snapshot` or `restore`.
+        self._covers_state = all(_depth(machine, partial) <= _depth(machine, whole) for whole, partial in _PAIRS)
 
     # -- the listing --
 
@@ -67,7 +63,8 @@ class StateFiles:
         """How much less space the node needs than for a snapshot that contains these files."""
         listed = self.listed()
         if listed is not self._counted[0]:
-            sizes = [each.size_bytes for each in self.for_snapshot() or ()]
+            files = self.for_snapshot()
+            sizes = [each.size_bytes for each in files] if files and self.pool.can_link(files[-1].path) else []
             self._counted = (listed, max(0, sum(sizes) - _COPIES_IN_REPAIR * max(sizes, default=0)))
         return self._counted[1]
 
@@ -144,6 +141,11 @@ class StateFiles:
             raise SnapshotCorrupt(f"the snapshot's file {name!r} is missing or corrupt")
         self.pool.sync()
         return self.pool.lend(listing.files)
+
+
+def _depth(machine: object, method: str) -> int:
+    """How many classes precede the one that defines `method`."""
+    return next(depth for depth, each in enumerate(type(machine).__mro__) if method in vars(each))
 
 
 def _validated(found: Sequence[StateFile]) -> tuple[StateFile, ...]:

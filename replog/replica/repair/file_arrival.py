@@ -12,7 +12,6 @@ from dataclasses import replace
 from functools import partial
 
 from replog.errors import DiskFull, MalformedMessage, ReplogError
-from replog.filesystem import OS_FILE_SYSTEM, remove_if_present
 from replog.replica.application.file_list import read_file_list
 from replog.replica.application.state_files import INCOMING, StateFiles
 from replog.replica.messages import SnapshotChunk
@@ -92,7 +91,7 @@ class FileArrival:
                 progress = replace(progress, done_bytes=progress.done_bytes + file.size_bytes)
             self._snapshots.fetching = progress
 
-        search = pool.search(wanted, [each.path for each in self._files.listed()], moves_discarded=True)
+        search = pool.search(wanted, [each.path for each in self._files.listed()])
         while (found := (yield from fetcher.in_thread(partial(next, search, None)))) is not None:
             have(found)
         needed_bytes = total_bytes - progress.done_bytes
@@ -119,10 +118,10 @@ class FileArrival:
 
         A node that was away for longer than the retention may share no file with its leader.
         """
-        pool, names = self._files.pool, {each.name for each in wanted}
-        spare_bytes = 2 * max((each.size_bytes for each in wanted), default=0) if needed_bytes else 0
-        for file in self._files.listed() if may_evict else ():
-            if pool.free_bytes < needed_bytes + spare_bytes and file.name not in names:
-                remove_if_present(OS_FILE_SYSTEM, file.path)
+        pool = self._files.pool
+        if needed_bytes and may_evict:
+            spare_bytes = 2 * max(each.size_bytes for each in wanted)
+            pool.evict([each.path for each in self._files.listed()], needed_bytes + spare_bytes)
         if (free_bytes := pool.free_bytes) < needed_bytes:
-            raise DiskFull(f"{needed_bytes:,} bytes of files are missing, but only {free_bytes:,} bytes are free")
+            remedy = "" if may_evict else ", or start the other voters, so that this node may delete its outdated files"
+            raise DiskFull(f"{needed_bytes:,} bytes are needed, and {free_bytes:,} are free; add disk space{remedy}")

@@ -43,7 +43,7 @@ class FileDonor:
         chunk_bytes, streams = self._config.snapshot_chunk_bytes, self._snapshots.streams
         for request in list(self._waiting.values()):
             size_bytes, wanted = 0, min(request.size_bytes, chunk_bytes * self._config.snapshot_chunks_in_flight)
-            while size_bytes < wanted and streams.is_allowed(chunk_bytes):
+            while size_bytes < wanted and streams.is_allowed(min(chunk_bytes, wanted - size_bytes)):
                 size_bytes = min(size_bytes + chunk_bytes, wanted)
             if size_bytes or not wanted:
                 del self._waiting[request.source]

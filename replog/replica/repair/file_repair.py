@@ -6,12 +6,14 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Final
 
+from replog.errors import StateCorrupt
 from replog.replica.application.state_files import StateFiles
 from replog.replica.context import ReplicaContext
 from replog.replica.repair.file_fetcher import FileFetcher, Job
 from replog.replica.snapshots.backoff import Backoff
 from replog.statemachine import StateFile
 from replog.storage.corruption.scrub import CorruptStateFile
+from replog.storage.data_directory import data_directory_of
 from replog.storage.file_pool import Draft, patch
 from replog.storage.repairs import RepairKind
 from replog.text.loggers import named_logger
@@ -35,6 +37,7 @@ class FileRepair:
     def __init__(self, context: ReplicaContext, files: StateFiles, fetcher: FileFetcher) -> None:
         self._node_id = context.node_id
         self._core = context.core
+        self._storage = context.storage
         self._report = context.journal.report
         self._files = files
         self._fetcher = fetcher
@@ -97,6 +100,8 @@ class FileRepair:
         good = yield from fetcher.fetch(file, members)
         if self._listed(file) is None:
             return ""
+        if good is None and len(members) == 1 and self._can_rebuild():
+            raise StateCorrupt(f"{reason}; the next start rebuilds the state from the log")
         if good is None:
             return (
                 f"{reason}, and no connected member has a good copy. Reads of it fail, and everything else works."
@@ -105,6 +110,16 @@ class FileRepair:
         if (yield from fetcher.in_thread(partial(self._patch, file, good))):
             self._report(RepairKind.STATE_FILE_REPAIRED, f"{reason}. Repaired it from a good copy. Check the disk.")
         return ""
+
+    def _can_rebuild(self) -> bool:
+        """Whether the log continues from its start, or from a snapshot that contains the files."""
+        first_index, directory = self._storage.first_index, data_directory_of(self._storage)
+        whole = (
+            [each for each in directory.snapshots() if not (each.is_checkpoint or each.needs_files)]
+            if directory
+            else []
+        )
+        return first_index == 1 or any(each.index + 1 >= first_index for each in whole)
 
     def _corruption(self, file: StateFile) -> str:
         return next((step.reason for step in self._files.scrub([file]) if isinstance(step, CorruptStateFile)), "")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from replog.cluster_version import VERSION_14
+from replog.errors import StateCorrupt
 from replog.replica.application.state_files import StateFiles
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect
@@ -51,6 +52,8 @@ class FileExchange:
         state, snapshots = self._state, self._state.snapshots
         if self._is_enabled:
             self.repair.tick(inputs.now_ticks, may_start=snapshots.has_state)
+        elif corrupt := self._files.suspects():  # the members may not know how to send a file
+            raise StateCorrupt(f"{corrupt[0].path} is corrupt")
         yield from self._donor.tick()
         yield from self.fetcher.run(inputs)
         # After a restart the pool may hold the files of a transfer that will be resumed, or of the

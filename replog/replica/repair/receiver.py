@@ -73,15 +73,12 @@ class IncomingSnapshots:
         """The reply for a complete body that lists files, and whether those are complete too."""
         if (exchange := self._corruption.files) is None:
             return replace(reply, next_offset=0, refused="this node's state machine is no `HasStateFiles`"), False
-        failure = exchange.arrival.outcome(last, partial(self._is_replaceable, last))
+        # With a majority of other voters, this node's outdated files are not the last copy.
+        failure = exchange.arrival.outcome(last, lambda: self._state.trust.verification.has_other_majority)
         if failure is None:
             self._state.requester.is_fetching_files(last.source)
             return replace(reply, next_offset=last.meta.size_bytes - 1), False
         return (replace(reply, next_offset=0, refused=failure), False) if failure else (reply, True)
-
-    def _is_replaceable(self, last: SnapshotChunk) -> bool:
-        """Whether a majority has moved on from this node's state, which is thus no last copy."""
-        return self._state.trust.verification.has_other_majority and self._guard.reason_to_keep(last) is None
 
     def _install(self, chunk: SnapshotChunk) -> Iterable[Effect]:
         return self._deliver(

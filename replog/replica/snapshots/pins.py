@@ -69,6 +69,7 @@ class Pins:
     def _sweep(self) -> None:
         with suppress(OSError):  # the next sweep tries again
             self._pool.sweep()
+            self._pool.unlink_reused()
 
     def _swept(self) -> None:
         self._is_sweeping = False

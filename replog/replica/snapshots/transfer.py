@@ -284,7 +284,7 @@ class SnapshotStreams:
         chunk_bytes, size_bytes = self._config.snapshot_chunk_bytes, sending.meta.size_bytes
         window_end = sending.acknowledged + self._config.snapshot_chunks_in_flight * chunk_bytes
         start = end = sending.next_offset
-        while not sending.done_sent and end < window_end and self.is_allowed(chunk_bytes):
+        while not sending.done_sent and end < window_end and self.is_allowed(min(chunk_bytes, size_bytes - end)):
             end += chunk_bytes
             sending.next_offset, sending.done_sent = min(end, size_bytes), end >= size_bytes
         if not (offsets := range(start, end, chunk_bytes)):
@@ -329,9 +329,8 @@ class SnapshotStreams:
             return True
         elapsed = self.now_ticks - self._allowance_tick
         self._allowance_tick = self.now_ticks
-        self._allowance_bytes = min(
-            float(max(limit, size_bytes)), self._allowance_bytes + limit * elapsed * self._tick_seconds
-        )
+        burst_bytes = max(limit, size_bytes, self._config.snapshot_chunk_bytes)
+        self._allowance_bytes = min(float(burst_bytes), self._allowance_bytes + limit * elapsed * self._tick_seconds)
         if self._allowance_bytes < size_bytes:
             return False
         self._allowance_bytes -= size_bytes

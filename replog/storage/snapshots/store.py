@@ -253,6 +253,7 @@ class SnapshotStore:
         """
         with storage_errors(f"{path}: importing the snapshot"), closing(self._fs.open(path)) as file:
             header = verify(file)
+            check_stands_alone(header.meta, path)
             meta, offset, complete = header.meta, 0, False
             while not complete:
                 length = min(_IMPORT_CHUNK_BYTES, meta.size_bytes - offset)
@@ -325,6 +326,15 @@ def _discard(fs: FileSystem, path: str) -> None:
 def check_name(meta: SnapshotMeta, path: str, key: tuple[Index, Term]) -> None:
     if (meta.index, meta.term) != key:
         raise SnapshotCorrupt(f"{path}: the header says {meta.index}-{meta.term}")
+
+
+def check_stands_alone(meta: SnapshotMeta, path: str) -> None:
+    """Raise `SnapshotCorrupt` if the snapshot is of no use outside its node's directory."""
+    if meta.needs_files:
+        raise SnapshotCorrupt(
+            f"{path}: this snapshot only lists the files of its node's state machine; use a file from "
+            "`replog snapshot export DATA_DIR FILE` or `replog backup create DEST`"
+        )
 
 
 def verify_file(fs: FileSystem, path: str) -> SnapshotHeader:

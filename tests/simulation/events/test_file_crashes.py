@@ -48,10 +48,12 @@ class Crash:
 
     async def during(self, cluster, name, step, work):
         """Returns False if `work` has ended before that step."""
-        task, reached = asyncio.create_task(work), asyncio.get_running_loop().create_future()
-        self.left, self.directory, self.kill = step, cluster.state_directory(name), lambda: reached.set_result(None)
+        loop = asyncio.get_running_loop()
+        task, reached = loop.create_task(work), loop.create_future()
+        self.left, self.directory = step, cluster.state_directory(name)
+        self.kill = lambda: loop.call_soon_threadsafe(reached.set_result, None)
         await asyncio.wait([task, reached], return_when=asyncio.FIRST_COMPLETED)
-        has_crashed, self.left = reached.done(), 0
+        has_crashed, self.left = not self.left, 0
         if not has_crashed:
             task.result()
         else:

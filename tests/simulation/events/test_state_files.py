@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.errors import RepairPending
+from replog.errors import NodeStopped, RepairPending
 from replog.events import EventLog, EventLogService, segments
 from replog.storage.file_pool import FilePool
 from replog.testing.shell import run
@@ -169,6 +169,7 @@ def test_a_node_whose_index_is_corrupt_fetches_none_of_its_records(received):
 
             await log.check()
             assert received[name] < SEGMENT / 2
+            await log.cluster.advance(0.5)
             assert len(list(Path(f"{directory}.discarded").rglob("*.wal"))) <= 1
 
     run(main())
@@ -243,6 +244,37 @@ def test_files_of_an_earlier_release_are_hashed_shared_and_repaired_wherever_the
 
             await log.check()
             assert 2 * SEGMENT < received["n3"] < 3.6 * SEGMENT
+
+    run(main())
+
+
+@pytest.mark.long
+def test_a_rate_limit_below_one_chunk_still_lets_the_files_through():
+    async def main():
+        async with event_log(snapshot_bytes_per_second=3000) as log:
+            name = await absence(log, 1)
+            log.cluster.kill((await log.followers())[0])
+
+            await log.cluster.start(name)
+            await log.cluster.advance(10)
+
+            await log.check()
+
+    run(main())
+
+
+@pytest.mark.long
+def test_the_only_member_stops_to_rebuild_a_corrupt_file_from_its_log():
+    async def main():
+        async with event_log(count=1, trailing_entries=1000, trailing_bytes=1 << 20) as log:
+            await log.fill(2)
+            flip(log.files("n1")[0], 100)
+
+            with pytest.raises(NodeStopped, match="rebuilds the state from the log"):
+                await anext(aiter(EventLog(log.cluster.nodes["n1"]).read()))
+            await log.cluster.restart("n1")
+
+            await log.check()
 
     run(main())
 
