@@ -14,9 +14,9 @@ from typing import Final, NamedTuple
 
 from replog.backup import encryption
 from replog.backup.archive import MAGIC, SUFFIX, ArchiveReader
-from replog.backup.interface import BackupStore, ReadableStore
+from replog.backup.interface import BackupStore, ReadableStore, join
 from replog.backup.keys import IdentityArgument, load_identities
-from replog.backup.layout import LOG, SNAPSHOTS, BackupPart, chain, list_log, list_snapshots, unless_pruned
+from replog.backup.layout import FILES, LOG, SNAPSHOTS, BackupPart, chain, list_log, list_snapshots, unless_pruned
 from replog.backup.location import parse_location
 from replog.backup.log_reader import read_log
 from replog.backup.manifest import (
@@ -97,6 +97,7 @@ class Backup:
         log: list[BackupPart],
         *,
         is_continuous: bool,
+        shared_bytes: int = 0,
     ) -> Backup:
         ranges: list[RestoreRange] = []
         for snapshot in snapshots:
@@ -110,7 +111,7 @@ class Backup:
             is_continuous=is_continuous,
             source=source,
             ranges=tuple(ranges),
-            size_bytes=sum({part.name: part.size_bytes for part in (*snapshots, *log)}.values()),
+            size_bytes=shared_bytes + sum({part.name: part.size_bytes for part in (*snapshots, *log)}.values()),
             _snapshots=snapshots,
             _log=log,
         )
@@ -188,6 +189,10 @@ class Catalog:
         reader = ArchiveReader(self._store, name, size, self._identities)
         if reader.manifest.snapshot is None:
             raise BackupCorrupt(f"{reader.path}: the backup is incomplete: this is a log file; name the whole folder")
+        if reader.manifest.shared_files is not None:
+            raise BackupCorrupt(
+                f"{reader.path}: the backup is incomplete: this snapshot shares files; name the whole folder"
+            )
         return Backup.of_file(self._store, name, size, reader.manifest)
 
     def _folder(self, folder: str) -> Backup | None:
@@ -210,7 +215,8 @@ class Catalog:
                 continue
         else:
             source = snapshots[0].open(store, self._identities).manifest.source
-        return Backup._of(store, folder, source, snapshots, log, is_continuous=True)
+        shared_bytes = sum(store.files(join(folder, FILES)).values())
+        return Backup._of(store, folder, source, snapshots, log, is_continuous=True, shared_bytes=shared_bytes)
 
     def select(self, *, index: Index | None = None, time: datetime | None = None, backup: str = "") -> RestorePoint:
         """The point at `index`, the last one at or before `time`, or by default the latest.

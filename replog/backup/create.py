@@ -42,11 +42,35 @@ class ExportBlock(NamedTuple):
     """What it cost the node to read the block."""
 
 
+class ExportedFiles(NamedTuple):
+    """A state machine's files, which an export for a continuous backup keeps out of its blocks."""
+
+    offset: int
+    """Where their contents belong in the snapshot's body."""
+    files: Sequence[tuple[int, bytes]]
+    """The size and the SHA-256 of each."""
+    read: Callable[[int], AsyncIterator[ExportBlock]]
+    """Reads and verifies the file at a position of `files`."""
+
+
 class BackupExport(NamedTuple):
     """The contents of one backup file."""
 
     manifest: Manifest
     blocks: AsyncIterator[ExportBlock]
+    files: ExportedFiles | None = None
+
+    def unpaced(self) -> BackupExport:
+        """The same export, for an upload that does not yield to the cluster's writes."""
+
+        def unloaded(blocks: AsyncIterator[ExportBlock]) -> AsyncIterator[ExportBlock]:
+            return (block._replace(is_loaded=False) async for block in blocks)
+
+        if (files := self.files) is None:
+            return BackupExport(self.manifest, unloaded(self.blocks))
+        return BackupExport(
+            self.manifest, unloaded(self.blocks), files._replace(read=lambda number: unloaded(files.read(number)))
+        )
 
 
 class BackupCopy(NamedTuple):
@@ -116,26 +140,65 @@ async def write_archive(
 
     A part of a continuous backup may replace a file, and has a receipt if it is encrypted.
     """
-    uploads: list[Upload] = []
+    upload = await write_blocks(
+        lambda: _ArchiveUpload(store, name, export, recipients, is_part=is_part), export.blocks, progress
+    )
+    return upload.size_bytes
 
-    def begin() -> tuple[ArchiveWriter, _CountedUpload]:
+
+class _ArchiveUpload:
+    """An `Upload` that takes the blocks of an export."""
+
+    def __init__(
+        self, store: BackupStore, name: str, export: BackupExport | BackupCopy, recipients: Recipients, *, is_part: bool
+    ) -> None:
         snapshot = export.manifest.snapshot
-        stored = _CountedUpload(store.upload(name, replace=is_part, size_hint=snapshot.size_bytes if snapshot else 0))
-        uploads.append(stored)
-        if recipients.keys:
-            sink: Upload = stored
-            if is_part:
-                assert isinstance(export, BackupExport), "only a node uploads parts"
-                sink = ReceiptedUpload(stored, store, name, export.manifest, recipients.fingerprint)
-            uploads[0] = EncryptedUpload(sink, recipients)
-        encoded = export.encoded_manifest if isinstance(export, BackupCopy) else b""
-        writer = ArchiveWriter(uploads[0], export.manifest, encoded)
-        writer.begin()
-        return writer, stored
+        self._stored = _CountedUpload(
+            store.upload(name, replace=is_part, size_hint=snapshot.size_bytes if snapshot else 0)
+        )
+        self._sink: Upload = self._stored
+        try:
+            if recipients.keys:
+                if is_part:
+                    assert isinstance(export, BackupExport), "only a node uploads parts"
+                    self._sink = ReceiptedUpload(self._sink, store, name, export.manifest, recipients.fingerprint)
+                self._sink = EncryptedUpload(self._sink, recipients)
+            encoded = export.encoded_manifest if isinstance(export, BackupCopy) else b""
+            self._writer = ArchiveWriter(self._sink, export.manifest, encoded)
+            self._writer.begin()
+        except BaseException:
+            self.abort()
+            raise
+
+    @property
+    def size_bytes(self) -> int:
+        return self._stored.size_bytes
+
+    def write(self, data: bytes) -> None:
+        self._writer.add(data)
+
+    def commit(self) -> None:
+        self._writer.commit()
+
+    def abort(self) -> None:
+        self._sink.abort()
+
+
+class SizedUpload(Upload, Protocol):
+    @property
+    def size_bytes(self) -> int:
+        """What the store has received so far."""
+
+
+async def write_blocks(
+    open_upload: Callable[[], SizedUpload], blocks: AsyncIterator[ExportBlock], progress: Progress | None = None
+) -> SizedUpload:
+    """Write `blocks` off the event loop, and commit. After a failure the upload is aborted."""
+    uploads: list[SizedUpload] = []
 
     def add(block: ExportBlock) -> float:
         began = time.thread_time()
-        writer.add(block.data)
+        uploads[0].write(block.data)
         return time.thread_time() - began
 
     def abort() -> None:
@@ -144,17 +207,17 @@ async def write_archive(
 
     with Worker() as worker:
         try:
-            writer, stored = await worker.run(begin)
-            async for block in export.blocks:
+            await worker.run(lambda: uploads.append(open_upload()))
+            async for block in blocks:
                 cpu_seconds = block.cpu_seconds + await worker.run(add, block)
                 if progress is not None:
-                    progress(block.done, stored.size_bytes)
+                    progress(block.done, uploads[0].size_bytes)
                 if block.is_loaded:
                     await asyncio.sleep(_PAUSE_FACTOR * cpu_seconds)
-            await worker.run(writer.commit)
+            await worker.run(uploads[0].commit)
         except BaseException:
             await asyncio.wait([worker.run(abort)], timeout=_ABORT_SECONDS)
             raise
     if progress is not None:  # the commit has added the last record, and what encryption held back
-        progress(1.0, stored.size_bytes)
-    return stored.size_bytes
+        progress(1.0, uploads[0].size_bytes)
+    return uploads[0]

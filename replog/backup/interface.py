@@ -61,6 +61,16 @@ class BackupStore(ReadableStore, Protocol):
         """Delete files. A missing one is not an error."""
 
 
+def put(store: BackupStore, name: str, data: bytes) -> None:
+    """Publish a small file."""
+    upload = store.upload(name)
+    try:
+        upload.write(data)
+        upload.commit()
+    finally:
+        upload.abort()
+
+
 def join(*names: str) -> str:
     """Join the names that are not empty."""
     return "/".join(filter(None, names))

@@ -7,6 +7,8 @@
         snapshots/INDEX-MILLISECONDS.v14.rbk
         log/LAST-FIRST-MILLISECONDS.v14.rbk
         */FILE.rbk.ID.json                         the receipt of an encrypted file
+        snapshots/INDEX-HASH.claim                 see `replog.backup.claims`
+        files/                                     see `replog.backup.shared_files`
 
 Files are immutable and hold only committed entries. There is no shared index file, so a deposed
 leader that still uploads can only add log files that overlap those of its successor.
@@ -35,6 +37,7 @@ from replog.types import INDEX_MAX, Index
 
 SNAPSHOTS: Final = "snapshots"
 LOG: Final = "log"
+FILES: Final = "files"
 _SUFFIX_14: Final = ".v14" + SUFFIX
 _SUFFIXES: Final = r"(?:\.v14)?\.rbk"
 _SNAPSHOT_NAME: Final = re.compile(r"([0-9]{20})-([0-9]{1,14})" + _SUFFIXES)
@@ -51,6 +54,11 @@ class BackupPart(NamedTuple):
     """When the entry at `last_index` was appended."""
     name: str
     size_bytes: int
+
+    @property
+    def folder(self) -> str:
+        """The continuous backup that has the file."""
+        return join(*self.name.split("/")[:-2])
 
     def covers(self, other: BackupPart) -> bool:
         """Whether this log file has all the entries of `other`, and more."""

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Annotated, Final, NamedTuple
 
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 
 from replog.storage.outcomes import Mark
 from replog.types import EntryFrames, Index, NodeId, SnapshotMeta, Term, Time
@@ -104,6 +104,23 @@ class Source(Struct, frozen=True, kw_only=True):
         return is_alike and not set(self.incarnations).isdisjoint(other.incarnations)
 
 
+class SharedFile(NamedTuple):
+    key: str
+    """Names it in the store (`replog.backup.shared_files`)."""
+    size_bytes: int
+    sha256: str
+
+
+class SharedFiles(Struct, frozen=True, kw_only=True):
+    """The files that a snapshot of a continuous backup leaves out of its body."""
+
+    claim: str
+    """The hash of the claim that lists their keys (`replog.backup.claims`)."""
+    offset: int = 0
+    """Where their contents belong in the body."""
+    files: tuple[SharedFile, ...] = ()
+
+
 class Manifest(Struct, frozen=True, kw_only=True):
     """Describes a file: the entries after `base_index`, and perhaps a snapshot at that index."""
 
@@ -125,6 +142,12 @@ class Manifest(Struct, frozen=True, kw_only=True):
     """The entries before this snapshot were compacted before they could be uploaded."""
     outcomes: tuple[Mark, ...] = ()
     """Checksums of the results and the state after some of the entries, in ascending order."""
+    shared: SharedFiles | UnsetType = UNSET
+    """From cluster version 14 on. The snapshot's size and checksum then leave out these files."""
+
+    @property
+    def shared_files(self) -> SharedFiles | None:
+        return None if isinstance(self.shared, UnsetType) else self.shared
 
 
 class _SnapshotOutline(Struct, frozen=True):

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import io
+import zlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from datetime import datetime
+from functools import cached_property
 from typing import TYPE_CHECKING, BinaryIO, Final, cast
 
 from replog.backup.archive import ArchiveReader
@@ -13,8 +16,9 @@ from replog.backup.interface import BackupStore, ReadableStore
 from replog.backup.keys import NO_IDENTITIES, Identities
 from replog.backup.layout import BackupPart
 from replog.backup.log_reader import read_log
-from replog.backup.manifest import EntryMark, Source, datetime_of, unix_ms_of
+from replog.backup.manifest import EntryMark, SharedFile, Source, datetime_of, unix_ms_of
 from replog.backup.read_ahead import read_ahead
+from replog.backup.shared_files import list_copies, missing_file, read_copy
 from replog.errors import BackupCorrupt
 from replog.storage.outcomes import Mark, thinned
 from replog.types import EntryFrames, Index, SnapshotMeta, Term
@@ -49,6 +53,7 @@ class RestorePoint:
         self._has_fallback = _has_fallback
         self._advance: Callable[[int], None] = lambda _: None
         self._kept: dict[str, bytes] = {}
+        self._files: Sequence[SharedFile] = ()
         with self._advising():
             base = parts[0].open(store, identities).manifest
         last, entry = next(read_log(store, parts[-1:], lambda part, file: self._find(part, file, index)))
@@ -65,10 +70,17 @@ class RestorePoint:
         self.index: Index = index
         self.source: Source = last.manifest.source
         """The cluster's id, epoch, state machine, version and log encoding."""
-        self.snapshot: SnapshotMeta = base.snapshot
-        self.snapshot_checksum: int = base.snapshot_checksum
-        """CRC-32 of the snapshot's body."""
-        self.size_bytes: int = sum({part.name: part.size_bytes for part in parts}.values())
+        self._base = base
+        self._files = base.shared_files.files if base.shared_files is not None else ()
+        copies = list_copies(store, parts[0].folder) if self._files else {}
+        with self._advising():
+            if absent := [file.key for file in self._files if file.key not in copies]:
+                raise missing_file(store, parts[0], absent[0])
+        self._copies = [copies[file.key] for file in self._files]
+        size_bytes = base.snapshot.size_bytes + sum(file.size_bytes for file in self._files)
+        self.snapshot: SnapshotMeta = replace(base.snapshot, size_bytes=size_bytes)
+        sizes = {part.name: part.size_bytes for part in (*parts, *(copy.part for copy in self._copies))}
+        self.size_bytes: int = sum(sizes.values())
         """The compressed size of the files that are needed."""
         self._outcomes: list[Mark] = []
         """The marks in the files that `entries` has opened, which saves a download of each."""
@@ -82,6 +94,16 @@ class RestorePoint:
         self.term: Term = term
         self.time: datetime = datetime_of(unix_ms)
         """When the entry at `index` was appended."""
+
+    @cached_property
+    def snapshot_checksum(self) -> int:
+        """CRC-32 of the snapshot's body. If that has shared files, the first access reads them."""
+        if not self._files:
+            return self._base.snapshot_checksum
+        checksum = 0
+        for block in self._snapshot_blocks():
+            checksum = zlib.crc32(block, checksum)
+        return checksum
 
     def _find(
         self, part: BackupPart, file: ReadableStore, index: Index
@@ -99,14 +121,32 @@ class RestorePoint:
         return cast("BinaryIO", io.BufferedReader(_Blocks(self._snapshot_blocks())))
 
     def _snapshot_blocks(self) -> Iterator[bytes]:
+        shared = self._base.shared_files
+        before_files = shared.offset if shared is not None else 0
         with self._advising():
             for part, file in read_ahead(self._store, self._parts[:1], self._advance):
-                yield from part.open(file, self._identities).snapshot()
+                for block in part.open(file, self._identities).snapshot():
+                    if 0 < before_files <= len(block):
+                        yield block[:before_files]
+                        yield from self._shared_blocks()
+                        yield from filter(None, [block[before_files:]])
+                    else:
+                        yield block
+                    before_files -= len(block)
+
+    def _shared_blocks(self) -> Iterator[bytes]:
+        stores = read_ahead(self._store, [copy.part for copy in self._copies], self._advance)
+        try:
+            for (_, store), copy, file in zip(stores, self._copies, self._files, strict=True):
+                yield from read_copy(store, copy, file, self._identities)
+        except BackupCorrupt as error:
+            path = self._store.describe(self._parts[0].name)
+            raise BackupCorrupt(f"{error}; the snapshot {path} needs it") from error
 
     @contextmanager
     def _reporting(self, progress: Callable[[float, int], None]) -> Iterator[None]:
         """Report the share and the bytes of one pass over the snapshot and the entries."""
-        read_bytes, total_bytes = 0, sum(part.size_bytes for part in self._parts)
+        read_bytes, total_bytes = 0, sum(part.size_bytes for part in (*self._parts, *self._copies))
 
         def advance(size_bytes: int) -> None:
             nonlocal read_bytes
@@ -127,7 +167,10 @@ class RestorePoint:
         except BackupCorrupt as error:
             if not self._has_fallback:
                 raise
-            raise BackupCorrupt(f"{error}; move it away to reach the same point from an earlier snapshot") from error
+            moved = "that snapshot" if self._files else "it"
+            raise BackupCorrupt(
+                f"{error}; move {moved} away to reach the same point from an earlier snapshot"
+            ) from error
 
     def entries(self) -> Iterator[EntryFrames]:
         """Each entry after the snapshot, up to and including `index`, exactly once and in order."""

@@ -13,8 +13,8 @@ from typing import Final
 import msgspec
 
 from replog.backup import encryption
-from replog.backup.interface import BackupStore, Upload
-from replog.backup.manifest import EntryMark, Manifest
+from replog.backup.interface import BackupStore, Upload, put
+from replog.backup.manifest import EntryMark, Manifest, SharedFiles
 from replog.config import MIB
 from replog.errors import BackupCorrupt
 from replog.types import Membership, SnapshotMeta
@@ -47,12 +47,7 @@ class ReceiptedUpload:
 
     def commit(self) -> None:
         receipt = Receipt(manifest=self._manifest, recipients=self._recipients, sha256=self._hash.hexdigest())
-        upload = self._store.upload(_name_of(self._name, self._start))
-        try:
-            upload.write(msgspec.json.encode(receipt))
-            upload.commit()
-        finally:
-            upload.abort()
+        put(self._store, _name_of(self._name, self._start), msgspec.json.encode(receipt))
         self._upload.commit()
 
     def abort(self) -> None:
@@ -77,7 +72,7 @@ def _name_of(name: str, start: bytes) -> str:
 
 
 def _public(manifest: Manifest) -> Manifest:
-    meta = manifest.snapshot
+    meta, shared = manifest.snapshot, manifest.shared_files
     return msgspec.structs.replace(
         manifest,
         base_mark=EntryMark(manifest.base_mark.term, nonce=manifest.base_mark.nonce),
@@ -85,4 +80,5 @@ def _public(manifest: Manifest) -> Manifest:
         snapshot=None if meta is None else SnapshotMeta(index=meta.index, term=meta.term, membership=Membership()),
         snapshot_checksum=0,
         outcomes=(),
+        shared=msgspec.UNSET if shared is None else SharedFiles(claim=shared.claim),
     )

@@ -15,6 +15,8 @@ LOG_FILES_PER_SNAPSHOT_MAX: Final = 4096
 REQUEST_BYTES: Final = 32 * KIB
 """A restore downloads about this much in the time that one more file costs it."""
 SMALL_SNAPSHOT_BYTES: Final = MIB
+REPLAYED_SHARE_MAX: Final = 1 / 8
+"""With shared files, the log that a restore replays, as a share of the state."""
 
 
 class Renewal(Enum):
@@ -25,18 +27,29 @@ class Renewal(Enum):
     """The node must take a snapshot for the backup."""
 
 
-def renewal(snapshot: BackupPart, log: Sequence[BackupPart], unix_seconds: float, retention_seconds: float) -> Renewal:
-    """Whether to follow the newest `snapshot`, and the `log` after it, with another snapshot."""
+def renewal(
+    snapshot: BackupPart,
+    log: Sequence[BackupPart],
+    unix_seconds: float,
+    retention_seconds: float,
+    shared_sizes: Sequence[int] = (),
+) -> Renewal:
+    """Whether to follow the newest `snapshot`, and the `log` after it, with another snapshot.
+
+    `shared_sizes` are those of the snapshot's shared files in the store.
+    """
     if not log:
         return Renewal.NOT_DUE
+    state_bytes = snapshot.size_bytes + sum(shared_sizes)
+    # What the next snapshot stores a second time. Of the shared files, that is one which has grown.
+    repeated_bytes = snapshot.size_bytes + max(shared_sizes, default=0)
     age_seconds = abs(unix_seconds - snapshot.unix_ms / 1000)  # a wrong clock may have dated it ahead
-    is_outgrown = sum(part.size_bytes for part in log) >= snapshot.size_bytes
-    if is_outgrown or snapshot.size_bytes <= SMALL_SNAPSHOT_BYTES:
-        seconds_max = min(DAY_SECONDS, retention_seconds / 2)
-    else:
+    is_outgrown = sum(part.size_bytes for part in log) >= max(repeated_bytes, state_bytes * REPLAYED_SHARE_MAX)
+    seconds_max = min(DAY_SECONDS, retention_seconds / 2)
+    if not is_outgrown and repeated_bytes > SMALL_SNAPSHOT_BYTES:
         # Only a later snapshot lets retention delete this one, with the data that users have
-        # deleted since. One for each period keeps two copies of the state in the store.
-        seconds_max = max(DAY_SECONDS, retention_seconds)
-    if age_seconds >= seconds_max or len(log) >= max(LOG_FILES_PER_SNAPSHOT_MAX, snapshot.size_bytes // REQUEST_BYTES):
+        # deleted since. The snapshots of one period may add up to a second copy of the state.
+        seconds_max = max(seconds_max, max(DAY_SECONDS, retention_seconds) * repeated_bytes / state_bytes)
+    if age_seconds >= seconds_max or len(log) >= max(LOG_FILES_PER_SNAPSHOT_MAX, repeated_bytes // REQUEST_BYTES):
         return Renewal.OVERDUE
     return Renewal.IF_AVAILABLE if is_outgrown else Renewal.NOT_DUE

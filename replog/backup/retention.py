@@ -6,9 +6,11 @@ import math
 from collections.abc import Sequence
 from typing import Final
 
+from replog.backup.claims import claim_of, list_claims, read_claim
 from replog.backup.interface import BackupStore, join
 from replog.backup.layout import LOG, SNAPSHOTS, BackupPart, list_log, list_receipts, list_snapshots
-from replog.errors import BackupCorrupt
+from replog.backup.shared_files import list_stored
+from replog.errors import BackupCorrupt, FormatUnknown
 
 SNAPSHOTS_KEPT_MIN: Final = 2
 """If the newest snapshot turns out to be corrupt, a restore can start from the one before it."""
@@ -33,15 +35,37 @@ def expired(store: BackupStore, folder: str, base: BackupPart) -> list[list[str]
     """The names that only the points before `base` need, in batches to delete one after another.
 
     Snapshots go first and receipts last, so that an interruption never leaves a snapshot without
-    its log, or a file without its receipt.
+    its log or its shared files, or a file without its receipt.
     """
     batches = [
         [snapshot.name for snapshot in list_snapshots(store, folder) if snapshot.name < base.name],
         [part.name for part in list_log(store, folder, upto=base.last_index)],  # a later one may begin before `base`
         list_receipts(store, join(folder, SNAPSHOTS), 0, base.last_index - 1),
         list_receipts(store, join(folder, LOG), 0, base.last_index),
+        *_expired_shared_files(store, folder, base),
     ]
     return [batch for batch in batches if batch]
+
+
+def _expired_shared_files(store: BackupStore, folder: str, base: BackupPart) -> list[list[str]]:
+    """The copies that no claim from `base` on protects, and then the claims before `base`.
+
+    `replog.backup.claims` explains the order of the listings. Only the expiry of a claim frees a
+    file, so the claims go last, and make the next leader complete an interrupted deletion.
+    """
+    former = [name for name, index in list_claims(store, folder).items() if index < base.last_index]
+    if not former:
+        return []
+    stored = list_stored(store, folder)
+    snapshots = [snapshot for snapshot in list_snapshots(store, folder) if snapshot.name >= base.name]
+    claims = {name for name, index in list_claims(store, folder).items() if index >= base.last_index}
+    try:
+        claims.update(filter(None, (claim_of(store, snapshot) for snapshot in snapshots)))  # one may be lost
+        needed = {key for name in claims for key in read_claim(store, name).keys}
+    except (BackupCorrupt, FormatUnknown):  # any file may be needed, until that snapshot expires
+        return []
+    reached = snapshots[-1].last_index if snapshots else -1
+    return [sorted(each.name for each in stored if each.key not in needed and each.snapshot_index <= reached), former]
 
 
 def prune(store: BackupStore, folder: str, base: BackupPart) -> None:

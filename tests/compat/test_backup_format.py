@@ -14,11 +14,16 @@ from replog import ClusterConfig, Node, NodeConfig
 from replog.backup import Catalog
 from replog.backup.archive import ArchiveReader, ArchiveWriter
 from replog.backup.folder import FolderStore
+from replog.backup.layout import list_snapshots
 from replog.backup.manifest import EntryMark
+from replog.backup.verify import verify_without_key
 from replog.errors import BackupCorrupt, BackupNotFound, FormatUnknown
+from replog.events import EventLog
 from replog.kv.commands import Put, encode_command
 from replog.kv.store import KeyValueStore
 from replog.restore import plan_restore, restore_node
+from tests.data.compat.generate_event_log import RECORDS
+from tests.unit.events.support import embedded_node
 
 FIXTURE = Path(__file__).parents[1] / "data" / "compat" / "backup-1"
 POINTS = json.loads((FIXTURE / "expected.json").read_text())
@@ -72,6 +77,20 @@ def test_merged_and_encrypted_files_of_cluster_version_14_restore():
         found = catalog.select(time=datetime.fromisoformat(point["time"]))
         assert found.index == point["index"]
         assert [*found.entries()][-1].payloads[-1] == encode_command(Put(b"key%d" % number, b"value %d" % number))
+
+
+async def test_shared_files_of_cluster_version_14_restore(tmp_path):
+    fixture = FIXTURE.with_name("backup-14-files")
+    keys = {"identities": FIXTURE.with_name("backup-1-age") / "key.txt", "allow_unencrypted": True}
+    assert {path.read_bytes()[:2] for path in fixture.glob("*/files/*.gz")} == {b"\x1f\x8b", b"ag"}
+    assert not Catalog(fixture, **keys).verify().defects
+    store = FolderStore(str(next(fixture.iterdir())))
+    assert len(set(verify_without_key(store, list_snapshots(store, "")))) == 2
+
+    node = embedded_node(tmp_path, node=Node, disk_reserve_bytes=0)
+    restore_node(plan_restore(fixture, **keys), node.cluster, node.config)
+    async with node:
+        assert [(await EventLog(node).record_at(at)).data for at in range(1, 21)] == [data for _, data in RECORDS]
 
 
 def test_files_of_a_newer_release_fail_only_the_points_in_them(continuous):

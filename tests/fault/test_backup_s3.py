@@ -16,16 +16,20 @@ from replog.backup.location import parse_location
 from replog.backup.store import open_store
 from replog.config import KIB, MIB
 from replog.errors import BackupNotFound, BackupStoreFailed
+from replog.events import EventLog, segments
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import encode_put
 from replog.kv.store import KeyValueStore
 from replog.node.backup import shipper
 from replog.restore import plan_restore, restore_node
 from replog.server.local_files import free_ports
-from tests.integration.backup.support import PRIVATE, PUBLIC, Writer, commands_at, pass_time, real_node, shipped
+from tests.integration.backup.support import NEVER, PRIVATE, PUBLIC, Writer, commands_at, pass_time, real_node, shipped
+from tests.integration.backup.test_merging import renew
 from tests.integration.backup.test_verification import verified
 from tests.integration.cluster_of_nodes import until
+from tests.integration.test_event_log_copies import restored_records
 from tests.s3_server import ACCESS_KEY, READER_KEY, SECRET_KEY, WRITER_KEY, S3Server, use_credentials
+from tests.unit.events.support import embedded_node
 
 pytestmark = [pytest.mark.fault, pytest.mark.slow, pytest.mark.long, pytest.mark.xdist_group("s3")]
 TIME_ERROR_SECONDS = 2.0
@@ -174,6 +178,28 @@ async def test_an_encrypted_backup_is_resumed_and_verified_without_its_key(s3, t
 
     assert len(Catalog(url, identities=PRIVATE).backups) == 1
     assert commands_at(url, identities=PRIVATE) == writer.commands
+
+
+async def test_an_event_log_shares_its_files_in_a_bucket(s3, tmp_path, monkeypatch):
+    monkeypatch.setattr(segments, "SEGMENT_BYTES", 512 * KIB)
+    url, records = s3.url("shared"), [Random(number).randbytes(100 * KIB) for number in range(30)]
+    store = open_store(parse_location("url", url))
+    async with embedded_node(tmp_path / "old", node=Node, backup_to=url, **NEVER) as node:
+        for some in (records[:20], records[20:], []):
+            await shipped(node)
+            for record in [*some, b"last"]:
+                await EventLog(node).append("a", record)
+            await shipped(node)
+            await renew(node)
+        await node._shipper._tenure._verify()
+        folder = node._shipper._tenure._folder
+        assert not node.status().backup.gaps
+
+    retention.prune(store, folder, layout.list_snapshots(store, folder)[-2])
+
+    assert 3000 * KIB < sum(store.files(f"{folder}/files").values()) < 3600 * KIB
+    assert not Catalog(url).verify().defects
+    assert [each for each in await restored_records(url, tmp_path / "new") if each != b"last"] == records
 
 
 def test_pruning_deletes_the_expired_objects_and_no_others(s3):

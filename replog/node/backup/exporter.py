@@ -13,9 +13,10 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager
 from dataclasses import replace
 from io import BytesIO
+from itertools import islice
 from typing import BinaryIO, Final, TypeVar
 
-from replog.backup.create import BackupExport, ExportBlock
+from replog.backup.create import BackupExport, ExportBlock, ExportedFiles
 from replog.backup.manifest import EntryMark, Manifest, Source, unix_ms_of
 from replog.cluster_version import VERSION_5, VERSION_9
 from replog.config import KIB, MIB
@@ -29,12 +30,13 @@ from replog.replica.apply import Applier
 from replog.replica.disk_state import StoredLog
 from replog.replica.replica import Replica
 from replog.replica.sessions.table import read_sessions
-from replog.replica.snapshots.bundle import Bundle
-from replog.statemachine import StateMachine, internal_hooks
+from replog.replica.snapshots.bundle import Bundle, Reader, verified
+from replog.statemachine import StateFile, StateMachine, internal_hooks
 from replog.types import INDEX_MAX, EntryKind, Index, SnapshotMeta, Term, Time
 
 _T = TypeVar("_T")
 _SNAPSHOT_BLOCK_BYTES: Final = MIB
+_PIECES_PER_BLOCK: Final = 4
 _LOG_BLOCK_BYTES: Final = 2 * MIB
 """Read in one turn. It must exceed what a turn typically appends, or a reader never catches up."""
 _IDLE_BYTES_MAX: Final = 64 * KIB
@@ -76,11 +78,14 @@ class Exporter:
             self._wall_clock.record(core.term_at(replica.applied_index) or 0, replica.cluster_time, time.time())
 
     @asynccontextmanager
-    async def export(self, *, fresh: bool, with_log: bool = True) -> AsyncIterator[BackupExport]:
+    async def export(
+        self, *, fresh: bool, with_log: bool = True, shares_files: bool = False
+    ) -> AsyncIterator[BackupExport]:
         """A snapshot and the log after it, which include every write acknowledged before the call.
 
         `fresh` takes a new snapshot, which needs no log. Otherwise the latest one is used, which
-        costs the node far less. Raises `Unavailable`, `NodeStopped` or a `StorageError`.
+        costs the node far less. `shares_files` keeps a state machine's files apart from the blocks.
+        Raises `Unavailable`, `NodeStopped` or a `StorageError`.
         """
         gate = self._group.running().gate
         gate.admit()
@@ -88,6 +93,9 @@ class Exporter:
         await self._group.read_barrier()
         await gate.enter()
         self._check_exact()
+        if shares_files and self._replica.application.listed_files() is not None:
+            latest = self._usable_snapshot()
+            fresh |= latest is not None and not latest.needs_files  # a whole one would share nothing
         first = await self._in_turn(self._open_first) if self._blank_type and with_log and not fresh else None
         try:
             meta, checksum, body = first or await self._open_snapshot(fresh=fresh)
@@ -95,8 +103,9 @@ class Exporter:
             meta, checksum, body = await self._open_snapshot(fresh=True)
         with body, ExitStack() as pinned:
             await self._check_snapshot_exact(meta, body)
+            files: ExportedFiles | None = None
             if meta.needs_files:
-                meta, checksum, body = await self._with_files(meta, body, pinned)
+                meta, checksum, body, files = await self._with_files(meta, body, pinned, shares_files=shares_files)
             await gate.enter()
             has_log = with_log and not fresh and self._replica.applied_index > meta.index
             end = await self._file_end(digests_at_any_cost=True) if has_log else None
@@ -104,28 +113,63 @@ class Exporter:
             if meta.index < self.code_since <= last:  # the code has changed during this call
                 last = self.code_since - 1
             manifest = await self._in_turn(lambda: self._manifest(meta.index, last, meta, checksum, end))
-            yield BackupExport(manifest, self._blocks(manifest, body))
+            yield BackupExport(manifest, self._blocks(manifest, body), files)
 
     async def _with_files(
-        self, meta: SnapshotMeta, body: BinaryIO, pinned: ExitStack
-    ) -> tuple[SnapshotMeta, int, BinaryIO]:
-        """A snapshot that contains the files which `body` lists. They are read twice."""
-        replica = self._replica
-        files, pins, exchange = replica.application.files, replica.state.snapshots.pins, replica.corruption.files
+        self, meta: SnapshotMeta, body: BinaryIO, pinned: ExitStack, *, shares_files: bool
+    ) -> tuple[SnapshotMeta, int, BinaryIO, ExportedFiles | None]:
+        """A snapshot that contains the files which `body` lists, or that has a place for them.
+
+        The checksum precedes the body in a backup, so files that it contains are read twice.
+        """
+        files, pins = self._replica.application.files, self._replica.state.snapshots.pins
         assert files is not None
         assert pins is not None
         pinned.enter_context(pins.reading(meta))
         bundle, checksum = await asyncio.to_thread(Bundle, meta, body, files.read), 0
         try:
-            with bundle.open() as first_pass:
+            with bundle.open(with_contents=not shares_files) as first_pass:
                 while data := await asyncio.to_thread(first_pass.read, _CHECKSUM_BLOCK_BYTES):
                     checksum = await asyncio.to_thread(zlib.crc32, data, checksum)
                     self._check_readable()
         except SnapshotCorrupt as error:
-            if exchange is not None and bundle.reading is not None:
-                exchange.repair.suspect(each for each in files.listed() if each.name == bundle.reading.name)
-            raise Unavailable(f"{self._group.config.node_id}: {error}; try again once it is repaired") from error
-        return bundle.meta, checksum, bundle.open()
+            raise self._awaiting_repair(bundle.reading, error) from error
+        if not shares_files:
+            return bundle.meta, checksum, bundle.open(), None
+        exported = ExportedFiles(
+            bundle.contents_offset,
+            [(each.size_bytes, each.sha256) for each in bundle.files],
+            lambda number: self._file_blocks(bundle.files[number], files.read),
+        )
+        return replace(bundle.meta, size_bytes=meta.size_bytes), checksum, bundle.open(with_contents=False), exported
+
+    async def _file_blocks(self, file: StateFile, read: Reader) -> AsyncIterator[ExportBlock]:
+        pieces, is_loaded = verified(file, read), self._load_meter()
+        try:
+            while data := await asyncio.to_thread(lambda: b"".join(islice(pieces, _PIECES_PER_BLOCK))):
+                self._check_readable()
+                yield ExportBlock(data, is_loaded=is_loaded())
+            await asyncio.to_thread(b"".join, pieces)  # a file that reads as empty has not met its check yet
+        except SnapshotCorrupt as error:
+            raise self._awaiting_repair(file, error) from error
+
+    def _awaiting_repair(self, file: StateFile | None, error: SnapshotCorrupt) -> Unavailable:
+        """Have the corrupt `file` repaired, and return the error for the backup."""
+        files, exchange = self._replica.application.files, self._replica.corruption.files
+        if files is not None and exchange is not None and file is not None:
+            exchange.repair.suspect(each for each in files.listed() if each.name == file.name)
+        return Unavailable(f"{self._group.config.node_id}: {error}; try again once it is repaired")
+
+    def _load_meter(self) -> Callable[[], bool]:
+        """Tells whether the cluster has been serving many writes since this call."""
+        began, applied_before = self._group.clock(), self._replica.applied_index
+        return lambda: (
+            self._replica.applied_index - applied_before > _LOADED_ENTRIES_PER_SECOND * (self._group.clock() - began)
+        )
+
+    @property
+    def history_id(self) -> str:
+        return self._source().history_id
 
     @property
     def code_since(self) -> Index:
@@ -267,14 +311,12 @@ class Exporter:
 
     async def _blocks(self, manifest: Manifest, body: BinaryIO) -> AsyncIterator[ExportBlock]:
         assert manifest.snapshot is not None
-        began, applied_before = self._group.clock(), self._replica.applied_index
+        is_loaded = self._load_meter()
         total = manifest.snapshot.size_bytes + _ENTRY_BYTES_GUESS * (manifest.last_index - manifest.base_index)
 
         def block(data: bytes, done: int, cpu_seconds: float = 0.0) -> ExportBlock:
             self._check_readable()
-            applied = self._replica.applied_index - applied_before
-            is_loaded = applied > _LOADED_ENTRIES_PER_SECOND * (self._group.clock() - began)
-            return ExportBlock(data, done / total, is_loaded, cpu_seconds)
+            return ExportBlock(data, done / total, is_loaded(), cpu_seconds)
 
         position, index = 0, manifest.base_index
         while data := await asyncio.to_thread(body.read, _SNAPSHOT_BLOCK_BYTES):
@@ -369,7 +411,13 @@ class _StoppedExporter(Exporter):
     _can_take_snapshot = False
 
     @asynccontextmanager
-    async def export(self, *, fresh: bool, with_log: bool = True) -> AsyncIterator[BackupExport]:
+    async def export(
+        self,
+        *,
+        fresh: bool,
+        with_log: bool = True,
+        shares_files: bool = False,  # noqa: ARG002
+    ) -> AsyncIterator[BackupExport]:
         self._check_readable()
         if fresh or self._usable_snapshot() is None:
             raise Unavailable("the backup needs a snapshot, and the node has none")

@@ -21,15 +21,17 @@ from typing import Final
 
 import msgspec
 
-from replog.backup import layout, retention
+from replog.backup import claims, layout, retention
 from replog.backup.create import BackupExport, write_archive
 from replog.backup.keys import parse_recipients
 from replog.backup.layout import BackupPart
 from replog.backup.location import parse_location
 from replog.backup.receipt import Receipt
 from replog.backup.renewal import Renewal, renewal
+from replog.backup.shared_files import list_copies
 from replog.backup.status import BackupStatus
 from replog.backup.store import open_store
+from replog.backup.verify import CopiesCorrupt
 from replog.backup.worker import Worker
 from replog.config import MIB
 from replog.errors import (
@@ -44,6 +46,7 @@ from replog.errors import (
 from replog.filesystem import OS_FILE_SYSTEM, anchored
 from replog.net.scheduling import cancel_and_wait, sleep_unless
 from replog.node.backup.exporter import Exporter
+from replog.node.backup.file_uploader import FileUploader
 from replog.node.backup.losses import Losses
 from replog.node.backup.merger import Merger
 from replog.node.backup.verifier import Verifier
@@ -251,6 +254,9 @@ class _Tenure:
         self._store, self._losses, self._recipients = target.store, target.losses, target.recipients
         self.verifier = Verifier(target.store, group.config.backup_verify_seconds, group.clock)
         self._merger = Merger(target.store, exporter, self.verifier, target.recipients.fingerprint, self._upload)
+        self._files = FileUploader(target.store, target.recipients, lambda size: target.add("uploaded_bytes", size))
+        self._shared_sizes: tuple[BackupPart | None, list[int]] = None, []
+        """A snapshot, and the stored sizes of its shared files."""
         self._config = group.config
         self._folder = ""
         self._snapshot = ""
@@ -464,12 +470,23 @@ class _Tenure:
         await self._losses.check_snapshots(self._worker)  # the upload may fail, or take long
         if not self.index:  # no leader has uploaded anything since this node started
             self.complete_at = min(self.complete_at, self._target.started_at)
-        self._new_folder = self._new_folder or layout.new_name(self._group.cluster.cluster_id)
+        begun = await self._begun_folder()
+        self._new_folder = begun or self._new_folder or layout.new_name(self._group.cluster.cluster_id)
         self._folder, self._snapshot, self.index = self._new_folder, "", 0
-        await self._start_from_snapshot(follows_gap=False)
+        # A former leader may yet complete a snapshot there, from which no log leads to this one.
+        await self._start_from_snapshot(follows_gap=bool(begun))
         self._new_folder = ""
         await self._losses.watch(self._worker, self._folder, self.index)
         logger.info("%s: continuous backup started in %s", self._config.node_id, self._store.describe(self._folder))
+
+    async def _begun_folder(self) -> str:
+        """The folder in which an upload of this cluster's first snapshot has left files, if any."""
+        if self._group.started().replica.application.files is not None:
+            _, folders = await self._worker.run(self._store.children)
+            for folder in layout.folders_of(folders, self._group.cluster.cluster_id)[:1]:
+                if await self._worker.run(self._files.is_begun, folder, self._exporter.history_id):
+                    return folder
+        return ""
 
     async def _measure_age(self, newest: BackupPart) -> None:
         """Count from the first entry that the store lacks, which may be a former leader's."""
@@ -495,13 +512,15 @@ class _Tenure:
         )
 
     async def _start_from_snapshot(self, *, follows_gap: bool) -> None:
-        async with self._exporter.export(fresh=self._needs_fresh, with_log=False) as export:
+        async with self._exporter.export(fresh=self._needs_fresh, with_log=False, shares_files=True) as export:
             manifest = msgspec.structs.replace(export.manifest, follows_gap=follows_gap)
-            unpaced = (block._replace(is_loaded=False) async for block in export.blocks)  # writes are at risk
-            self._snapshot, self.index = await self._upload(BackupExport(manifest, unpaced)), manifest.last_index
+            unpaced = export._replace(manifest=manifest).unpaced()  # writes are at risk
+            self._snapshot, self.index = await self._upload(unpaced), manifest.last_index
 
     async def _upload(self, export: BackupExport, name: str = "") -> str:
         name = name or layout.part_name(self._folder, export.manifest)
+        if export.files is not None:
+            export = export._replace(manifest=await self._files.upload(self._folder, export.manifest, export.files))
         try:
             self._target.add(
                 "uploaded_bytes", await write_archive(self._store, name, export, recipients=self._recipients)
@@ -530,12 +549,15 @@ class _Tenure:
             self._snapshot = ""  # a file was deleted; upload its entries again
             return
         snapshot, *log = parts
-        due = renewal(snapshot, log, time.time(), self._config.backup_retention_seconds)
+        if log and self._shared_sizes[0] != snapshot:
+            self._shared_sizes = snapshot, await self._worker.run(self._sizes_of_shared_files, snapshot)
+        due = renewal(snapshot, log, time.time(), self._config.backup_retention_seconds, self._shared_sizes[1])
         is_overdue = self._needs_snapshot or due is Renewal.OVERDUE
         has_newer = self._group.started().replica.state.snapshots.index > snapshot.last_index
         if not is_overdue and not (has_newer and due is Renewal.IF_AVAILABLE):
             return
-        async with self._exporter.export(fresh=is_overdue or self._needs_fresh, with_log=False) as export:
+        is_fresh = is_overdue or self._needs_fresh
+        async with self._exporter.export(fresh=is_fresh, with_log=False, shares_files=True) as export:
             # A successor resumes at the newest snapshot, so the log before it must be complete.
             while self._folder == folder and self.index < export.manifest.last_index:
                 if "upload" in self.errors:
@@ -555,8 +577,16 @@ class _Tenure:
         if self._folder == folder and self._snapshot:
             self._snapshot = max(self._snapshot, name)
 
+    def _sizes_of_shared_files(self, snapshot: BackupPart) -> list[int]:
+        if self._group.started().replica.application.files is not None:
+            with suppress(BackupCorrupt, FormatUnknown):  # verification reports it
+                keys, copies = claims.keys_of(self._store, snapshot), list_copies(self._store, snapshot.folder)
+                return [copies[key].size_bytes for key in keys if key in copies]
+        return []
+
     async def _verify(self) -> None:
         """Read what a restore of the newest point needs. A new snapshot supersedes a defect."""
+        self.verifier.forget()
         with suppress(BackupCorrupt, BackupStoreFailed):  # a former leader may have replaced or merged a file
             await self._read_newest()
             return
@@ -564,6 +594,8 @@ class _Tenure:
             await self._read_newest()
         except BackupCorrupt as error:
             self._report_corrupt(str(error))
+            if isinstance(error, CopiesCorrupt):
+                self._files.corrupt |= error.names
             self._needs_snapshot = True
             await self._renew_snapshot()
             await self._read_newest()

@@ -10,6 +10,7 @@ from typing import Final
 
 from replog.backup.interface import BackupStore
 from replog.backup.layout import BackupPart
+from replog.backup.shared_files import Copy
 from replog.backup.verify import verify_without_key
 from replog.backup.worker import Worker
 
@@ -27,6 +28,8 @@ class Verifier:
         self._due_at = clock() if period_seconds < math.inf else math.inf
         self._verified_at: float | None = None
         self._retry_seconds = 0.0
+        self._intact: set[Copy] = set()
+        """The shared files that were read since the last verification began."""
 
     @property
     def is_due(self) -> bool:
@@ -48,9 +51,13 @@ class Verifier:
             self._retry_seconds = min(self._period_seconds, max(_RETRY_SECONDS_MIN, 2 * self._retry_seconds))
         self._due_at = self._clock() + (self._retry_seconds or self._period_seconds)
 
+    def forget(self) -> None:
+        """Make the next `read` include the shared files that were read before."""
+        self._intact = set()
+
     async def read(self, parts: list[BackupPart]) -> set[str]:
         """Read a chain, and return the fingerprints of its recipients. Raises `BackupCorrupt`."""
-        steps, found = verify_without_key(self._store, parts), set[str]()
+        steps, found = verify_without_key(self._store, parts, self._intact), set[str]()
 
         def step() -> tuple[str | None, float]:
             began = time.thread_time()

@@ -47,10 +47,15 @@ class Bundle:
         body.seek(0)
         self._head = body.read(table_bytes) + listing._replace(has_contents=True).encode()
 
-    def pieces(self) -> Iterator[bytes]:
+    @property
+    def contents_offset(self) -> int:
+        """Where the contents of the files begin in the body."""
+        return len(self._head)
+
+    def pieces(self, *, with_contents: bool = True) -> Iterator[bytes]:
         """The body. Each file is verified before its last piece."""
         yield self._head
-        for file in self.files:
+        for file in self.files if with_contents else ():
             self.reading = file
             yield from verified(file, self._read)
         self.reading = None
@@ -58,9 +63,9 @@ class Bundle:
         while data := self._body.read(PIECE_BYTES):
             yield data
 
-    def open(self) -> BinaryIO:
+    def open(self, *, with_contents: bool = True) -> BinaryIO:
         """The body as a stream, which cannot seek."""
-        return cast("BinaryIO", BufferedReader(_Stream(self.pieces()), PIECE_BYTES))
+        return cast("BinaryIO", BufferedReader(_Stream(self.pieces(with_contents=with_contents)), PIECE_BYTES))
 
     def write(self, sink: BinaryIO) -> None:
         sink.writelines(self.pieces())
