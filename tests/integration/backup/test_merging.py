@@ -153,12 +153,13 @@ async def test_files_whose_entries_the_node_has_compacted_stay(tmp_path):
             await writer.write(node, 40, b"x" * 100)
             await shipped(node)
         await node.take_snapshot()
-        compacted = log_files(tmp_path)[:4]
+        before = log_files(tmp_path)  # the first snapshot may precede the last entries of the start
+        compacted = before[:4]
         await write_files(node, writer, 12)
         await merge(node)
 
         assert set(compacted) < set(log_files(tmp_path))
-        assert len(log_files(tmp_path)) < 10
+        assert len(log_files(tmp_path)) <= len(before) + 3
         assert commands_at(tmp_path) == writer.commands
 
 
