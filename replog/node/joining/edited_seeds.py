@@ -2,7 +2,7 @@
 
 A staging copy at its original's address differs from that member only in its seeds. Until the other
 copies have booted, those lead nowhere, as a mistyped seed does. So a node whose seeds were edited
-stays apart until they are shown to mean the cluster of its log, and silence never shows that.
+stays apart until they are shown to mean the cluster of its log. Silent seeds never show that.
 """
 
 from __future__ import annotations
@@ -27,6 +27,8 @@ class SeedCheck:
         at_seeds = view.at_seeds()
         self._node_id = own.node_id
         self._names_member = any(address in at_seeds or address in view.seeds for address in members.values())
+        answers = [view.profiles.get(address) for address in view.seeds]
+        self._is_only_seed = {each and each.process for each in answers} == {own.process}
         self._seeded = [*filter(is_peer, at_seeds.values())]
         """The nodes of this history that the seeds lead to. They are members, or copies of them."""
         self._recorded = {at: view.profiles[at] for at in members.values() if at in view.profiles}
@@ -41,10 +43,17 @@ class SeedCheck:
         return not (self._names_member or self._seeded)
 
     def leads_to_members(self) -> bool:
-        """Whether the seeds lead to the cluster of this node's log, which may have moved."""
-        if self._names_member or not self._seeded_leaders.isdisjoint({*self._recorded, *self._recorded_leaders}):
+        """Whether the seeds lead to the cluster of this node's log."""
+        return self._names_member or not self._seeded_leaders.isdisjoint({*self._recorded, *self._recorded_leaders})
+
+    def is_uncontradicted(self) -> bool:
+        """Whether the seeds mean this cluster, unless some node is only slow to answer or to boot.
+
+        That is so if they are other names of this node. The nodes at the seeds may also have moved
+        there, unless their originals or another leader answer.
+        """
+        if self._is_only_seed:
             return True
-        # The nodes at the seeds have moved there, unless their originals or another leader answer.
         originals = {each.node_id for each in self._recorded.values()}
         has_rival = any(each.node_id in originals for each in self._seeded)
         return bool(self._seeded) and not (has_rival or self._recorded_leaders)

@@ -35,6 +35,8 @@ _PAUSE_SECONDS_MAX: Final = 30.0
 _CHECK_SECONDS_MIN: Final = 0.1
 _CHECK_SECONDS_MAX: Final = 2.0
 """The pause between checks of edited seeds doubles up to this."""
+_UNCONTRADICTED_SECONDS: Final = 10.0
+"""Machines that boot together need a moment until their names resolve and they answer."""
 
 
 async def search_members(group: Group, profile: Callable[[], Profile]) -> None:
@@ -55,6 +57,8 @@ async def search_members(group: Group, profile: Callable[[], Profile]) -> None:
 
     while group.is_running and not routes.stays_apart:
         await asyncio.sleep(pause * random.uniform(0.5, 1.5))
+        if routes.has_stray_seeds:  # they may only have resolved late, and the flag vouches for others
+            routes.has_stray_seeds = (await _check(replica, profile, discover)).leads_nowhere
         if _may_return(replica):
             pause = min(2 * pause, _PAUSE_SECONDS_MAX)
             view = await discover(*(member.address for member in replica.core.peers.values()))
@@ -96,12 +100,15 @@ async def _check_seeds(group: Group, profile: Callable[[], Profile], discover: C
         or (routes.new_address() and not is_only_voter)
     ):
         routes.trust_seeds()
+    clock = asyncio.get_running_loop().time
+    contradicted_at = clock()
     while group.is_running and routes.stays_apart:
-        members = routes.others()
-        view = await discover(*members.values())
-        check = SeedCheck(view, with_history(profile(), replica.admission.identity), members)
+        check = await _check(replica, profile, discover)
         routes.has_stray_seeds = check.leads_nowhere
-        if check.leads_to_members() or check.is_shared_mistake(replica.core.membership.voters):
+        if not check.is_uncontradicted():
+            contradicted_at = clock()
+        has_lasted = clock() - contradicted_at >= _UNCONTRADICTED_SECONDS
+        if check.leads_to_members() or has_lasted or check.is_shared_mistake(replica.core.membership.voters):
             routes.trust_seeds()
         elif (copy := check.copy()) is not None:
             routes.doubt_seeds(f"{copy.node_id} at {copy.address}")
@@ -110,6 +117,14 @@ async def _check_seeds(group: Group, profile: Callable[[], Profile], discover: C
             routes.doubt_seeds()
             await asyncio.sleep(pause * random.uniform(0.5, 1.5))
             pause = min(2 * pause, _CHECK_SECONDS_MAX)
+
+
+async def _check(
+    replica: Replica, profile: Callable[[], Profile], discover: Callable[..., Awaitable[View]]
+) -> SeedCheck:
+    members = replica.admission.routes.others()
+    view = await discover(*members.values())
+    return SeedCheck(view, with_history(profile(), replica.admission.identity), members)
 
 
 def _strangers(view: View, replica: Replica) -> list[str]:

@@ -542,6 +542,46 @@ def test_a_whole_cluster_restarts_with_mistyped_seeds(size, is_rolling):
     run(all_seeds_are_mistyped((*THREE, "n4", "n5")[:size], is_rolling=is_rolling), seed=1)
 
 
+@virtual
+async def test_a_member_whose_only_seed_is_another_name_of_itself_rejoins():
+    async with Production() as cluster:
+        cluster.network.aliases["first"] = ["n1"]
+        cluster.options["n1"]["join"], cluster.settings["n1"] = ["first:7000"], {}
+        await cluster.restart("n1")
+
+        await until(lambda: not cluster.nodes["n1"].not_ready_reason(), "it is ready", 20)
+
+
+@virtual
+async def test_a_copy_takes_no_seat_because_the_members_are_silent_for_a_moment():
+    async with Production() as cluster:
+        cluster.network.part(["n3"], ["n1", "n2"])
+        await start_at_the_address_of_n3(cluster, ["n4:7000", "n5:7000"])
+        await asyncio.sleep(4)
+        cluster.heal()
+        await asyncio.sleep(12)
+
+        assert cluster.nodes["n3"]._group.owner.replica.admission.routes.stays_apart
+
+
+@virtual
+async def test_members_whose_seeds_resolved_late_do_not_vouch_for_a_copy():
+    async with Production() as cluster:
+        await cluster.stop()
+        for name in THREE:
+            cluster.options[name]["join"], cluster.settings[name] = ["late:7000"], {}
+        await cluster.start(*THREE)
+        await cluster.is_unharmed()
+        cluster.network.aliases["late"] = list(THREE)
+        await asyncio.sleep(5)
+
+        cluster.options["n3"]["join"] = ["staging:7000"]
+        await cluster.restart("n3")
+        await asyncio.sleep(3)
+
+        assert cluster.nodes["n3"]._group.owner.replica.admission.routes.stays_apart
+
+
 async def a_seed_names_a_moved_member_whose_old_machine_runs():
     async with Production() as cluster:
         await cluster.stop("n3", "n1")
@@ -636,10 +676,10 @@ CHECK = "replog.node.joining.edited_seeds"
         ((SEARCH, "_has_rival", "return any", "return False and any"), a_copy_has_a_former_address_of_its_original),
         ((SEARCH, "_has_rival", "return any", "return False and any"), a_copy_has_the_address_of_a_retired_member),
         (
-            (CHECK, "SeedCheck.leads_to_members", "not (has_rival or", "not (False and"),
+            (CHECK, "SeedCheck.is_uncontradicted", "not (has_rival or", "not (False and"),
             a_copy_has_the_address_of_its_original,
         ),
-        ((CHECK, "SeedCheck.leads_to_members", "bool(self._seeded) and", ""), the_only_voter_is_copied),
+        ((CHECK, "SeedCheck.is_uncontradicted", "bool(self._seeded) and", ""), the_only_voter_is_copied),
         ((CHECK, "SeedCheck.is_shared_mistake", "bool(others) and", ""), the_only_voter_is_copied),
         (
             (CHECK, "SeedCheck.is_shared_mistake", "2 * count >= len(voters)", "True"),
