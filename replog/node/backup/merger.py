@@ -20,15 +20,12 @@ from replog.backup.layout import BackupPart
 from replog.backup.manifest import DISORDER_MS_MAX, Anchor, Manifest
 from replog.backup.receipt import Receipt
 from replog.backup.worker import Worker
-from replog.config import KIB
 from replog.errors import BackupCorrupt, FormatUnknown, HistoryCompacted
 from replog.node.backup.exporter import Exporter
 from replog.node.backup.verifier import Verifier
 from replog.types import Index
 
 _KNOWN_FILES_MAX: Final = 1024
-_UNKNOWN_OUTCOMES_BYTES_MAX: Final = 32 * KIB
-"""A receipt has no outcomes, so a larger encrypted file of a former leader is not merged again."""
 
 
 class Merger:
@@ -82,14 +79,15 @@ class Merger:
         """Overlapping uploads of two leaders also cover files, which may be for other readers."""
         try:
             await self._verifier.read([merged])
-            kind = _kind(await worker.run(merged.inspect, self._store))
+            wider = await worker.run(merged.inspect, self._store)
         except (BackupCorrupt, FormatUnknown):
             self._excluded.add(merged)
             return
-        replaced = []
-        for part in covered:
+        # A cluster from copied disks may write other entries with the same indexes to this folder.
+        is_own, replaced = self._exporter.has_written, []
+        for part in covered if await is_own(wider.manifest) else ():
             receipt = await self._inspect(worker, part)
-            if receipt is None or _kind(receipt) == kind:
+            if receipt is None or (_kind(receipt) == _kind(wider) and await is_own(receipt.manifest)):
                 replaced.append(part)
         if replaced:
             await worker.run(retention.delete_merged, self._store, folder, replaced, merged)
@@ -132,12 +130,15 @@ class Merger:
         await self._upload(BackupExport(manifest, blocks), layout.part_name(folder, manifest))
 
     def _is_fit(self, part: BackupPart, receipt: Receipt) -> bool:
-        """Files for other keys, or of an earlier cluster version, stay as they were written."""
-        has_outcomes = not receipt.recipients or part.name in self._known
+        """Files for other keys, or of an earlier cluster version, stay as they were written.
+
+        So do the encrypted files of a former leader: anyone who can write to the store could have
+        edited their receipts, and the merged file would vouch for that.
+        """
         return (
             receipt.recipients == self._recipients
             and receipt.manifest.source.cluster_version == self._exporter.cluster_version
-            and (has_outcomes or part.size_bytes <= _UNKNOWN_OUTCOMES_BYTES_MAX)
+            and (not receipt.recipients or part.name in self._known)
         )
 
 

@@ -11,9 +11,12 @@ import time
 from datetime import timedelta
 
 import pytest
+from msgspec.structs import replace
 
 from replog.backup import Catalog, folder, layout, merging, retention
+from replog.backup.create import BackupExport
 from replog.backup.layout import BackupPart
+from replog.backup.manifest import EntryMark
 from replog.backup.worker import Worker
 from replog.config import KIB, MIB
 from replog.errors import BackupNotFound, BackupStoreFailed, ReplogError
@@ -126,6 +129,34 @@ async def test_a_step_of_the_clock_makes_only_the_times_near_it_ambiguous(step, 
             assert catalog.select(time=moment).index == entry.index
         with pytest.raises(BackupNotFound, match="ambiguous"):
             catalog.select(time=before[29][1] + timedelta(seconds=1))
+
+
+async def test_a_wider_file_of_a_copied_cluster_replaces_nothing(tmp_path):
+    async with nodes(1, **settings(tmp_path)) as cluster:
+        await shipped(node := await cluster.leader())
+        await write_files(node, Writer(), 3)
+        own, tenure = log_files(tmp_path), node._shipper._tenure
+        parts = layout.list_log(store := tenure._merger._store, name := own[0].parts[-3], 0)
+        export = await node._shipper._exporter.log_after(parts[0].base_index, MIB)
+        foreign = replace(export.manifest, last_mark=EntryMark(export.manifest.last_mark.term + 1, "", 1))
+        await tenure._merger._upload(BackupExport(foreign, export.blocks), layout.part_name(name, foreign))
+        assert len(merging.widest(layout.list_log(store, name, 0))) == 1
+
+        await merge(node)
+
+        assert set(own) < set(log_files(tmp_path))
+
+
+async def test_a_receipt_which_anyone_can_edit_never_enters_an_encrypted_file(tmp_path):
+    async with nodes(1, **settings(tmp_path, PRIVATE)) as cluster:
+        await shipped(node := await cluster.leader())
+        await write_files(node, Writer(), 8)
+        before = log_files(tmp_path)
+        node._shipper._tenure._merger._known.clear()  # as under a new leader
+
+        await merge(node)
+
+        assert log_files(tmp_path) == before
 
 
 async def test_files_for_other_keys_stay_as_they_are(tmp_path):
