@@ -146,7 +146,10 @@ class RestorePoint:
     @contextmanager
     def _reporting(self, progress: Callable[[float, int], None]) -> Iterator[None]:
         """Report the share and the bytes of one pass over the snapshot and the entries."""
-        read_bytes, total_bytes = 0, sum(part.size_bytes for part in (*self._parts, *self._copies))
+        read_bytes, total_bytes = (
+            0,
+            sum(part.size_bytes for part in (*self._parts, *(copy.part for copy in self._copies))),
+        )
 
         def advance(size_bytes: int) -> None:
             nonlocal read_bytes

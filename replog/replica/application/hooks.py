@@ -371,7 +371,7 @@ class Application:
 
     def locate_files(self, directory: str) -> None:
         """Set `files`. That calls no hook, so the state machine need not be open."""
-        if isinstance(machine := self.disk_machine, HasStateFiles) and self.files is None:
+        if isinstance(machine := cast("object", self.disk_machine), HasStateFiles) and self.files is None:
             self.files = StateFiles(machine, directory, lambda hook, *rest: self._try(hook, None, *rest))
 
     def open(self, directory: str) -> StoredCheckpoint | None:
