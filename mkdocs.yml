@@ -25,6 +25,7 @@ nav:
       - Glossary: glossary.md
   - Build:
       - Replicated objects: embedding.md
+      - HTTP and the shell: http.md
       - Locks, elections and queues: locks.md
       - Evolving objects: evolution.md
       - Key-value client: key-value.md
@@ -75,6 +76,7 @@ nav:
       - Limits: limits.md
       - Applications:
           - Replicated objects: reference/objects.md
+          - HTTP API: reference/http.md
           - Schema changes: reference/schemas.md
           - Key-value store: reference/etcd.md
           - Event log: reference/events.md

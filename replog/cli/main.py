@@ -35,6 +35,7 @@ MODULES: Final = (
     "replog.cli.accept",
     "replog.cli.config",
     "replog.cli.cert",
+    "replog.cli.objects",
     "replog.cli.kv",
     "replog.cli.alarm",
     "replog.cli.sql",

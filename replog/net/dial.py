@@ -1,10 +1,11 @@
-"""Outgoing connections: name resolution, TCP, TLS, HTTP GET and the upgrade to replog's frames."""
+"""Outgoing connections: name resolution, TCP, TLS, HTTP and the upgrade to replog's frames."""
 
 from __future__ import annotations
 
 import asyncio
 import socket
 import ssl
+import sys
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -77,6 +78,10 @@ class CertificateRejected(ConnectFailed):
     """A certificate is missing or untrusted, at either end. The message has the remedy."""
 
 
+class NoResponse(ConnectFailed):
+    """The request was sent, and may have had an effect."""
+
+
 async def dial(
     address: str,
     protocol_name: str,
@@ -120,6 +125,33 @@ async def connect(address: str, certificates: Certificates | None = None) -> asy
     The caller sets the protocol and the timeout. Raises `ConnectFailed`.
     """
     return (await _connected_to(address, certificates, None))[0]
+
+
+async def fetch(
+    address: str,
+    certificates: Certificates | None,
+    method: str,
+    target: str,
+    headers: Sequence[tuple[str, str]],
+    body: bytes,
+    seconds: float,
+) -> tuple[int, bytes]:
+    """Send one HTTP request, and return the status and body. Raises `ConnectFailed`."""
+    transport = None
+    try:
+        async with asyncio.timeout(seconds):
+            transport = await connect(address, certificates)
+            client = _AnyResponse(address, transport)
+            data = await client.send(method, target, [*headers, ("content-length", str(len(body)))], body)
+    except CertificateRejected:
+        raise
+    except (ConnectFailed, TimeoutError) as error:
+        reason = str(error) or f"{address}: no answer within {seconds:.1f} s"
+        raise (ConnectFailed if transport is None else NoResponse)(reason) from None
+    finally:
+        if transport is not None:
+            transport.abort()
+    return client.status, data
 
 
 async def _connected_to(
@@ -316,7 +348,9 @@ class PageReader:
 
 
 class _HttpClient(asyncio.Protocol):
-    """Sequential GET requests. With `frames`, only an upgrade succeeds, and they take over."""
+    """Sequential requests. With `frames`, only an upgrade succeeds, and they take over."""
+
+    _body_bytes_max = PAGE_BYTES_MAX
 
     def __init__(self, address: str, transport: asyncio.Transport, frames: FramedConnection | None = None) -> None:
         self._address = address
@@ -331,12 +365,16 @@ class _HttpClient(asyncio.Protocol):
         transport.set_protocol(self)
 
     async def get(self, path: str, headers: Sequence[tuple[str, str]] = ()) -> bytes:
+        return await self.send("GET", path, headers)
+
+    async def send(self, method: str, path: str, headers: Sequence[tuple[str, str]], body: bytes = b"") -> bytes:
         if self._close_reason:
             raise ConnectFailed(f"{self._address}: {self._close_reason}")
         self._response = asyncio.get_running_loop().create_future()
         self._status, self._body = 0, bytearray()
-        request = h11.Request(method="GET", target=path, headers=[("host", self._address), *headers])
-        self._transport.write(self._http.send(request) + self._http.send(h11.EndOfMessage()))
+        request = h11.Request(method=method, target=path, headers=[("host", self._address), *headers])
+        head = self._http.send(request)
+        self._transport.write(head + self._http.send(h11.Data(data=body)) + self._http.send(h11.EndOfMessage()))
         return await self._response
 
     def abort(self, reason: str, status: int = 0) -> None:
@@ -370,8 +408,8 @@ class _HttpClient(asyncio.Protocol):
                         self._status = status
                     case h11.Data(data=part):
                         self._body += part
-                        if len(self._body) > PAGE_BYTES_MAX:
-                            self.abort(f"the response exceeds {PAGE_BYTES_MAX} bytes")
+                        if len(self._body) > self._body_bytes_max:
+                            self.abort(f"the response exceeds {self._body_bytes_max} bytes")
                     case h11.EndOfMessage():
                         self._on_response()
         except h11.RemoteProtocolError as error:
@@ -396,6 +434,19 @@ class _HttpClient(asyncio.Protocol):
             response.set_result(outcome)
         else:
             response.set_exception(outcome)
+
+
+class _AnyResponse(_HttpClient):
+    """One request, whose response may have any status and size."""
+
+    _body_bytes_max = sys.maxsize
+
+    @property
+    def status(self) -> int:
+        return self._status
+
+    def _on_response(self) -> None:
+        self._complete(bytes(self._body))
 
 
 def needs_certificate() -> str:

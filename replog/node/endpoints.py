@@ -22,6 +22,7 @@ from replog.node.driver.owner import Owner
 from replog.node.event_log import RepairLog
 from replog.node.group import Group
 from replog.node.host import Host
+from replog.node.http_api.rules import HttpApi, Resource
 from replog.node.machine_kind.peers import other_kind
 from replog.node.member_address import check_member_address, may_have_moved
 from replog.node.member_status import statuses_of
@@ -39,6 +40,7 @@ from replog.node.services.roles import Roles
 from replog.node.status import NodeStatus, machine_name
 from replog.node.status_page.view import StatusPage
 from replog.object_names import are_alike
+from replog.object_requests import Requests
 from replog.raft.events import LeaderChanged, MembershipChanged
 from replog.replica.effects import MessageRejected, Observe
 from replog.replica.memory import Memory
@@ -145,7 +147,7 @@ class Endpoints:
         """The text of each kind of alarm that has been logged; empty once it is disarmed."""
         self._health_service = HealthService()
         self._status_page = StatusPage(self._read, group.peer_addresses, certificates, self._events)
-        self._pages = pages = MonitoringPages(
+        self._pages = MonitoringPages(
             registry,
             alive=self._not_alive_reason,
             ready=node.not_ready_reason,
@@ -153,6 +155,7 @@ class Endpoints:
             roles=roles,
             services=services,
         )
+        self._http_api = HttpApi(self._client_service.shared, self._http_resources(), self._pages.answer)
         reflection = ReflectionService(services.service_files if services is not None else tuple)
         self._methods = GrpcMethods(
             {
@@ -168,7 +171,7 @@ class Endpoints:
                 **dict.fromkeys(REFLECTION, reflection.converse),
                 **(services.streaming if services is not None else {}),
             },
-            pages.answer,
+            self._http_api.answer,
             message_bytes_max=host.limits.envelope_bytes_max,
             refusal=roles.refusal,
         )
@@ -180,6 +183,14 @@ class Endpoints:
         self._owner: Owner | None = None
         self.bound_address = ""
         """`host:port` after `start`, with the actual port if port 0 was requested."""
+
+    def _http_resources(self) -> dict[str, Resource]:
+        if self._group.objects is None:
+            return {}
+        from replog.node.http_api.objects import ObjectRoutes  # a plain state machine does not load them
+
+        assert isinstance(self._node, Requests)
+        return {"objects": ObjectRoutes(self._node, self._client_service.shared, self._group.objects.machine)}
 
     def observe(self, observed: Observe) -> None:
         """Record rejected peer messages in the audit log, and tell clients of changes."""
@@ -227,7 +238,7 @@ class Endpoints:
         allowed = slots_allowed()
         of_peers = allowed // _PEERS_PART if config.peer_bind_address else 0
         self.bound_address = at = await host.bind(
-            config.bind_address, allowed - of_peers, pages, upgrades, self._methods
+            config.bind_address, allowed - of_peers, self._http_api.answer, upgrades, self._methods
         )
         if config.peer_bind_address:
             upgrades = for_peers | roles.guard({CLIENT_PROTOCOL: self._client_service.upgrade_for_node})
@@ -345,7 +356,9 @@ class Endpoints:
     def _service_metrics(self) -> Iterator[Metric]:
         services = self.services
         more = services.requests if services is not None else {}
-        yield from request_metrics({"native": self._client_service.shared.requests, **more})
+        yield from request_metrics(
+            {"native": self._client_service.shared.requests, "http": self._http_api.requests, **more}
+        )
         if services is not None:
             yield from services.metrics()
         if self._owner is not None:

@@ -1,8 +1,8 @@
 """Wakes callers that wait for a query of a replicated object to become true.
 
 It also tracks whether this node's commands are announced (`replog.objects.evolution.versions`),
-which calls must wait for. No other module of the node imports `replog.objects`, and this one is
-loaded only by a node that hosts objects.
+which calls must wait for. In the node, only this module and `http_api.objects` import
+`replog.objects`, and they are loaded only by a node that hosts objects.
 """
 
 from __future__ import annotations

@@ -133,7 +133,7 @@ class ObjectMethod:
             self._given = msgspec.defstruct(function.__name__, list(map(_field, parameters)))
         self.run = _by_name(function, keywords) if keywords else function
         """Takes the object, then the values of `parameters` positionally."""
-        result = hints.get("return", Any)
+        self.result_hint = result = hints.get("return", Any)
         self._result = ValueCodec(f"{where}: the result", result, "result" if noted.kind == "command" else "response")
         model = self._result.model
         self.result_shape = model.shape(with_declarations=True)

@@ -74,7 +74,7 @@ _REFUSED: Final = -1
 """In place of its number of checked calls: the command was found to be nondeterministic."""
 _BUILT_IN: Final = (LOCKS_NAME, BARRIERS_NAME)
 Objects = Replicated | Sequence[Replicated | Declaration] | Mapping[str, Replicated | Declaration]
-_BUGS: Final = (TypeError, AttributeError, NameError, AssertionError, RecursionError, MemoryError)
+BUGS: Final = (TypeError, AttributeError, NameError, AssertionError, RecursionError, MemoryError)
 """Exceptions that indicate a bug, and are logged with a traceback. Any other `Exception`, such as
 `ValueError("sold out")`, is a regular outcome.
 """
@@ -234,7 +234,7 @@ class ObjectMachine(VersionedStateMachine):
             return Declined(UPGRADE_PENDING, without_details(NEEDS_CLOCK))
         if is_of_result(error):
             error = TypeError(f"the result of {method.name} cannot be encoded: {describe(error)}")
-        is_outcome = isinstance(error, Exception) and not isinstance(error, _BUGS)
+        is_outcome = isinstance(error, Exception) and not isinstance(error, BUGS)
         message = (
             with_details(error, method.scope, self.cluster_version)
             if type(call) is method.exact_arguments

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from operator import itemgetter
 from typing import Final
 
-from replog.cluster_version import VERSION_6
+from replog.cluster_version import VERSION_6, VERSION_14
 from replog.codec import END_SESSIONS, decode_cluster_version, decode_code_version, decode_membership, decode_recovery
 from replog.errors import UnknownCall
 from replog.replica.application import Application
@@ -24,6 +24,7 @@ from replog.replica.pending import PendingProposals
 from replog.replica.sessions.code import CODE_SWITCH, CodeSwitch
 from replog.replica.sessions.format import VERSIONS, decode_changes
 from replog.replica.sessions.session import size_of
+from replog.replica.sessions.table import KEYED_NUMBER_MIN, uses_up_key
 from replog.replica.sessions.tally import PERIOD_BITS, Tally, outcomes
 from replog.types import (
     INDEX_MAX,
@@ -254,13 +255,17 @@ class Applier:
         """Apply a command unless it is a duplicate. Returns its result, or nothing if it paused."""
         origin = next(each for each in reversed(origins) if each.first_index <= index)
         number = index - origin.shift
+        is_keyed = number >= KEYED_NUMBER_MIN and self.application.cluster_version >= VERSION_14
         known = self.sessions.first_result(origin.session, number)
+        if is_keyed and known is None:
+            known = self.sessions.key_conflict(origin.session, number)
         if known is not None:
             self.sessions.without_effect.add(index)
             return [known]
         results, _ = self.application.apply(index, term, self.sessions.time, [payload])
         if results:
-            self.sessions.late(origin.session, number, results[0])
+            if not is_keyed or uses_up_key(results[0]):
+                self.sessions.late(origin.session, number, results[0])
             self._count(index, results)
         return results
 

@@ -164,13 +164,26 @@ class Roles:
 
     def page_refusal(self, request: HttpRequest) -> str:
         """As `refusal`, for a page."""
+        page = request.path if request.path in self._needs else STATUS_PAGE
+        return self._cross_site_refusal(request) or self.refusal(
+            request.caller, request.peer, page, is_here=is_here(request)
+        )
+
+    def api_refusal(self, request: HttpRequest, role: ClientRole) -> str:
+        """As `refusal`, for a route of the HTTP API, which states its own `role`."""
+        if (refusal := self._cross_site_refusal(request)) or request.caller.is_trusted:
+            return refusal
+        if reason := self._reason(request.caller, role, is_here=False):
+            self.audit.refused(request.peer, request.caller, request.path, reason)
+        return reason
+
+    def _cross_site_refusal(self, request: HttpRequest) -> str:
         # CSRF protection: any web page can make a browser send a POST, with the user's certificate
         # and from the user's machine. Browsers then send Origin. Our own page never posts.
         if "origin" in request.headers and request.method not in ("GET", "HEAD"):
             self.audit.refused(request.peer, request.caller, request.path, FROM_WEB_PAGE)
             return FROM_WEB_PAGE
-        page = request.path if request.path in self._needs else STATUS_PAGE
-        return self.refusal(request.caller, request.peer, page, is_here=is_here(request))
+        return ""
 
     def guard(self, upgrades: Mapping[str, Upgrade]) -> dict[str, Upgrade]:
         """Wrap each of `upgrades` in an authorization check."""

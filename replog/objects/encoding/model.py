@@ -40,7 +40,7 @@ from replog.objects.encoding.converters import (
 )
 from replog.objects.encoding.shapes import Shape, shape_of
 
-_ITEMS: Final[dict[Any, tuple[type, tuple[type, ...], Any]]] = {
+ITEMS: Final[dict[Any, tuple[type, tuple[type, ...], Any]]] = {
     list: (list, ORDERED, types.ListType),
     abc.Sequence: (list, ORDERED, types.ListType),
     abc.MutableSequence: (list, ORDERED, types.ListType),
@@ -133,7 +133,7 @@ class TypeModel:
                 )
 
     def _compile(self, hint: Any, *, is_root: bool = False) -> Converter:
-        bare, constraints = _unwrap(hint)
+        bare, constraints = unwrap(hint)
         self.has_constraints |= bool(constraints)
         cls, arguments = get_origin(bare) or bare, get_args(bare)
         self._has_extensions |= cls in (object, deque, *MAPPINGS[1:]) or (
@@ -156,7 +156,7 @@ class TypeModel:
             return self._record(bare, cls)
         if cls is tuple and bare not in (tuple, typing.Tuple) and arguments[1:] != (...,):  # noqa: UP006 - a value
             return FixedTuple([self._compile(each) for each in arguments])
-        if cls in _ITEMS or cls in (*MAPPINGS, abc.Mapping, abc.MutableMapping):
+        if cls in ITEMS or cls in (*MAPPINGS, abc.Mapping, abc.MutableMapping):
             return self._container(cls, arguments, constraints, is_root=is_root)
         if isinstance(types.type_info(cls), types.CustomType):
             raise _Unsupported(hint)
@@ -186,8 +186,8 @@ class TypeModel:
             if (limit := getattr(each, name)) is not None
         }
         first = self._compile(arguments[0] if arguments else Any)
-        if cls in _ITEMS:
-            default, accepted, info = _ITEMS[cls]
+        if cls in ITEMS:
+            default, accepted, info = ITEMS[cls]
             return Items(cls, default, accepted, first, info(first.info, **limits), self._options)
         value = self._compile(arguments[1] if arguments[1:] else float | int if cls is Counter else Any)
         info = types.DictType(first.info, value.info, **limits)
@@ -201,7 +201,7 @@ class TypeModel:
         return self._records[hint]
 
     def _union(self, hint: Any) -> Converter:
-        members = [self._compile(each) for each in _members(hint) if each is not msgspec.UnsetType]
+        members = [self._compile(each) for each in members_of(hint) if each is not msgspec.UnsetType]
         only = next((each for each in members if isinstance(each, Anything) or len(members) == 1), None)
         is_native = _is_native(hint) and not any(isinstance(each, Registered) for each in members)
         return only or Alternatives(members, is_labelled=_overlap(members) and not is_native)
@@ -246,12 +246,12 @@ def _is_native(hint: Any) -> bool:
         return False
 
 
-def _members(hint: Any) -> list[Any]:
+def members_of(hint: Any) -> list[Any]:
     """The members of a union, including those of unions behind aliases."""
-    bare, _ = _unwrap(hint)
+    bare, _ = unwrap(hint)
     if get_origin(bare) not in (Union, UnionType):
         return [hint]
-    return [member for each in get_args(bare) for member in _members(each)]
+    return [member for each in get_args(bare) for member in members_of(each)]
 
 
 def _overlap(members: list[Converter]) -> bool:
@@ -264,7 +264,7 @@ def _overlap(members: list[Converter]) -> bool:
     return False
 
 
-def _unwrap(hint: Any) -> tuple[Any, list[msgspec.Meta]]:
+def unwrap(hint: Any) -> tuple[Any, list[msgspec.Meta]]:
     """Strip `Annotated`, `NewType`, aliases and qualifiers. Also returns msgspec's constraints."""
     constraints: list[msgspec.Meta] = []
     while True:

@@ -36,7 +36,7 @@ class ValueCodec:
 
     def __init__(self, where: str, hint: Any, role: Role = "argument") -> None:
         """Raises `WrongClass`, which begins with `where`, if the type is not supported."""
-        self._where, self._hint = where, hint
+        self._where, self.hint = where, hint
         self.options = Options(role, sorts_sets=role == "result")  # nodes compare their results
         # Whether a state or a command's result can be encoded decides the outcome of commands.
         self.options.takes_extensions = role in ("argument", "response")
@@ -97,7 +97,7 @@ class ValueCodec:
 
     def encode_sorted(self, value: Any) -> bytes:
         """Like `encode`, but equal sets have equal encodings. It is slow: it compiles the type."""
-        codec = ValueCodec(self._where, self._hint, self.options.role)
+        codec = ValueCodec(self._where, self.hint, self.options.role)
         codec.options.sorts_sets = True
         return codec.encode(value)
 

@@ -18,6 +18,9 @@ that must be later than the last use of every expired session.
 
 Clients choose random ids from `CLIENT_SESSION_MIN` up. Proposals on the leader itself use its term
 as the session id, which is unique because a term has one leader.
+
+From cluster version 14 on, a session may stand for an idempotency key. It has a single command,
+whose number is a fingerprint of the call, from `KEYED_NUMBER_MIN` up. Any other number is refused.
 """
 
 from __future__ import annotations
@@ -34,10 +37,15 @@ from replog.replica.sessions.format import SessionChange, SessionOperation, Tabl
 from replog.replica.sessions.ranges import Ranges
 from replog.replica.sessions.session import Result, Session, size_of
 from replog.replica.sessions.tally import Tally
-from replog.types import Index, Origin, Refusal, Term, Time
+from replog.types import CommandError, Declined, Index, Origin, Refusal, Term, Time
 
 CLIENT_SESSION_MIN: Final = 2**63
 SESSION_MS_MAX: Final = 600_000
+KEYED_NUMBER_MIN: Final = 2**60
+KEY_REUSED: Final = "IdempotencyKeyReused"
+"""The error kind for another command in the session of an idempotency key."""
+_NOT_RUN: Final = ("UpgradePending", "NotAnnounced")
+"""The error kinds of a command that the cluster cannot run yet."""
 
 _ENDED_PER_STEP_MAX: Final = 1_000
 """The limit per clock advance, since very many sessions may be due after an idle hour."""
@@ -120,7 +128,7 @@ class Sessions:
         if len(origins) == 1:
             _, _, session, shift = origins[0]
             known = self._sessions.get(session)
-            is_new = not session or (known is not None and first - shift > known.highest)
+            is_new = not session or (known is not None and known.highest < first - shift < KEYED_NUMBER_MIN)
             return last if is_new else first - 1
         highest: dict[int, int] = {}
         for position in range(_position(origins, first), len(origins)):
@@ -132,7 +140,7 @@ class Sessions:
             start = max(start, first)
             end = min(origins[position + 1].first_index - 1, last) if position + 1 < len(origins) else last
             held = self._sessions.get(session)
-            if held is None or start - shift <= highest.get(session, held.highest):
+            if held is None or not highest.get(session, held.highest) < start - shift < KEYED_NUMBER_MIN:
                 return start - 1
             highest[session] = end - shift
         return last
@@ -209,6 +217,13 @@ class Sessions:
             if number < first + len(results):
                 return results[number - first]
         return Refusal(OutcomeUnknown("the command was applied before, and its result is not kept any more"))
+
+    def key_conflict(self, session: int, number: int) -> Result | None:
+        """The refusal for the keyed command `number` if its key was used for another one."""
+        held = self._sessions.get(session)
+        if held is None or held.highest in (0, number):
+            return None
+        return Declined(KEY_REUSED, "this Idempotency-Key was used for another call, so this one was not run")
 
     def late(self, session: int, number: int, result: Result) -> None:
         """Record the result of a single command that `first_result` has cleared."""
@@ -397,6 +412,11 @@ class Sessions:
         self._expires = self._freezes = 0
         self.result_count = sum([held.result_count for held in self._sessions.values()])
         self._result_bytes = sum([held.result_bytes for held in self._sessions.values()])
+
+
+def uses_up_key(result: Result) -> bool:
+    """A refusal that ends with a deployment is not kept, so that the same key works afterwards."""
+    return not (isinstance(result, CommandError) and result.kind in _NOT_RUN)
 
 
 def add_snapshot_digest(table: Table, packed: bytes) -> None:

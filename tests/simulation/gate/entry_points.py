@@ -97,6 +97,20 @@ async def http(path, request, scene, *, holds=False):
         writer.transport.abort()
 
 
+async def objects_api(path, scene):
+    """The timeout lets a node that waits for a leader refuse within the test's patience."""
+    target = f"/v1/objects/{query_of(COUNTER.get).name.partition('.')[0]}{path}timeout=5"
+    reader, writer = await asyncio.open_connection(scene.victim, PORT)
+    try:
+        writer.write(f"POST {target} HTTP/1.1\r\nhost: n\r\n\r\n".encode())
+        status = (await reader.readline()).split()[1]
+    finally:
+        writer.transport.abort()
+    if status == b"503":
+        raise Refused(target)
+    assert status == b"200"
+
+
 async def ready_gauge(scene):
     """The alerts rely on it to be 0, or unavailable, in every state that does not serve."""
     if not scene.node.registry.get_sample_value("replog_ready"):
@@ -288,6 +302,9 @@ OTHERS = [
     Entry("Node.wait_for", _wait_for, is_stream=True, only="objects"),
     Entry("Node.lock", _lock, is_stream=True, only="objects"),
     Entry("Node.not_ready_reason", _not_ready_reason),
+    Entry("/v1/objects", partial(objects_api, "/get?"), "query", only="objects"),
+    Entry("/v1/objects", partial(objects_api, "/get?consistency=stale&"), "stale", needs_quorum=False, only="objects"),
+    Entry("/v1/objects", partial(objects_api, ":dump?"), "dump", only="objects"),
     Entry("/readyz", partial(http, "/readyz", None)),
     Entry(
         "/readyz", partial(http, "/readyz?exclude=linearizable_read", None), "exclude", needs_quorum=False, only="store"

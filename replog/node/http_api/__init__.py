@@ -1,0 +1,1 @@
+"""replog's own HTTP API, which is served below `/v1/` on the client address."""

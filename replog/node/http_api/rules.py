@@ -1,0 +1,177 @@
+"""The rules that all routes of the HTTP API share: roles, limits, timeouts and the error body.
+
+A resource, such as the replicated objects, turns a request into a `Route`, and does nothing else
+about HTTP. `HttpApi` authorizes the route, charges it to the quotas of the native protocol, and
+runs it.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from time import perf_counter
+from typing import Any, Final
+from urllib.parse import parse_qsl, unquote
+
+from replog import errors
+from replog.config import KIB
+from replog.net.http1 import ANSWER_SECONDS_MAX, Handle, HttpRequest, Response
+from replog.node.deadlines import within
+from replog.node.services.request_metrics import RequestCounts
+from replog.node.services.session import Shared
+from replog.security.identity import ClientRole
+from replog.text.escaping import readable
+
+PREFIX: Final = "/v1/"
+SECONDS_MAX: Final = ANSWER_SECONDS_MAX - 5
+"""The default and the longest timeout. The listener gives up shortly afterwards."""
+_REQUEST_BYTES: Final = 8 * KIB
+"""The memory charged for a request besides its body."""
+_PART_BYTES: Final = 256 * KIB
+"""A larger response is sent in parts, and charged to its client until it is read."""
+_JSON: Final = "application/json"
+_NO_SNIFFING: Final = ("x-content-type-options", "nosniff")
+_STATUSES: Final[tuple[tuple[type[Exception], int], ...]] = (
+    (errors.PermissionDenied, 403),
+    (errors.UnknownCall, 404),
+    (errors.ProposalTooLarge, 413),
+    (errors.Busy, 429),
+    (errors.DiskFull, 507),
+    (errors.OutcomeUnknown, 504),
+    (errors.SessionExpired, 504),
+    (errors.TryLater, 503),
+    (errors.TryElsewhere, 503),
+    (errors.NodeStopped, 503),
+)
+"""The first match applies. Any other error of replog has the status 500."""
+
+
+class HttpError(Exception):
+    """A failed request. `kind`, `message` and `details` form the body of the response."""
+
+    def __init__(self, status: int, kind: str, message: str, **details: Any) -> None:
+        super().__init__(message)
+        self.status, self.kind, self.details = status, kind, details
+
+
+def wrong_argument(name: str, problem: str) -> HttpError:
+    return HttpError(400, "WrongArgument", f"{name}: {problem}", argument=name)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Route:
+    """What one request asks for."""
+
+    operation: str
+    """The label in metrics. It never comes from the request."""
+    role: ClientRole
+    """The writer role marks a route that proposes. A route for admins is audited."""
+    run: Callable[[Mapping[str, str], float], Awaitable[bytes]]
+    """Takes the URL's parameters and the timeout, and returns JSON."""
+    method: str = "POST"
+    """Whatever reveals or changes the state must be a POST.
+
+    Only then does a browser always send `Origin`. A page whose host name was rebound to this node
+    could read the response to a GET.
+    """
+    parameters: tuple[str, ...] = ()
+    """The parameters that the URL may have besides `timeout`."""
+
+
+Resource = Callable[[HttpRequest, list[str]], Route]
+"""Takes a request and the segments of its path after the resource's name. Raises `HttpError`."""
+
+
+class HttpApi:
+    def __init__(self, shared: Shared, resources: Mapping[str, Resource], other_pages: Handle) -> None:
+        """`other_pages` answers the requests whose path names none of `resources`."""
+        self.requests = RequestCounts()
+        self._shared = shared
+        self._resources = resources
+        self._other_pages = other_pages
+
+    async def answer(self, request: HttpRequest) -> Response:
+        name, *segments = map(unquote, request.path.removeprefix(PREFIX).rstrip("/").split("/"))
+        if not request.path.startswith(PREFIX) or name not in self._resources:
+            return await self._other_pages(request)
+        began, route, code = perf_counter(), None, "CANCELLED"
+        try:
+            self._authorize(request, ClientRole.READER)  # before an error can reveal which routes exist
+            route = self._resources[name](request, segments)
+            if request.method.replace("HEAD", "GET") != route.method:
+                code, wrong = "405", HttpError(405, "MethodNotAllowed", f"use {route.method} for this path")
+                return _failure(wrong, ("allow", route.method))
+            self._authorize(request, route.role)
+            body, code = await self._run(request, route), ""
+        except (HttpError, errors.ReplogError) as error:
+            self._shared.answers.requests_refused += isinstance(error, errors.Busy)
+            failure = error if isinstance(error, HttpError) else _translated(error)
+            code = str(failure.status)
+            return _failure(failure)
+        finally:
+            self.requests[route.operation if route is not None else "unknown"].record(began, 1, code)
+        if len(body) <= _PART_BYTES:
+            return Response(200, body + b"\n", _JSON, (_NO_SNIFFING,))
+        return Response(200, b"", _JSON, (_NO_SNIFFING,), self._in_parts(request, body + b"\n"))
+
+    def _authorize(self, request: HttpRequest, role: ClientRole) -> None:
+        if refusal := self._shared.roles.api_refusal(request, role):
+            raise errors.PermissionDenied(refusal)
+
+    async def _run(self, request: HttpRequest, route: Route) -> bytes:
+        shared, client = self._shared, request.caller.quota_key(request.peer)
+        parameters = dict(parse_qsl(request.query, keep_blank_values=True))
+        allowed = ("timeout", *route.parameters)
+        for name in sorted(parameters.keys() - allowed):
+            raise wrong_argument(name, f"the URL may only have {', '.join(allowed)}; arguments belong in the body")
+        seconds = min(seconds_in(parameters, "timeout") or SECONDS_MAX, SECONDS_MAX)
+        writes, size_bytes = route.role is ClientRole.WRITER, _REQUEST_BYTES + len(request.body)
+        shared.answers.check(client)  # now, because the result of a command must not be dropped
+        (shared.proposals.check if writes else shared.check_read)(client, size_bytes)
+        charge = shared.proposals.add if writes else shared.charge_read
+        charge(client, size_bytes)
+        outcome = "failed"
+        try:
+            await shared.reading_time.wait()
+            body, outcome = await within(seconds, route.run(parameters, seconds), reads=not writes), "done"
+        finally:
+            charge(client, -size_bytes)
+            if route.role is ClientRole.ADMIN:
+                shared.roles.audit.called(request.peer, request.caller, request.path, outcome)
+        return body
+
+    async def _in_parts(self, request: HttpRequest, body: bytes) -> AsyncGenerator[bytes, None]:
+        answers, client = self._shared.answers, request.caller.quota_key(request.peer)
+        answers.add(client, len(body))
+        try:
+            for start in range(0, len(body), _PART_BYTES):
+                yield body[start : start + _PART_BYTES]
+        finally:
+            answers.add(client, -len(body))
+
+
+def seconds_in(parameters: Mapping[str, str], name: str) -> float | None:
+    """The duration that the URL gives as `name`, or None if it has none. Raises `HttpError`."""
+    if name not in parameters:
+        return None
+    try:
+        seconds = float(parameters[name].removesuffix("s"))
+    except ValueError:
+        seconds = math.nan
+    if not 0 < seconds <= 86_400:
+        raise wrong_argument(name, f"expected seconds above 0 and up to a day, got {parameters[name]!r:.40}")
+    return seconds
+
+
+def _translated(error: errors.ReplogError) -> HttpError:
+    status = next((status for kind, status in _STATUSES if isinstance(error, kind)), 500)
+    return HttpError(status, type(error).__name__, readable(error))
+
+
+def _failure(error: HttpError, *headers: tuple[str, str]) -> Response:
+    content = {"type": error.kind, "message": str(error), "source": "replog", **error.details}
+    retry = (("retry-after", "1"),) if error.status in (429, 503) else ()
+    body = json.dumps({"error": content}).encode() + b"\n"
+    return Response(error.status, body, _JSON, (_NO_SNIFFING, *retry, *headers))
