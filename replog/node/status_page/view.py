@@ -13,6 +13,7 @@ import re
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict
+from functools import cache
 from hashlib import sha256
 from importlib.resources import files
 from typing import Final
@@ -55,7 +56,7 @@ class StatusPage:
         """The time and values of the previous sample."""
         self.feed = SampleFeed(self.sample, self.rest)
         self.pages: Mapping[str, Callable[[], Response]] = {
-            "/": lambda: PAGE,
+            "/": load_page,
             "/events": self._events,
             "/status": lambda: Response(200, read()[0].to_json().encode() + b"\n", "application/json"),
         }
@@ -77,7 +78,7 @@ class StatusPage:
         commands, size_bytes = self._rates(status, counts)
         return _json(
             {
-                "page": PAGE_VERSION,
+                "page": _page_version(),
                 "node": status.node_id,
                 "report": report_of(self._answers(status)).as_json(),
                 "commands_per_second": commands,
@@ -162,8 +163,13 @@ class _Other:
         self.answer = await status_of(self._pages, ANSWER_SECONDS_MAX)
 
 
-def _load() -> Response:
-    html = files(__package__).joinpath("page.html").read_bytes()
+@cache
+def load_page() -> Response:
+    """Read on first use, so that a node also runs in a bundle that has left out the file."""
+    try:
+        html = files(__package__).joinpath("page.html").read_bytes()
+    except OSError:
+        return Response(404, b"the status page is missing: bundle replog's data files (--collect-data replog)\n")
     return Response(
         200,
         html,
@@ -189,6 +195,7 @@ def _policy(html: bytes) -> str:
     )
 
 
-PAGE: Final = _load()
-PAGE_VERSION: Final = sha256(PAGE.body).hexdigest()[:16]
-"""A browser that has another version reloads the page."""
+@cache
+def _page_version() -> str:
+    """A browser that has another version reloads the page."""
+    return sha256(load_page().body).hexdigest()[:16]

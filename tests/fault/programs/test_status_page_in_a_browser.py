@@ -13,7 +13,7 @@ import pytest
 from cluster.tools import browser
 from cluster.tools.browser import Browser
 from replog.net.http1 import HttpRequest, Response
-from replog.node.status_page.view import PAGE
+from replog.node.status_page.view import load_page
 from replog.server.local import LocalCluster
 from tests.fault.operations.test_code_rollout import release
 from tests.fault.programs.test_edit_after_a_kill import start_with_a_typo
@@ -100,7 +100,7 @@ async def test_what_nodes_say_is_text_and_never_a_part_of_the_page(tab: Browser)
 
     async def answer(request: HttpRequest) -> Response:
         if request.path == "/":
-            return PAGE
+            return load_page()
         return Response(200, f"data: {json.dumps(sample)}\n\n".encode(), "text/event-stream")
 
     door = Door(handle=answer)

@@ -15,7 +15,7 @@ from replog.cli.cluster.tables import print_members, print_status
 from replog.client.cluster_report import members, report_of
 from replog.node.metrics.definitions import METRICS
 from replog.node.status import HistoryConflict, HookFailures, NodeStatus
-from replog.node.status_page.view import PAGE
+from replog.node.status_page.view import load_page
 from replog.raft.status import PeerStatus
 from replog.storage.repairs import Repair
 from replog.types import Member, Membership
@@ -453,7 +453,7 @@ def test_the_code_version_in_force_is_named_although_no_node_runs_it() -> None:
 def test_the_status_page_knows_how_the_notes_on_a_rollout_begin(name, rollout):
     (note,) = report_of(answers(replace(LEADER, rollout=rollout), status("n2"), status("n3"))).notes
 
-    assert f'{name} = "{note.partition(": ")[0]}: "' in PAGE.body.decode()
+    assert f'{name} = "{note.partition(": ")[0]}: "' in load_page().body.decode()
 
 
 def test_a_node_of_an_earlier_release_has_no_code_version() -> None:

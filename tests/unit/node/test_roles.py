@@ -14,7 +14,7 @@ from replog.node.pages import MonitoringPages
 from replog.node.services.admin import AdminService
 from replog.node.services.reflection import REFLECTION
 from replog.node.services.roles import NEEDS, Roles, in_session, is_here
-from replog.node.status_page.view import PAGE
+from replog.node.status_page.view import load_page
 from replog.rpc.methods import ADMIN_SERVICE
 from replog.security.callers import ANONYMOUS, TRUSTED, Principal
 from replog.security.identity import ClientRole, Subject
@@ -123,7 +123,7 @@ def test_why_a_node_is_not_ready_is_not_for_strangers(caller: str, said: bytes) 
 
 @pytest.mark.parametrize(("caller", "has_metrics"), [("stranger", False), ("reader", True)])
 def test_every_link_of_the_status_page_opens_for_its_viewer(caller: str, has_metrics: bool) -> None:
-    more = {"/": lambda: PAGE, "/status": lambda: PAGE}
+    more = {"/": load_page, "/status": load_page}
     pages = MonitoringPages(CollectorRegistry(), alive=str, ready=str, more=more)
 
     def get(path: str):

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+import subprocess
+import sys
 from base64 import b64encode
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager
@@ -20,7 +22,7 @@ from replog.node.metrics.definitions import Counts
 from replog.node.status import NodeStatus
 from replog.node.status_page import feed, view
 from replog.node.status_page.feed import SampleFeed
-from replog.node.status_page.view import PAGE, StatusPage
+from replog.node.status_page.view import StatusPage, load_page
 from replog.types import Member, Membership
 from tests.integration.door import Door
 
@@ -49,8 +51,8 @@ class Samples:
 
 
 def test_the_page_is_one_file_that_may_do_nothing_else() -> None:
-    html = PAGE.body.decode()
-    policy = dict(PAGE.headers)["content-security-policy"]
+    html = load_page().body.decode()
+    policy = dict(load_page().headers)["content-security-policy"]
 
     assert not re.findall(r"""(?:src|href)=["']?(?:https?:)?//|@import|url\(| on\w+=| style=""", html)
     for kind in ("script", "style"):
@@ -207,3 +209,13 @@ async def test_rates_are_of_the_time_between_samples_and_a_snapshot_is_no_rate()
     commands = [sample["commands_per_second"] for sample in samples]
     assert (commands[0], commands[1], commands[3]) == (None, 0, None)
     assert samples[2]["bytes_per_second"] == pytest.approx(commands[2] * 200)
+
+
+def test_a_node_can_be_imported_without_the_file_of_its_page() -> None:
+    program = (
+        "import importlib.resources, pathlib\n"
+        "importlib.resources.files = lambda _: pathlib.Path('no such directory')\n"
+        "from replog.node.status_page import view\n"
+        "assert view.load_page().status == 404\n"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=120)
