@@ -132,6 +132,7 @@ def methods_of(api: Backend) -> list[Rpc]:
     reader, writer, admin = ClientRole.READER, ClientRole.WRITER, ClientRole.ADMIN
     return [
         Rpc("KV/Range", "kv/range", pb.RangeRequest, reader, keys.range),
+        Rpc("KV/RangeStream", "", pb.RangeRequest, reader, converse=keys.range_stream),
         Rpc("KV/Put", "kv/put", pb.PutRequest, writer, keys.put),
         Rpc("KV/DeleteRange", "kv/deleterange", pb.DeleteRangeRequest, writer, keys.delete),
         Rpc("KV/Txn", "kv/txn", pb.TxnRequest, reader, keys.transaction, role_for=role_for_transaction),

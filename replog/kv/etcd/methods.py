@@ -66,7 +66,7 @@ class Rpc:
     path: str
     """The gRPC path without the package, such as `KV/Range`."""
     page: str
-    """The JSON path below `/v3/`."""
+    """The JSON path below `/v3/`; empty if etcd serves the method only over gRPC."""
     request: type[Message]
     role: ClientRole
     """The least role that the caller's certificate must name."""
@@ -88,6 +88,8 @@ class Rpc:
     @property
     def response(self) -> type[Message]:
         """The auth methods that return only a header share one type."""
+        if self.path == "KV/RangeStream":
+            return pb.RangeStreamResponse
         return getattr(pb, self.request.__name__.removesuffix("Request") + "Response", pb.AuthResponse)
 
 

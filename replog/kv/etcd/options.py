@@ -8,8 +8,11 @@ from typing import Final
 from replog.config import MIB, check_flag, check_range, check_whole
 from replog.kv.commands import OPERATIONS_MAX
 
-VERSION: Final = "3.5.30"
-"""The newest etcd that the differential test has run against. Clients select features by it."""
+VERSION: Final = "3.6.0"
+"""The etcd whose behaviour this API follows. Clients select features by it.
+
+With `RejectOldCluster`, the Go client accepts its own minor version and the one before.
+"""
 STORAGE_VERSION: Final = "3.5.0"
 """The schema of the database file that `Snapshot` returns."""
 _OVERHEAD_BYTES: Final = MIB // 2

@@ -59,7 +59,7 @@ _HTTP_STATUS: Final = {
 class JsonPages:
     def __init__(self, api: Backend, methods: list[Rpc]) -> None:
         self._api = api
-        pages = {method.page: method for method in methods}
+        pages = {method.page: method for method in methods if method.page}
         pages |= {f"kv/{page}": pages[page] for page in _ALIASES}
         self._methods = {prefix + page: method for page, method in pages.items() for prefix in _PREFIXES}
         self.needs = {path: method.role for path, method in self._methods.items()}

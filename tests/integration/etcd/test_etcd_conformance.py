@@ -128,7 +128,7 @@ READS = {
     *("KV/Range", "KV/Txn", "Watch/Watch", "Lease/LeaseTimeToLive", "Lease/LeaseLeases", "Cluster/MemberList"),
     *("Maintenance/Alarm", "Maintenance/Status", "Maintenance/Hash", "Maintenance/HashKV"),
     *("Auth/Authenticate", "Auth/AuthStatus", "Auth/UserGet", "Auth/UserList", "Auth/RoleGet", "Auth/RoleList"),
-    *("Election/Leader", "Election/Observe"),
+    *("Election/Leader", "Election/Observe", "KV/RangeStream"),
 }
 
 

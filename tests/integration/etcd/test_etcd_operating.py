@@ -286,8 +286,7 @@ async def test_users_do_what_their_roles_allow(etcd: EtcdCaller) -> None:
         await etcd.range(b"a", b"d")
     with pytest.raises(Refusal, match="PERMISSION_DENIED"):
         await change("AuthDisable", pb.AuthDisableRequest())
-    with pytest.raises(Refusal, match="PERMISSION_DENIED"):
-        await etcd.call("Auth/AuthStatus", pb.AuthStatusRequest(), pb.AuthStatusResponse)
+    assert (await etcd.call("Auth/AuthStatus", pb.AuthStatusRequest(), pb.AuthStatusResponse)).enabled
     etcd.metadata = (("token", token[:-1] + "x"),)
     with pytest.raises(Refusal, match="UNAUTHENTICATED: etcdserver: invalid auth token"):
         await etcd.put(b"b", b"")

@@ -26,6 +26,7 @@ from replog.rpc.etcd import api_pb2 as pb
 from tests.integration.etcd.etcd_caller import EtcdCaller, Refusal, etcd_nodes
 
 OPEN = {
+    "Auth/AuthStatus",
     "Auth/Authenticate",
     "Cluster/MemberList",
     "KV/Compact",

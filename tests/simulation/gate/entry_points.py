@@ -142,6 +142,8 @@ _ETCD = [
     # method, request, options of the entry
     ("KV/Range", _RANGE, {}),
     ("KV/Range", _STALE_RANGE, {"variant": "serializable", "needs_quorum": False}),
+    ("KV/RangeStream", _RANGE, {}),
+    ("KV/RangeStream", _STALE_RANGE, {"variant": "serializable", "needs_quorum": False}),
     ("KV/Txn", pb.TxnRequest(success=[pb.RequestOp(request_range=_RANGE)]), {}),
     (
         "KV/Txn",
@@ -182,7 +184,8 @@ def etcd_entries(methods):
         rest = {**options, "only": "store"}
         yield Entry(name, partial(grpc, name, request, holds=holds and method.converse is not None), **rest)
         rest["variant"] = f"{variant} as JSON".strip()
-        yield Entry(name, partial(http, f"/v3/{method.page}", request, holds=holds), **rest)
+        if method.page:
+            yield Entry(name, partial(http, f"/v3/{method.page}", request, holds=holds), **rest)
     idle = partial(grpc, "/etcdserverpb.Lease/LeaseKeepAlive", pb.LeaseKeepAliveRequest(ID=1), holds=True)
     yield Entry("/etcdserverpb.Lease/LeaseKeepAlive", idle, is_stream=True, only="store")
 

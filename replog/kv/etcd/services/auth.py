@@ -76,9 +76,9 @@ class AuthService(Service):
             raise Refused(*errors.AUTH_FAILED)
         return pb.AuthenticateResponse(header=api.header(), token=api.guard.token_for(request.name))
 
-    async def status(self, _request: pb.AuthStatusRequest, call: CallContext) -> pb.AuthStatusResponse:
+    async def status(self, _request: pb.AuthStatusRequest, _call: CallContext) -> pb.AuthStatusResponse:
+        """As in etcd 3.7, this needs no user: a client asks it to learn whether it must log in."""
         await self._api.read()
-        self._api.guard.check_admin(call)
         auth = self._api.store.auth
         return pb.AuthStatusResponse(header=self._api.header(), enabled=auth.is_on, authRevision=auth.revision)
 

@@ -2,21 +2,27 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Generator
 from contextlib import closing
 from itertools import chain
+from typing import Final
 
 from replog.kv import commands
 from replog.kv.commands import Compact, Decided, Deleted, Found, Written
 from replog.kv.errors import TooManyOperations
 from replog.kv.etcd import convert, errors
 from replog.kv.etcd.backend import Service
-from replog.kv.etcd.methods import CallContext, Encoded
+from replog.kv.etcd.methods import CallContext, Encoded, next_message, parse
 from replog.kv.screening import adds_data
 from replog.kv.transactions import check_operation, check_size
-from replog.net.streams import Refused
+from replog.net.streams import DEADLINE_EXCEEDED, Refused, Stream
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import ClientRole
+
+_CHUNK_BYTES_MAX: Final = 512 * 1024
+"""A larger key-value pair has a chunk of its own."""
+_UNREAD_SECONDS_MAX: Final = 60.0
 
 
 class KeyService(Service):
@@ -26,6 +32,40 @@ class KeyService(Service):
         await api.read(stale=request.serializable)
         api.guard.check(call, wanted)
         return await api.assemble(call, _range_response(api.header(), api.store.read(wanted)))
+
+    async def range_stream(self, stream: Stream, call: CallContext) -> None:
+        """Like `range`, in chunks. Only the last one has the header, the count and `more`."""
+        api = self._api
+        request = parse(pb.RangeRequest, await next_message(stream, api.options))
+        wanted = convert.range_of(request)
+        await api.read(stale=request.serializable)
+        api.guard.check(call, wanted)
+        header, chunk, chunk_bytes = api.header(), pb.RangeResponse(), 0
+        with closing(api.store.read(wanted)) as parts:
+            for part in parts:
+                for item in convert.key_values(part.items):
+                    size_bytes = item.ByteSize()
+                    if chunk_bytes and chunk_bytes + size_bytes > _CHUNK_BYTES_MAX:
+                        await self._send_chunk(stream, call, chunk)
+                        chunk, chunk_bytes = pb.RangeResponse(), 0
+                    chunk.kvs.append(item)
+                    chunk_bytes += size_bytes
+                await api.query_time.wait()
+        chunk.MergeFrom(pb.RangeResponse(header=header, count=part.count, more=part.more))
+        await self._send_chunk(stream, call, chunk)
+
+    async def _send_chunk(self, stream: Stream, call: CallContext, chunk: pb.RangeResponse) -> None:
+        """A client that stops reading is dropped, since its revision cannot be freed meanwhile."""
+        data, answers = pb.RangeStreamResponse(range_response=chunk).SerializeToString(), self._api.answers
+        self._api.check_burst(len(data))
+        answers.grow(call.client, 0, len(data))
+        try:
+            async with asyncio.timeout(_UNREAD_SECONDS_MAX):
+                await stream.write(data)
+        except TimeoutError:
+            raise Refused(DEADLINE_EXCEEDED, "etcdserver: the client has stopped reading this range") from None
+        finally:
+            answers.add(call.client, -len(data))
 
     async def put(self, request: pb.PutRequest, call: CallContext) -> pb.PutResponse:
         api, put = self._api, convert.put_of(request)

@@ -235,6 +235,11 @@ OUTDATED = [
         skips=lambda case: case.path == "Auth/Authenticate" and case.user == "forger",
         until=(3, 5),
     ),
+    Difference(
+        "AuthStatus needs the role root",
+        skips=lambda case: case.path == "Auth/AuthStatus" and not case.is_root,
+        until=(3, 7),
+    ),
     Difference("there is no AuthStatus", skips=lambda case: case.path == "Auth/AuthStatus", until=(3, 5)),
     Difference(
         "a missing permission crashes the server, and an inverted one is accepted",
