@@ -670,6 +670,10 @@ class BuiltInStateMachine(StateMachine):
         """The conditions in the state that make it refuse writes until an operator acts."""
         return ()
 
+    def _replog_audit_target(self, payloads: Sequence[bytes]) -> str:  # noqa: ARG002 - for subclasses
+        """What the commands for admins among `payloads` act on, for the audit log."""
+        return ""
+
     def _shed(self) -> bool:
         """Space is short: drop some of what a snapshot need not have. True: call again."""
         return False

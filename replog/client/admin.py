@@ -59,6 +59,8 @@ class AdminClient:
     - `TypeError`: an argument has the wrong type.
     """
 
+    _replog_metadata: Sequence[tuple[str, str]] = ()
+
     def __init__(self, address: str, *, timeout: float = 10.0, tls: Tls = None, forward: bool = False) -> None:
         """Create a client for the node at `address` (`host:port`). It connects on first use.
 
@@ -227,7 +229,9 @@ class AdminClient:
         """Fill `reply`, or raise its failure. A `harmless` call has no unknown outcome."""
         path = methods.admin_method(method)
         try:
-            reply.ParseFromString(await self._enter().call(path, request.SerializeToString(), self.timeout))
+            reply.ParseFromString(
+                await self._enter().call(path, request.SerializeToString(), self.timeout, self._replog_metadata)
+            )
         except CertificateRejected as error:
             raise PeerRefused(str(error)) from None
         except ConnectFailed as error:

@@ -40,6 +40,7 @@ from replog.deprecated import attributes
 from replog.errors import ConfigError, OutcomeUnknown, ReplogError, Unavailable
 from replog.net.certificates import Certificates
 from replog.object_access import ObjectAccess
+from replog.security.audit import on_behalf_of
 from replog.security.discovery import Tls, chosen
 from replog.types import INDEX_MAX, Index, Numbers, OrderedCommand, Page
 from replog.validation.arguments import (
@@ -226,7 +227,7 @@ class ReplogClient(ObjectAccess):
         for part in in_parts(commands):
             seconds = max(deadline - clock(), 0.0)
             call = ProposeCall(NumberedBatch(self._sessions), timeout=seconds, on_failure=self._attempts.on_failure)
-            call.largest_bytes = largest_bytes
+            call.largest_bytes, call.on_behalf_of = largest_bytes, on_behalf_of.get()
             future = call.add_whole(part)
             self._attempts.begin(call)
             try:
@@ -248,6 +249,7 @@ class ReplogClient(ObjectAccess):
         call = ProposeCall(
             NumberedBatch(self._sessions, numbers), timeout=self._timeout, on_failure=self._attempts.on_failure
         )
+        call.on_behalf_of = on_behalf_of.get()
         future = call.add_whole(list(commands))
         self._attempts.begin(call)
         return await future

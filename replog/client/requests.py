@@ -165,6 +165,8 @@ class ProposeCall(BatchCall):
     """The largest command of a `propose_many`, which may span several calls, or of a batch that may
     have been appended. If it is too large, all fail.
     """
+    on_behalf_of = ""
+    """See `replog.security.audit.on_behalf_of`."""
 
     def __init__(self, numbers: NumberedBatch, *, timeout: float, on_failure: OnFailure) -> None:
         super().__init__(timeout=timeout, on_failure=on_failure)
@@ -189,6 +191,8 @@ class ProposeCall(BatchCall):
         request.propose.together = self.whole is not None
         if self.needs_forwarding:
             request.propose.hand_on = True
+        if self.on_behalf_of:
+            request.propose.on_behalf_of = self.on_behalf_of
         self._numbers.fill(request.propose)
         if len(self.futures) > 1:
             self._loop.call_soon(make_ahead, self.spare, len(self.futures))  # runs after the request is sent

@@ -69,6 +69,7 @@ from replog.kv.legacy import format_1_kv, version_2_kv
 from replog.kv.ranges import find_range, gathered, read_range
 from replog.kv.snapshot import Head, MemoryCorruption, StoreSnapshot, leases_of, read_magic, read_state
 from replog.kv.steps import finished
+from replog.kv.targets import targets_of
 from replog.kv.transactions import MemoryTransactions, Transactions, check_operation, check_rules, plain_puts
 from replog.kv.upkeep import StoreHost, StoreUpkeep
 from replog.kv.versions.keyspace import CompactionPolicy, KeySpace
@@ -403,6 +404,9 @@ class KeyValueStore(BuiltInStateMachine):
 
     def _replog_alarms(self) -> tuple[ActiveAlarm, ...]:
         return alarms.describe(self.alarms)
+
+    def _replog_audit_target(self, payloads: Sequence[bytes]) -> str:
+        return targets_of(payloads)
 
     def _shed(self) -> bool:
         with self.changing:

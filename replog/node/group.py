@@ -74,6 +74,7 @@ from replog.replica.sessions.table import SESSION_MS_MAX
 from replog.replica.start import restore_state
 from replog.replica.unversioned_log import check_unversioned_log
 from replog.rpc import client_pb2 as pb
+from replog.security.audit import on_behalf_of
 from replog.statemachine import MachineKind, StateMachine, VersionedStateMachine
 from replog.storage import old_interface
 from replog.storage.data_directory import DiskStorage, persist_change
@@ -536,8 +537,8 @@ class Group:
         """Propose a single command that this node cannot append, or whose `waiter` got `error`."""
         if isinstance(error, Interrupted):
             (result,) = await self.propose_again([command], error, waiter)
-        elif (forwarder := await self.forwarder()) is not None:
-            return await forwarder.propose(command)
+        elif not on_behalf_of.get() and (forwarder := await self.forwarder()) is not None:
+            return await forwarder.propose(command)  # in a batch with those of other callers
         else:
             (result,) = await self.propose_numbered([command], NO_NUMBERS)
         if isinstance(result, CommandError):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Final
@@ -14,6 +15,7 @@ from replog.node.gate import Gate
 from replog.node.node import Node
 from replog.node.staleness import has_caught_up
 from replog.replica.replica import Replica
+from replog.types import NodeId
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,6 +76,10 @@ class ServiceContext:
     def restored_at(self) -> int:
         """The membership's `restored_at`, which changes with each restore from a backup."""
         return self._replica.core.membership.restored_at
+
+    @property
+    def members(self) -> Collection[NodeId]:
+        return self._replica.core.membership.members.keys()
 
     @property
     def is_corrupt(self) -> bool:

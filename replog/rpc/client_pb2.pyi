@@ -65,7 +65,7 @@ class Hello(_message.Message):
     def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., oldest_version: _Optional[int] = ..., wants_leader: bool = ..., wants_changes: bool = ...) -> None: ...
 
 class Propose(_message.Message):
-    __slots__ = ("commands", "together", "hand_on", "session", "first_number", "opens", "settled", "drawn", "history")
+    __slots__ = ("commands", "together", "hand_on", "session", "first_number", "opens", "settled", "drawn", "history", "on_behalf_of")
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
     TOGETHER_FIELD_NUMBER: _ClassVar[int]
     HAND_ON_FIELD_NUMBER: _ClassVar[int]
@@ -75,6 +75,7 @@ class Propose(_message.Message):
     SETTLED_FIELD_NUMBER: _ClassVar[int]
     DRAWN_FIELD_NUMBER: _ClassVar[int]
     HISTORY_FIELD_NUMBER: _ClassVar[int]
+    ON_BEHALF_OF_FIELD_NUMBER: _ClassVar[int]
     commands: _containers.RepeatedScalarFieldContainer[bytes]
     together: bool
     hand_on: bool
@@ -84,7 +85,8 @@ class Propose(_message.Message):
     settled: int
     drawn: int
     history: str
-    def __init__(self, commands: _Optional[_Iterable[bytes]] = ..., together: bool = ..., hand_on: bool = ..., session: _Optional[int] = ..., first_number: _Optional[int] = ..., opens: bool = ..., settled: _Optional[int] = ..., drawn: _Optional[int] = ..., history: _Optional[str] = ...) -> None: ...
+    on_behalf_of: str
+    def __init__(self, commands: _Optional[_Iterable[bytes]] = ..., together: bool = ..., hand_on: bool = ..., session: _Optional[int] = ..., first_number: _Optional[int] = ..., opens: bool = ..., settled: _Optional[int] = ..., drawn: _Optional[int] = ..., history: _Optional[str] = ..., on_behalf_of: _Optional[str] = ...) -> None: ...
 
 class Query(_message.Message):
     __slots__ = ("requests", "consistency", "staleness_max_ms", "timeout_ms", "wanted_ms", "wants_index", "wait_ms")

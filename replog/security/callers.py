@@ -20,6 +20,8 @@ class Principal:
     """The node runs without TLS, so every caller has full access."""
     flaw: str = ""
     """Why the presented certificate is invalid; empty if it is not."""
+    etcd_user: str = ""
+    """The user whose etcd token came with a call. It is set only for the audit log."""
 
     def quota_key(self, address: str) -> str:
         """The quota key for connections and bytes: the identity, or the host without TLS.

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator
 from contextlib import AbstractContextManager, closing, nullcontext, suppress
 from dataclasses import replace
-from functools import cache, cached_property
+from functools import cache, cached_property, partial
 from time import perf_counter
 from typing import Any, Final
 
@@ -23,6 +23,7 @@ from replog.kv.etcd.guard import Guard
 from replog.kv.etcd.methods import CallContext, Encoded, Rpc
 from replog.kv.etcd.methods import Converse as StreamHandler
 from replog.kv.etcd.options import EtcdOptions
+from replog.kv.etcd.targets import target_of
 from replog.kv.store import KeyValueStore
 from replog.kv.transactions import copied_bytes_max
 from replog.kv.upkeep import StoreUpkeep
@@ -41,6 +42,7 @@ from replog.node.services.request_metrics import RequestCounts
 from replog.node.services.roles import missing_role
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.audit import GIVEN_UP, AuditLog
+from replog.security.callers import Principal
 from replog.security.identity import ClientRole
 from replog.text.loggers import named_logger
 from replog.tracing import spans
@@ -401,18 +403,27 @@ class Backend:
     ) -> Message | Encoded:
         if method.role_for is not None:
             method = self._authorized(method, method.role_for(request), call)
+        record: Callable[[str], None] | None = None
         try:
-            response = await self._run(method, request, call, seconds)
+            if method.role is not ClientRole.ADMIN:
+                return await self._run(method, request, call, seconds)
+            # Both are resolved now, because the call may remove its member or end its own token.
+            caller, target = self._with_etcd_user(call), self._target_of(request)
+            record = partial(self._audit.called, call.address, caller, method.path, target=target)
+            with self._audit.serving(call.address, caller):
+                response = await self._run(method, request, call, seconds)
         except Refused as refused:
-            self._audit_call(method, call, refused.text)
-            self.audit_refusal(method.path, call, refused)
+            if record is not None:
+                record(refused.text)
+            self.audit_refusal(method.path, call, refused, request)
             if method.package != "etcdserverpb":
                 raise errors.without_status(refused) from None
             raise
         except asyncio.CancelledError:
-            self._audit_call(method, call, GIVEN_UP)
+            if record is not None:
+                record(GIVEN_UP)
             raise
-        self._audit_call(method, call, "done")
+        record("done")
         return response
 
     def _authorized(self, method: Rpc, role: ClientRole, call: CallContext) -> Rpc:
@@ -423,15 +434,21 @@ class Backend:
             raise Refused(streams.PERMISSION_DENIED, reason)
         return replace(method, role=role)
 
-    def _audit_call(self, method: Rpc, call: CallContext, result: str) -> None:
-        """Record admin calls in the audit log."""
-        if method.role is ClientRole.ADMIN:
-            self._audit.called(call.address, call.caller, method.path, result)
+    def _with_etcd_user(self, call: CallContext) -> Principal:
+        """The caller for the audit log, with the user of its token if that is valid."""
+        if call.token and self.store.auth.is_on:
+            with suppress(Refused):
+                return replace(call.caller, etcd_user=self.guard.user_of(call))
+        return call.caller
 
-    def audit_refusal(self, path: str, call: CallContext, refused: Refused) -> None:
+    def _target_of(self, request: Message | None) -> str:
+        members = {number_of(node): node for node in self._replog_context.members}
+        return target_of(request, members) if request is not None else ""
+
+    def audit_refusal(self, path: str, call: CallContext, refused: Refused, request: Message | None = None) -> None:
         """Record authentication and permission failures in the audit log."""
         if (refused.status, refused.text) in errors.NOT_ALLOWED:
-            self._audit.refused(call.address, call.caller, path, refused.text)
+            self._audit.refused(call.address, self._with_etcd_user(call), path, refused.text, self._target_of(request))
 
     async def _run(self, method: Rpc, request: Message, call: CallContext, seconds: float | None) -> Message | Encoded:
         assert method.answer is not None
@@ -478,7 +495,8 @@ class Backend:
 
     async def _run_stream(self, method: Rpc, stream: Stream, call: CallContext) -> None:
         assert method.converse is not None
-        self._audit_call(method, call, "begun")
+        if method.role is ClientRole.ADMIN:
+            self._audit.called(call.address, self._with_etcd_user(call), method.path, "begun")
         if call.needs_leader and not self.has_leader:
             raise Refused(*errors.NO_LEADER)
         polls = 0

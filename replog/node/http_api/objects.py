@@ -27,6 +27,7 @@ from replog.objects.access import Caller
 from replog.objects.encoding.json_values import NotJson, canonical, parse, render, to_json
 from replog.objects.json_calls import JsonMethod, describe_objects, lineage_of, state_of, untyped_result
 from replog.objects.machine import BUGS, ObjectMachine
+from replog.security.audit import describe_target
 from replog.security.identity import ClientRole
 from replog.text.escaping import readable
 from replog.types import Consistency, Index, Numbers
@@ -59,8 +60,9 @@ class ObjectRoutes:
                 return Route(operation="list", role=ClientRole.READER, run=self._list, method="GET")
             case [name] if name.endswith(_DUMP):
                 # It shows what no query may reveal, as a backup does.
-                dump = partial(self._dump, name.removesuffix(_DUMP))
-                return Route(operation="dump", role=ClientRole.ADMIN, run=dump)
+                name = name.removesuffix(_DUMP)
+                dump, target = partial(self._dump, name), describe_target([("object", name)])
+                return Route(operation="dump", role=ClientRole.ADMIN, run=dump, target=target)
             case [name, method_name]:
                 method = JsonMethod(lineage_of(self._machine, name), method_name)
                 call = partial(self._call, request, method)

@@ -76,6 +76,8 @@ class Route:
     Only then does a browser always send `Origin`. A page whose host name was rebound to this node
     could read the response to a GET.
     """
+    target: str = ""
+    """What the route acts on, for the audit log."""
     parameters: tuple[str, ...] = ()
     """The parameters that the URL may have besides `timeout`."""
 
@@ -139,7 +141,7 @@ class HttpApi:
         finally:
             charge(client, -size_bytes)
             if route.role is ClientRole.ADMIN:
-                shared.roles.audit.called(request.peer, request.caller, request.path, outcome)
+                shared.roles.audit.called(request.peer, request.caller, request.path, outcome, route.target)
         return body
 
     async def _in_parts(self, request: HttpRequest, body: bytes) -> AsyncGenerator[bytes, None]:

@@ -24,7 +24,7 @@ from replog.replica.admission.routes import Standing
 from replog.replica.peers.replacement import MEMBERS_MAX
 from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods
-from replog.security.audit import AuditLog
+from replog.security.audit import AuditLog, describe_target
 from replog.text.escaping import quote
 from replog.text.loggers import named_logger
 from replog.types import EntryId, Membership, NodeId
@@ -66,14 +66,15 @@ class JoinService:
             self._audit.refused(*origin, refusal)
             call.fail(streams.PERMISSION_DENIED, refusal)
             return
+        target = describe_target([("node", sender.node_id), ("address", sender.address)])
         refusal = "" if sender.cluster_id == self._group.cluster.cluster_id else "the cluster_id differs"
         try:
             if not refusal:
-                await handler(sender, partial(self._audit.called, *origin))
+                await handler(sender, partial(self._audit.called, *origin, target=target))
         except ReplogError as error:
             refusal = str(error)
         if refusal:
-            self._audit.refused(*origin, f"{sender.node_id}: {refusal}")
+            self._audit.refused(*origin, f"{sender.node_id}: {refusal}", target)
         call.reply(pb.JoinReply(sender=self._profile().encode(), refusal=refusal).SerializeToString())
 
     def _profile(self) -> Profile:

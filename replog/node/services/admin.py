@@ -30,7 +30,7 @@ from replog.raft.rules.membership import AddLearner, AddVoter, MembershipChange,
 from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods
 from replog.rpc.failures import failure_of
-from replog.security.audit import GIVEN_UP, AuditLog
+from replog.security.audit import CALLER_HEADER, GIVEN_UP, AuditLog, describe_target
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog.admin_service")
@@ -103,26 +103,28 @@ class AdminService:
     ) -> Answer:
         """Wrap a handler. A `ReplogError` is sent in the reply; malformed input gets a status."""
 
-        def audit(call: UnaryCall, result: str) -> None:
+        def record(call: UnaryCall, request: Message, result: str) -> None:
             if reply_type in (pb.AdminReply, pb.BackupBeginReply):  # the others only report or continue
-                self._audit.called(call.peer, call.caller, call.head.path, result)
+                target, claim = _target_of(request, self._node.config.node_id), call.head.fields.get(CALLER_HEADER, "")
+                self._audit.called(call.peer, call.caller, call.head.path, result, target, claim)
 
         async def work(call: UnaryCall, request: _Request) -> None:
-            seconds = seconds_of(call.timeout)
+            seconds, audit = seconds_of(call.timeout), partial(record, call, request)
             try:
                 async with asyncio.timeout(seconds):
-                    reply = await answer(request, seconds * _ANSWER_SHARE if seconds is not None else None)
+                    with self._audit.serving(call.peer, call.caller):
+                        reply = await answer(request, seconds * _ANSWER_SHARE if seconds is not None else None)
             except ReplogError as error:
                 reply = reply_type(failure=failure_of(error))
             except TimeoutError:
-                audit(call, "deadline exceeded")
+                audit("deadline exceeded")
                 call.fail(streams.DEADLINE_EXCEEDED, "deadline exceeded")
                 return
             except BaseException:
-                audit(call, GIVEN_UP)
+                audit(GIVEN_UP)
                 raise
             if isinstance(reply, pb.AdminReply | pb.BackupBeginReply):
-                audit(call, reply.failure.message or reply.message)
+                audit(reply.failure.message or reply.message)
             call.reply(reply.SerializeToString())
 
         return self.calls.method(request_type, work)
@@ -188,6 +190,24 @@ class AdminService:
         if meta is None:
             return pb.AdminReply(message="nothing is applied yet, so there is nothing to snapshot")
         return pb.AdminReply(message=f"snapshot of index {meta.index}, {meta.size_bytes} bytes", index=meta.index)
+
+
+def _target_of(request: Message, own_id: str) -> str:
+    """The members that a request names, for the audit log. Any other call acts on this node."""
+    if isinstance(request, pb.ChangeMembershipRequest):
+        kinds = {number: name for name, number in pb.MemberChange.Kind.items()}
+        return "; ".join(
+            f"{kinds.get(each.kind, each.kind)} {_named(each, 'node', 'address')}"
+            for each in request.changes[:CHANGES_MAX]
+        )
+    if isinstance(request, pb.ReplaceMemberRequest):
+        return _named(request, "outgoing", "incoming", "address")
+    node = request.target if isinstance(request, pb.TransferLeadershipRequest) else own_id
+    return describe_target([("node", node)]) if node else ""
+
+
+def _named(message: Message, *fields: str) -> str:
+    return describe_target((name, value) for name in fields if (value := getattr(message, name)))
 
 
 def change_of(change: pb.MemberChange) -> MembershipChange:

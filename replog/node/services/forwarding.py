@@ -1,7 +1,8 @@
 """Passes an admin call on to the leader, for an operator who can reach only this node.
 
 The listener has checked the caller's role, and this node audits the call under the caller's name.
-The leader sees this node's certificate. A forwarded call is never forwarded again.
+The leader sees this node's certificate, and is told that name for its own record.
+A forwarded call is never forwarded again.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from replog.config import NodeConfig
 from replog.errors import NotLeader, PeerRefused, ReplogError
 from replog.net import streams
 from replog.rpc import admin_pb2 as pb
+from replog.security.audit import CALLER_HEADER, on_behalf_of
 
 _SECONDS_MAX: Final = 24 * 3600.0
 """The timeout of a call whose caller has set none."""
@@ -30,6 +32,7 @@ _NOT_SERVED: Final = (streams.UNIMPLEMENTED, streams.PERMISSION_DENIED, streams.
 class _Leader(AdminClient):
     async def call(self, method: str, request: Message) -> pb.AdminReply:
         reply, self._channel.connect_seconds_max = pb.AdminReply(), _CONNECT_SECONDS_MAX
+        self._replog_metadata = [(CALLER_HEADER, claim)] if (claim := on_behalf_of.get()) else []
         await self._ask(method, request, reply, harmless=False)
         return reply
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import nullcontext
 from functools import partial
 from typing import Final
 
@@ -36,6 +37,7 @@ from replog.node.staleness import has_caught_up
 from replog.replica.sessions.table import CLIENT_SESSION_MIN
 from replog.rpc import client_pb2 as pb
 from replog.security.audit import GIVEN_UP
+from replog.statemachine import internal_hooks
 from replog.text.loggers import named_logger
 from replog.types import INDEX_MAX, NO_NUMBERS, CommandError, Numbers, Refusal
 
@@ -85,7 +87,7 @@ class SessionProposals:
                 # The numbers of a session must be contiguous.
                 commands = self._fitting(commands, waiter, is_atomic=propose.together or bool(numbers.session))
             if self._for_admins is not None and (names := self._for_admins(commands)):
-                waiter.audit = self._authorize(names)
+                waiter.audit = self._authorize(names, commands, propose.on_behalf_of)
         except (Unavailable, Busy, ProposalTooLarge, PermissionDenied) as error:
             self._replies.fail(request_id, error, size)
             return
@@ -112,17 +114,20 @@ class SessionProposals:
                 waiter.oversized[position] = ProposalTooLarge(len(command), limit)
         return [command for command in commands if len(command) <= limit] if waiter.oversized else commands
 
-    def _authorize(self, names: str) -> Callable[[str], None]:
+    def _authorize(self, names: str, commands: list[bytes], claim: str) -> Callable[[str], None]:
         """Returns the function that audits the named commands. Raises `PermissionDenied`."""
         caller, address, action = self._stream.caller, self._stream.peer, in_session(names)
         if refusal := self._roles.refusal(caller, address, action):  # not in the table, so it needs an admin
             raise PermissionDenied(f"{names}: {refusal}")
-        return partial(self._roles.audit.called, address, caller, action)
+        target = internal_hooks(self._group.state_machine)._replog_audit_target(commands)
+        return partial(self._roles.audit.called, address, caller, action, target=target, claim=claim)
 
     def _forward(self, commands: list[bytes], numbers: Numbers, waiter: _Waiter) -> None:
         """Propose on behalf of a client that cannot reach the leader."""
         work = self._while_leader_is_reached(commands, numbers)
-        self.tasks.start(work, "replog-hand-on").add_done_callback(partial(self._forwarded, waiter))
+        stream, is_audited = self._stream, waiter.audit is not None
+        with self._roles.audit.serving(stream.peer, stream.caller) if is_audited else nullcontext():
+            self.tasks.start(work, "replog-hand-on").add_done_callback(partial(self._forwarded, waiter))
 
     async def _while_leader_is_reached(self, commands: list[bytes], numbers: Numbers) -> list[bytes | CommandError]:
         """A fixed timeout would make the client resend a command that is merely slow."""
