@@ -289,6 +289,14 @@ groups:
         annotations:
           summary: "The certificate or CA of {{ $labels.instance }} expires within a week."
           runbook: docs/monitoring.md#replogcertificateexpiring
+      - alert: ReplogNodeWarning
+        expr: replog_warnings > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} reports {{ $labels.kind }}."
+          runbook: docs/monitoring.md#replognodewarning
       - alert: ReplogSettingsDiffer
         expr: max by (namespace, job) (replog_peers_with_other_settings) > 0
         for: 1h

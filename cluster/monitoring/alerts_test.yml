@@ -555,6 +555,22 @@ tests:
             exp_annotations:
               summary: "The certificate or CA of n1 expires within a week."
               runbook: docs/monitoring.md#replogcertificateexpiring
+  - name: "NodeWarning: a reload has failed, while a rotation of certificates was only half done for a moment"
+    interval: 1m
+    input_series:
+      - series: replog_warnings{job="replog", instance="n1", kind="config_reload_failed"}
+        values: 1x15
+      - series: replog_warnings{job="replog", instance="n1", kind="certificate_reload_failed"}
+        values: 1 1 0x13
+    alert_rule_test:
+      - {eval_time: 5m, alertname: ReplogNodeWarning}
+      - eval_time: 11m
+        alertname: ReplogNodeWarning
+        exp_alerts:
+          - exp_labels: {job: replog, instance: n1, kind: config_reload_failed, severity: warning}
+            exp_annotations:
+              summary: "n1 reports config_reload_failed."
+              runbook: docs/monitoring.md#replognodewarning
   - name: "SettingsDiffer: a rolling restart is left unfinished"
     interval: 1m
     input_series:

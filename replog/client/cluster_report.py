@@ -337,6 +337,12 @@ def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_n
         if (error := status.get("revocation_error"))
     ]
     notes += [
+        f"{node}: {text}"
+        for node, status in by_node.items()
+        for kind, text in status.get("warnings", {}).items()
+        if kind != "revocation_list_unreadable"  # earlier releases report it too, as above
+    ]
+    notes += [
         f"{node}: {_snapshot_note(each)}"
         for node, status in by_node.items()
         for each in status.get("snapshot_progress", ())

@@ -20,6 +20,7 @@ from typing import Final
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
 from replog.security import description
+from replog.security.client_expiry import ClientExpiries
 from replog.security.discovery import dir_option, renewal_advice, root_of
 from replog.security.identity import identity_in
 from replog.security.pem import fits, normalized_file, read_certificates, read_keys, read_normalized
@@ -64,7 +65,10 @@ class Certificates:
         self._shrunk: object = None
         """The file stamps at which the revocation list was first seen to have shrunk."""
         self._server, self._client, self.expiry, self.trust = self._load()
-        self._last_warning = ""
+        self.reload_error = ""
+        """Why the changed files are not in use; otherwise empty."""
+        self.clients = ClientExpiries()
+        """The certificates that clients have presented to a node."""
         self._warned_at = -math.inf
         self.revocation_error = ""
         """Why the revocation list could not be read completely; otherwise empty."""
@@ -113,21 +117,22 @@ class Certificates:
     def _read_changed(self) -> None:
         stamps = self._stamps()
         if stamps == self._seen:
+            self.reload_error = ""  # the old files are back
             return
         before = self.trust.revoked
         try:
             self._server, self._client, self.expiry, self.trust = self._load()
         except ConfigError as error:  # a rotation may be half done; the next check sees the rest
             self._read_revoked()
-            if str(error) not in (self._last_warning, self.revocation_error):
-                self._last_warning = str(error)
+            if str(error) not in (self.reload_error, self.revocation_error):
+                self.reload_error = str(error)
                 logger.warning("the changed certificate files are invalid, so the old ones stay in use: %s", error)
             return
         dropped = before - self.trust.revoked
         if dropped and stamps != self._shrunk:  # the list may be half written
             self._shrunk, self.trust = stamps, TrustStore(self.trust.authorities, self.trust.revoked | before)
             return
-        self._seen, self._last_warning, self._warned_at, self.revocation_error = stamps, "", -math.inf, ""
+        self._seen, self.reload_error, self._warned_at, self.revocation_error = stamps, "", -math.inf, ""
         logger.info("new certificates are in use: %s", self._files.certificate)
         if dropped:
             logger.warning("%s: no longer revoked: %s", self._files.revoked, " ".join(sorted(dropped)))

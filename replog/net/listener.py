@@ -243,6 +243,8 @@ class Listener:
             )
             return
         slot.credential = credential, trust
+        assert self._certificates is not None
+        self._certificates.clients.see(identity, credential, time.time())
         self._next_end = min(self._next_end, trust.ends(credential))
         self._audit.session(slot.peer, slot.caller)
 

@@ -317,6 +317,7 @@ class Endpoints:
                 removed = self._roles.removed()
                 for listener in self._host.listeners:
                     listener.poll(removed)
+            self._host.troubles.poll(self._host.listeners)
             self._update_health()
             self._log_alarms()
             self._events.follow(self._conditions())

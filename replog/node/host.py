@@ -22,6 +22,7 @@ from replog.node.driver.persist_thread import OneThread
 from replog.node.driver.pulses import Pulses
 from replog.node.driver.ticker import Ticker
 from replog.node.driver.watchdog import Watchdog
+from replog.node.troubles import Troubles
 from replog.security.audit import AuditLog
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.transport import PeerTransport, WireLimits
@@ -47,6 +48,7 @@ class Host:
         files = config.certificate_files
         self.certificates = Certificates(files, node=config.node_id) if files is not None else None
         self.audit = AuditLog(config.node_id, clock)
+        self.troubles = Troubles(config.node_id, self.certificates, clock)
         self.workers = ThreadPoolExecutor(max_workers=3, thread_name_prefix=f"replog-{config.node_id}")
         """For slow disk work. The default executor's threads may all be waiting for this node."""
         self.writer = OneThread("replog-persist", asyncio.get_running_loop())

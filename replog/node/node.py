@@ -632,6 +632,8 @@ class Node(ObjectAccess):
         owner, endpoints = self._group.started(), self._endpoints
         assert endpoints is not None  # they are created before the owner
         status = describe(owner, endpoints.transport, endpoints.certificates)
+        if self._host is not None and (warnings := self._host.troubles.current()):
+            status = replace(status, warnings=warnings)
         if self._joiner.waiting_for:
             status = replace(status, bootstrap_pending=self._joiner.waiting_for)
         if self._host is not None and (slow_call := self._host.slow_call):

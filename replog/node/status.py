@@ -184,6 +184,8 @@ class NodeStatus:
     """``certificate`` or ``CA`` while the node warns of that expiry; otherwise empty."""
     revocation_error: str = ""
     """Why the revocation list could not be read completely; otherwise empty."""
+    warnings: Mapping[str, str] = field(default_factory=dict)
+    """Trouble that needs an operator although the node serves, such as a failed reload, by kind."""
     backup: BackupStatus | None = None
     """The state of continuous backup; None if `backup_to` is not set."""
     failure: str | None = None

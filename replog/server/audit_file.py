@@ -15,7 +15,7 @@ from queue import SimpleQueue
 from typing import Any, Final
 
 from replog.filesystem import private
-from replog.security.audit import LOGGER_NAME
+from replog.security.audit import LOGGER_NAME, delivery
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog.server")
@@ -46,6 +46,7 @@ def audit_to(path: str) -> Iterator[None]:
         audit.propagate = True
         writer.stop()
         target.close()
+        delivery.failure = ""
 
 
 class _Waiting(QueueHandler):
@@ -59,6 +60,7 @@ class _Waiting(QueueHandler):
         if self._lines.qsize() < LINES_WAITING_MAX:
             self._lines.put(record)
         else:
+            delivery.failure = "audit records are dropped, because the disk cannot keep up"
             logger.warning("audit log record dropped: the disk cannot keep up")
 
 
@@ -71,5 +73,11 @@ class _File(RotatingFileHandler):
     def _open(self) -> Any:
         return open(self.baseFilename, self.mode, encoding=self.encoding, opener=private)
 
+    def emit(self, record: logging.LogRecord) -> None:
+        self._failure = ""
+        super().emit(record)
+        delivery.failure = self._failure
+
     def handleError(self, record: logging.LogRecord) -> None:  # noqa: ARG002, N802 - logging's interface
+        self._failure = f"the audit log cannot be written: {sys.exc_info()[1]}"
         logger.warning("failed to write an audit log record: %s", sys.exc_info()[1])

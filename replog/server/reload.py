@@ -10,6 +10,7 @@ from typing import Any, Final
 from replog.errors import ConfigError
 from replog.kv.etcd.api import EtcdApi
 from replog.node.node import Node
+from replog.node.troubles import Kind
 from replog.server.config_file import Configuration, effective_values
 from replog.server.logs import configure_log
 from replog.text.loggers import named_logger
@@ -42,8 +43,16 @@ class Reloader:
                 self._apply(await asyncio.to_thread(self._load))
             except ConfigError as error:
                 logger.error("%s: reload failed, nothing was changed: %s", self._running.node.node_id, error)  # noqa: TRY400
-            except Exception:
+                self._report("config_reload_failed", f"reload failed, so the old configuration stays in use: {error}")
+            except Exception as error:
                 logger.exception("%s: reload failed", self._running.node.node_id)
+                self._report("config_reload_failed", f"reload failed with {type(error).__name__}; see the node's log")
+            else:
+                self._report("config_reload_failed", "")
+
+    def _report(self, kind: Kind, text: str) -> None:
+        assert self._node._host is not None, "the node has started"
+        self._node._host.troubles.reported[kind] = text
 
     def _apply(self, loaded: Configuration) -> None:
         running, before = self._running, effective_values(self._running)
@@ -70,5 +79,6 @@ class Reloader:
             api.options = running.etcd
         node_id = running.node.node_id
         logger.info("%s: reloaded the configuration: %s", node_id, ", ".join(applied) or "nothing to apply")
+        self._report("restart_needed", f"these changes need a restart: {', '.join(deferred)}" if deferred else "")
         if deferred:
             logger.warning("%s: these changes need a restart: %s", node_id, ", ".join(deferred))

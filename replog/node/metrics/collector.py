@@ -11,6 +11,7 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector, CollectorRegistry
 
 from replog.backup.status import BackupStatus
+from replog.node import troubles
 from replog.node.metrics.definitions import METRICS, Counts
 from replog.node.status import NodeStatus
 from replog.replica.admission.table import OF_COPY, OF_HISTORY
@@ -95,6 +96,14 @@ class NodeCollector(Collector):
                 "Seconds until this node's certificate or its CA expires",
                 value=float(status.certificate_seconds_left),
             )
+        warnings = GaugeMetricFamily(
+            "replog_warnings",
+            "1 while the node has this kind of trouble, such as a failed reload; `replog status` describes it",
+            labels=["kind"],
+        )
+        for trouble in troubles.KINDS:
+            warnings.add_metric([trouble], float(trouble in status.warnings))
+        yield warnings
         repairs = CounterMetricFamily(
             "replog_repairs",
             "Corruption found and automatic repairs, by kind; see the log",
