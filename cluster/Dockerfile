@@ -26,7 +26,7 @@ RUN export PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1 \
  && $pip $builder wheel --no-index --no-deps --no-build-isolation --wheel-dir /build/own /build \
  && $pip install --no-index --no-deps /build/own/*.whl \
  && rm -r /opt/builder \
- && cp page_proxy.py /opt/replog/ \
+ && cp /build/replog/deploy/page_proxy.py /opt/replog/ \
  && cp /build/replog/server/healthcheck.py /opt/replog/ # run as a file, it does not import all of replog every few seconds
 COPY --from=sources /requirements /app
 RUN [ -e /app/requirements.txt ] || exit 0; export PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1 \

@@ -62,6 +62,7 @@ def copy_this_release(project):
     (project.directory / "cluster").mkdir()
     for path in (ROOT / FILE, *ROOT.glob("cluster/compose*")):
         shutil.copy(path, project.directory / path.relative_to(ROOT))
+    (project.directory / "replog").symlink_to(ROOT / "replog")
     project.override(FIVE)
 
 
@@ -180,15 +181,18 @@ def test_the_data_of_all_nodes_is_deleted_with_their_ca(new_project, before):
     assert volumes() == []
 
 
-def test_no_node_starts_halfway_through_a_restore(new_project):
+def test_no_node_starts_halfway_through_a_restore(new_project, tmp_path):
     start(project := new_project)
     project.replog("node1", "kv", "put", "kept", "yes")
     project.replog("node1", "backup", "create", "/backups/one.rbk")
     restore = "cluster/compose.sh restore /backups/one.rbk"
     # Ends the script when all nodes are empty.
-    interrupted = "sed '/--initial-members node1/s/.*/exit 1/' cluster/compose.sh | sh -s restore /backups/one.rbk"
+    for name in filter(shutil.which, ("docker", "docker-compose")):
+        failing = f'case "$*" in *--initial-members*) exit 1 ;; esac; exec {shutil.which(name)} "$@"'
+        (tmp_path / name).write_text(f"#!/bin/sh\n{failing}\n")
+        (tmp_path / name).chmod(0o700)
     with pytest.raises(AssertionError, match="unfinished"):
-        project.shell(interrupted)
+        project.shell(f"PATH={tmp_path}:$PATH {restore}")
 
     with pytest.raises(AssertionError, match=r"exit code 1"):
         project("up", "--detach", "--no-build")

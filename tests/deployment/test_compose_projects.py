@@ -29,6 +29,7 @@ def checkouts(tmp_path):
         (path / "cluster").mkdir(parents=True)
         for file in (ROOT / "docker-compose.yml", *ROOT.glob("cluster/compose*")):
             shutil.copy(file, path / file.relative_to(ROOT))
+        (path / "replog").symlink_to(ROOT / "replog")
     return paths
 
 

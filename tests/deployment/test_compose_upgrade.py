@@ -33,13 +33,15 @@ esac
 @pytest.fixture
 def upgrade(tmp_path):
     """Returns the finished process, and the nodes of each `up`."""
-    for name, text in (("docker", FAKE_DOCKER), ("sleep", "#!/bin/sh\n")):
+    no_waiting = "import time\ntime.sleep = lambda seconds: None\n"
+    for name, text in (("docker", FAKE_DOCKER), ("sitecustomize.py", no_waiting)):
         (tmp_path / name).write_text(text)
         (tmp_path / name).chmod(0o700)
 
     def run(*options, **variables):
         (tmp_path / "replaced").write_text("")
         environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "FAILING": "nothing", "SIZE": "3", **variables}
+        environment["PYTHONPATH"] = str(tmp_path)
         command = [ROOT / "cluster/compose.sh", "upgrade", *options]
         done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=60)
         return done, (tmp_path / "replaced").read_text().splitlines()

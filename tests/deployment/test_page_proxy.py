@@ -7,8 +7,8 @@ from contextlib import closing
 
 import pytest
 
-from cluster.page_proxy import PageProxy
 from replog import ClusterConfig, Node, NodeConfig
+from replog.deploy.page_proxy import PageProxy
 from replog.objects import Counter
 from replog.security.authority import Authority
 from replog.security.identity import ClientRole

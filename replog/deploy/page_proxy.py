@@ -49,7 +49,7 @@ class _Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         token, slash, page = self.path.partition("?")[0][1:].partition("/")
         if not (secrets.compare_digest(token.encode(), self.server.token.encode()) and slash):
-            self.send_error(HTTPStatus.FORBIDDEN, explain="Open the URL that `cluster/compose.sh page` has printed")
+            self.send_error(HTTPStatus.FORBIDDEN, explain="Open the URL that the command `page` has printed")
         elif page not in PAGES:
             self.send_error(HTTPStatus.NOT_FOUND)
         else:

@@ -1,0 +1,105 @@
+"""Runs `replog backup` in a node's container, with private keys that stay on the host."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from replog.deploy.cluster import Cluster
+from replog.deploy.host import Failure, Host, Result, Streams
+from replog.deploy.layout import SUBDIRECTORY
+
+_OTHER_TARGETS: Final = ("--data-dir", "--node-id", "--cluster-id", "--initial-members")
+_GENERATE: Final = (
+    "from pyrage import x25519; key = x25519.Identity.generate(); print(f'# public key: {key.to_public()}\\n{key}')"
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupOptions:
+    arguments: tuple[str, ...]
+    """What `replog backup` gets in the container."""
+    identities: str
+    """The private keys from the `--identity` files that are on the host."""
+    checks: bool
+
+    def run(self, cluster: Cluster, command: str, *more: str, streams: Streams = Streams.SHOWN) -> Result:
+        """The keys go through a pipe, so the container's user needs no access to their files."""
+        keys = ("--identity", "/dev/stdin") if self.identities else ()
+        words = ("node1", "backup", command, *self.arguments, *more, *keys)
+        return cluster.offline_with_input(*words, piped=self.identities, streams=streams)
+
+
+def parse_options(host: Host, given: Sequence[str]) -> BackupOptions:
+    arguments, identities, words = [], "", iter(given)
+    for word in words:
+        if word.startswith(_OTHER_TARGETS):
+            option = word.partition("=")[0]
+            raise Failure(f"{option} is not allowed: the target is always this cluster; nothing was changed")
+        if word == "--identity" or word.startswith("--identity="):
+            if not (path := word.partition("=")[2] if "=" in word else next(words, "")):
+                raise Failure("--identity needs a file; nothing was changed")
+            if (key := host.read(path)) is None:
+                arguments.append(f"--identity={path}")  # a path in the container
+            else:
+                identities += f"{key}\n"
+        elif word != "--no-check":
+            arguments.append(word)
+    return BackupOptions(arguments=tuple(arguments), identities=identities, checks="--no-check" not in given)
+
+
+def backup(cluster: Cluster, command: str, arguments: Sequence[str]) -> None:
+    """Only `create` needs a running node."""
+    if command != "create":
+        parse_options(cluster.host, arguments).run(cluster, command).checked()
+    elif (contact := cluster.find_contact()) is None:
+        raise Failure("no running node knows a leader")
+    else:
+        cluster.compose("exec", "-T", contact, "replog", "backup", "create", *arguments)
+
+
+def keygen(cluster: Cluster, path: str) -> None:
+    """Write a private key in the format of age-keygen, and print its public key."""
+    host = cluster.host
+    if host.real_path(path) is not None:
+        raise Failure(f"{path} exists, and backups may need the key in it; nothing was changed")
+    parent, name = posixpath.split(path)
+    if (directory := host.real_path(parent or ".")) is None:
+        raise Failure(f"the directory {parent} does not exist")
+    command = ("--entrypoint", "python3", "certificates", "-c", _GENERATE)
+    key = cluster.offline(*command, streams=Streams.CAPTURED).checked()
+    _keep_out_of_git(host, directory, name)
+    _keep_out_of_the_image(cluster, f"{directory}/{name}")
+    host.create_private(path, key)
+    host.say(key.partition("# public key: ")[2].partition("\n")[0])
+
+
+def _as_pattern(path: str) -> str:
+    return re.sub(r"([\\*?\[\]!#])", r"\\\1", path)
+
+
+def _keep_out_of_git(host: Host, directory: str, name: str) -> None:
+    def git(*arguments: str) -> Result:
+        return host.run("git", "-C", directory, *arguments, streams=Streams.SILENT)
+
+    if git("check-ignore", "--quiet", "--", name).has_succeeded:
+        return
+    if (found := git("rev-parse", "--git-path", "info/exclude", "--show-prefix")).has_succeeded:
+        rules, prefix, *_ = found.output.split("\n")
+        host.append(posixpath.join(directory, rules), f"\n/{_as_pattern(prefix + name)}\n")
+
+
+def _keep_out_of_the_image(cluster: Cluster, path: str) -> None:
+    context = cluster.host.real_path(".") or ""
+    if cluster.is_generated and posixpath.basename(context) == SUBDIRECTORY:
+        context = posixpath.dirname(context)
+    relative = path.removeprefix(f"{context}/")
+    if cluster.is_generated:
+        is_sent = relative != path and not path.endswith("/backup.key")
+    else:
+        is_sent = relative.startswith(("app/", "cluster/", "replog/"))
+    if is_sent:
+        cluster.host.append(f"{context}/.dockerignore", f"\n{_as_pattern(relative)}\n")

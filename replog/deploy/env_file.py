@@ -1,0 +1,34 @@
+"""The variables in `.env`, which Compose reads too.
+
+The last line for a name wins, so a change is appended and the user's own lines are never rewritten.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from replog.deploy.host import Host
+
+FILE: Final = ".env"
+_ASSIGNMENT: Final = re.compile(r"""(?m)^[ \t]*(?:export +)?(\w+)[ \t]*=[ \t]*(?:"(.*?)"|'(.*?)'|(.*?)(?:\s+#.*)?$)""")
+
+
+def parse(text: str) -> dict[str, str]:
+    return {name: "".join(forms).strip() for name, *forms in _ASSIGNMENT.findall(text)}
+
+
+def recorded(host: Host, path: str = FILE) -> dict[str, str]:
+    return parse(host.read(path) or "")
+
+
+def setting(host: Host, name: str) -> str:
+    """Return the value that Compose uses: that of the shell, or else that of the file."""
+    value = host.variable(name)
+    return recorded(host).get(name, "") if value is None else value
+
+
+def record(host: Host, values: dict[str, str], *, comment: str = "", path: str = FILE) -> None:
+    lines = [comment] if comment else []
+    lines += [f"{name}={value}" for name, value in values.items()]
+    host.append(path, "\n" + "\n".join(lines) + "\n")

@@ -1,0 +1,148 @@
+"""Keeps the clusters on one host apart, by giving each directory a Compose project of its own.
+
+Compose names a project after its directory, so two clones of one repository would share their
+containers and volumes. `.env` therefore records a name, and the directory for which it was chosen.
+"""
+
+from __future__ import annotations
+
+import re
+import secrets
+from pathlib import PurePosixPath
+from typing import Final
+
+from replog.deploy import env_file
+from replog.deploy.cluster import THREE, Cluster
+from replog.deploy.host import Failure, Host, Streams
+
+VARIABLE: Final = "COMPOSE_PROJECT_NAME"
+_MARKER: Final = "# The project of the checkout "
+
+
+def _marked_directory(host: Host, path: str = env_file.FILE) -> str:
+    lines = (host.read(path) or "").splitlines()
+    return next((line.removeprefix(_MARKER) for line in reversed(lines) if line.startswith(_MARKER)), "")
+
+
+def _record(host: Host, values: dict[str, str], directory: str = ".") -> None:
+    comment = f"{_MARKER}{host.real_path(directory)}".replace("\n", " ")
+    env_file.record(host, values, comment=comment, path=f"{directory}/{env_file.FILE}")
+
+
+def _new_name(base: str) -> str:
+    return f"{'-'.join(re.findall('[a-z0-9]+', base.lower()[:40])) or 'replog'}-{secrets.token_hex(4)}"
+
+
+def name_generated_project(host: Host, directory: str) -> str:
+    """Record a project and an image for `replog init`, unless `directory` has its own.
+
+    Returns the project's name. A directory that was moved keeps its name, and a copy gets another.
+    """
+    path = f"{directory}/{env_file.FILE}"
+    values, marked = env_file.recorded(host, path), _marked_directory(host, path)
+    is_marked_here = host.real_path(marked) == host.real_path(directory)
+    is_copy = bool(marked) and not is_marked_here and host.real_path(f"{marked}/{env_file.FILE}") is not None
+    name, image = ("", "") if is_copy else (values.get(VARIABLE, ""), values.get("REPLOG_IMAGE", ""))
+    if not (name and image and is_marked_here):
+        name = name or _new_name(PurePosixPath(host.real_path(".") or "").name)
+        _record(host, {VARIABLE: name, "REPLOG_IMAGE": image or f"{name}-node"}, directory)
+    return name
+
+
+def _is_here(cluster: Cluster, directory: str) -> bool:
+    found = cluster.host.real_path(directory)
+    return found is not None and found in map(cluster.host.real_path, (".", cluster.checkout))
+
+
+def _is_named_here(cluster: Cluster) -> bool:
+    """A name in a `.env` that was copied from another directory does not count."""
+    host = cluster.host
+    if host.variable(VARIABLE):
+        return True
+    return bool(env_file.setting(host, VARIABLE)) and _is_here(cluster, _marked_directory(host) or ".")
+
+
+def _owner(cluster: Cluster) -> str:
+    """Return the directory from which the project's containers were created, if it still exists."""
+    if not (containers := cluster.containers(*THREE)):
+        return ""
+    label = '{{index .Config.Labels "com.docker.compose.project.working_dir"}}'
+    directory = cluster.docker("inspect", "--format", label, containers[0])
+    return directory if cluster.host.real_path(directory) else ""
+
+
+def check_owner(cluster: Cluster) -> None:
+    """Raise `Failure` if the project's containers were created from another directory."""
+    if not _is_named_here(cluster) and not _is_here(cluster, (owner := _owner(cluster)) or "."):
+        raise Failure(
+            f"this project belongs to the checkout {owner}; nothing was changed.\nFor a separate cluster, run"
+            f" `{cluster.program} setup`. To operate that one from here, pass its project's name to that command."
+        )
+
+
+def _current_name(cluster: Cluster) -> str:
+    if name := env_file.setting(cluster.host, VARIABLE):
+        return name
+    if found := re.search(r'(?m)^name: "?([^"\n]+)', cluster.compose("config", streams=Streams.CAPTURED)):
+        return found[1]
+    directory = PurePosixPath(cluster.host.real_path(".") or "").name  # Compose 1 prints no name
+    return re.sub(r"[^a-z0-9_-]", "", directory.lower())
+
+
+def _check_name(host: Host, name: str, current: str) -> None:
+    if name != current and not re.fullmatch(r"[a-z0-9]+([_-][a-z0-9]+)*", name):
+        raise Failure(f"invalid project name {name}: use lowercase letters and digits, joined by - or _")
+    if (host.variable(VARIABLE) or name) != name:
+        raise Failure(f"{VARIABLE} in the shell overrides {name}; unset it")
+
+
+def setup(cluster: Cluster, name: str) -> None:
+    """Record the project `name`. Without one, keep this directory's cluster or name a new one."""
+    host = cluster.host
+    if not cluster.is_generated:
+        name = _set_up_checkout(cluster, name)
+    elif name:
+        _check_name(host, name, env_file.setting(host, VARIABLE))
+        _record(host, {VARIABLE: name, "REPLOG_IMAGE": f"{name}-node"})
+    else:
+        name = name_generated_project(host, ".")
+    host.say(f"This checkout's project is {name}. Keep .env, which records that.")
+    if not cluster.is_generated and not env_file.setting(host, "REPLOG_BACKUP_VOLUME"):
+        cluster.warn(
+            "warning: `down --volumes` deletes this cluster's /backups; docs/deployment.md shows how to move them"
+        )
+
+
+def _set_up_checkout(cluster: Cluster, name: str) -> str:
+    """A checkout of replog may have started a cluster under Compose's default name."""
+    host = cluster.host
+    if host.real_path("docker-compose.yml") is None:
+        raise Failure("run this in the directory of docker-compose.yml")
+    volumes = set(cluster.docker("volume", "ls", "--quiet").split())
+
+    def has_volumes(project: str) -> bool:
+        return any(re.fullmatch(rf"{re.escape(project)}_(authority|backups|node[1-5])", each) for each in volumes)
+
+    current, owner = _current_name(cluster), _owner(cluster)
+    if name:
+        _check_name(host, name, current)
+    elif _is_named_here(cluster) or _is_here(cluster, owner):
+        name = current
+    elif not owner and has_volumes(current):
+        raise Failure(
+            f"the project {current} has volumes, and nothing shows whose they are; nothing was changed.\nIf they are"
+            f" this checkout's, run `{cluster.program} setup {current}`. For a separate cluster, pass another name."
+        )
+    else:
+        name = _new_name("replog")
+    if name != current or not _is_here(cluster, _marked_directory(host)):
+        values = {VARIABLE: name}
+        if not has_volumes(name):  # an existing cluster keeps its images and its backups
+            defaults = (
+                ("REPLOG_IMAGE", f"{name}-node", f"{current}-node"),
+                ("REPLOG_PATRONI_IMAGE", f"{name}-patroni", f"{current}-patroni"),
+                ("REPLOG_BACKUP_VOLUME", "./backups", ""),
+            )
+            values |= {key: new for key, new, former in defaults if env_file.setting(host, key) in ("", former)}
+        _record(host, values)
+    return name

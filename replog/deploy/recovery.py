@@ -1,0 +1,82 @@
+"""Starts a new history of a Compose cluster, from a backup or from one surviving node."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from replog.deploy.backups import BackupOptions, parse_options
+from replog.deploy.cluster import DATA, FIVE, THREE, Cluster
+from replog.deploy.host import Failure, Streams
+from replog.deploy.project_name import check_owner
+from replog.deploy.scaling import record_size, reset, set_members, start_voter
+from replog.deploy.start_lock import lock
+
+
+def restore(cluster: Cluster, arguments: Sequence[str]) -> None:
+    options = parse_options(cluster.host, arguments)
+    check_owner(cluster)
+    if {"--dry-run", "--help", "-h"} & set(options.arguments):
+        options.run(cluster, "restore").checked()
+        return
+    # The old data is set aside, so a trial that cannot finish must not refuse the restore.
+    options = replace(options, arguments=tuple(word for word in options.arguments if word != "--force"))
+    _rehearse(cluster, options)
+    lock(cluster)
+    reset(cluster, FIVE)
+    restored = options.run(cluster, "restore", "--initial-members", "node1=node1:7000", streams=Streams.CAPTURED)
+    cluster.show_without_advice(restored)
+    _continue_from(cluster, "node1")
+
+
+def _rehearse(cluster: Cluster, options: BackupOptions) -> None:
+    check = ["--check"] if options.checks else []
+    # The image may be that of a release without --check, as when an upgrade is undone.
+    usage = ("node1", "backup", "restore", "--help")
+    if check and "--check" not in cluster.offline(*usage, streams=Streams.CAPTURED).output:
+        cluster.warn("the replay is not checked, because the image's release of replog cannot do that")
+        check = []
+    try:
+        cluster.show_without_advice(options.run(cluster, "restore", "--dry-run", *check, streams=Streams.CAPTURED))
+    except Failure:
+        place = "your project" if cluster.is_generated else "`app`"
+        raise Failure(
+            f"no node was stopped. If the backup needs other code, put that into {place}, and run\n"
+            f"`{cluster.compose_name} build certificates` before you restore."
+        ) from None
+
+
+def show_logs(cluster: Cluster) -> None:
+    """Stop all nodes, and describe each one's log, so that the user can choose the survivor."""
+    _stop(cluster)
+    for node in FIVE:
+        cluster.host.say(f"== {node}")
+        cluster.offline(node, "recover", DATA)  # fails for an empty node
+
+
+def recover(cluster: Cluster, survivor: str) -> None:
+    _stop(cluster)
+    cluster.offline(survivor, "recover", DATA, streams=Streams.CAPTURED).checked()  # an empty node locks nothing
+    lock(cluster)
+    cluster.show_without_advice(cluster.offline(survivor, "recover", DATA, "--yes", streams=Streams.CAPTURED))
+    reset(cluster, [node for node in FIVE if node != survivor])
+    _continue_from(cluster, survivor)
+
+
+def _stop(cluster: Cluster) -> None:
+    check_owner(cluster)
+    if cluster.find_contact() is not None:
+        raise Failure("the cluster has a leader; to recover it anyway, stop all nodes first")
+    cluster.compose("stop", *FIVE)
+
+
+def _continue_from(cluster: Cluster, node: str) -> None:
+    """Start `node`, which is the only one with data, and add the others."""
+    if node not in THREE:
+        record_size(cluster, len(FIVE))  # or Compose may refuse to start it
+    start_voter(cluster, node, locked=True)
+    nodes = cluster.current_nodes()
+    cluster.remedy = f"{node} has the data; add the others with: {cluster.program} scale {len(nodes)}"
+    set_members(cluster, node, nodes, locked=True)
+    cluster.remedy = ""
+    cluster.show_status()

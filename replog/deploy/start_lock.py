@@ -1,0 +1,31 @@
+"""Keeps the nodes from starting halfway through a restore or a recovery.
+
+Empty nodes would found a new cluster, and old ones would continue the former one. Without its key a
+node cannot start, whichever command starts its container, so the lock renames the keys.
+"""
+
+from __future__ import annotations
+
+from replog.deploy.cluster import FIVE, Cluster
+from replog.deploy.project_name import check_owner
+
+
+def lock(cluster: Cluster) -> None:
+    """Lock and stop all nodes."""
+    cluster.remedy = "correct the cause and repeat the command; until then, the nodes cannot start"
+    cluster.with_keys("for key in node*/tls.key; do [ ! -e $key ] || mv $key $key.locked; done")
+    cluster.compose("stop", *FIVE)
+
+
+def is_locked(cluster: Cluster) -> bool:
+    return bool(cluster.with_keys("find . -name tls.key.locked").strip())
+
+
+def unlock(cluster: Cluster, nodes: str = "node*") -> None:
+    cluster.with_keys(f"for key in {nodes}/tls.key.locked; do [ ! -e $key ] || mv $key ${{key%.locked}}; done")
+
+
+def abandon(cluster: Cluster) -> None:
+    """Unlock all nodes, although the procedure is unfinished."""
+    check_owner(cluster)
+    unlock(cluster)

@@ -1,0 +1,86 @@
+"""Deploys new code and settings to a Compose cluster, one node at a time."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from typing import Final
+
+from replog.deploy import env_file
+from replog.deploy.cluster import FIVE, Cluster
+from replog.deploy.host import Failure, Streams
+from replog.deploy.layout import SETTINGS
+from replog.deploy.project_name import check_owner
+
+_CHECK: Final = r"""
+    settings=$(exec replog config check --json)
+    app=$(printf %s "$settings" | python3 -c "import json, sys; print(json.load(sys.stdin)[\"process\"][\"app\"])")
+    [ -z "$1" ] || [ "$app" = kv ] || [ ! -e $REPLOG_DATA_DIR/hard_state ] ||
+        replog check "$app" --data-dir $REPLOG_DATA_DIR"""
+"""Runs in the new image, beside the running node. The key-value store has no user code to check."""
+_OF_CLIENTS: Final = ("REPLOG_ENDPOINTS", "REPLOG_USER", "REPLOG_ETCD_USER")
+
+
+def upgrade(cluster: Cluster, *, builds: bool, checks: bool) -> None:
+    check_owner(cluster)
+    cluster.remedy = "no node was changed"
+    if not (containers := cluster.containers(*FIVE)):
+        raise Failure(f"the cluster has no containers; start it with: {cluster.compose_name} up --build --detach")
+    with _keeping_image_on_failure(cluster, containers[0]) if builds else nullcontext():
+        if builds:
+            cluster.compose("build", "certificates")
+        cluster.compose("run", "--rm", "-T", "certificates", streams=Streams.CAPTURED)
+        cluster.offline("--entrypoint", "sh", "node1", "-euc", _CHECK, "check", "yes" if checks else "").checked()
+    _warn_of_unknown_settings(cluster)  # after the long output of the build
+    _replace_nodes(cluster)
+    cluster.show_status()
+
+
+@contextmanager
+def _keeping_image_on_failure(cluster: Cluster, container: str) -> Iterator[None]:
+    """Otherwise the next `up` would deploy the rejected image to all nodes at once."""
+    name = cluster.docker("inspect", "--format", "{{.Config.Image}}", container)
+    former = cluster.host.run("docker", "image", "inspect", "--format", "{{.Id}}", name, streams=Streams.SILENT)
+    try:
+        yield
+    except BaseException:
+        if former.has_succeeded:
+            cluster.host.run("docker", "tag", former.output.strip(), name)
+        raise
+
+
+def _warn_of_unknown_settings(cluster: Cluster) -> None:
+    """Compose drops the variables that no file names, so a misspelled one would go unnoticed."""
+    host = cluster.host
+    passed = host.read(f"{cluster.checkout}/cluster/compose-settings.env") or ""
+    used = re.findall(r"\w+", "\n".join((passed, host.read_all("*.y*ml"), host.read_all("app/*.y*ml"))))
+    cause = f"has no effect; settings belong in {SETTINGS}"
+    for name in env_file.recorded(host):
+        if name.startswith("REPLOG_") and name not in (*used, *_OF_CLIENTS):
+            cluster.warn(
+                f"warning: {name} in .env {cause if cluster.is_generated else 'is not a setting, and has no effect'}"
+            )
+
+
+def _replace_nodes(cluster: Cluster) -> None:
+    def replace(*nodes: str) -> None:
+        cluster.compose("up", "--detach", "--no-deps", "--no-build", *nodes)  # keeps those that are up to date
+        for node in nodes:
+            cluster.wait_until_ready(node)
+
+    nodes = cluster.current_nodes()
+    cluster.host.say("Checking which nodes are ready.")
+    down = [node for node in nodes if cluster.is_down(node)]
+    cluster.remedy = "correct or revert the change, and repeat the command"
+    # Nodes that are down come first and together: replacing them costs nothing, and a majority may
+    # need all of them.
+    if down:
+        replace(*down)
+    for node in nodes:
+        for other in nodes:
+            if other != node and cluster.is_down(other):
+                cluster.remedy = f"repeat the command, which begins with {other}"
+                raise Failure(f"{other} is not ready, so {node} keeps running")
+        replace(node)
+    cluster.remedy = ""
