@@ -31,6 +31,8 @@ from replog.version import __version__
 MODULES: Final = (
     "replog.cli.serve",
     "replog.cli.up",
+    "replog.cli.init",
+    "replog.cli.compose",
     "replog.cli.check",
     "replog.cli.accept",
     "replog.cli.config",

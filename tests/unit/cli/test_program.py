@@ -44,7 +44,8 @@ def options(command: object, name: str = "") -> Iterator[tuple[str, set[str]]]:
 def test_every_command_that_ends_by_itself_has_json_for_programs() -> None:
     without = {name for name, has in options(typer.main.get_command(make_app())) if "--json" not in has}
 
-    assert without == {"serve", "up", "kv lock"}
+    # The output of `replog compose` is that of Compose and of the commands in its containers.
+    assert {name for name in without if not name.startswith("compose ")} == {"serve", "up", "kv lock"}
 
 
 def test_no_list_of_commands_cuts_a_summary_short() -> None:

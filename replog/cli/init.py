@@ -1,0 +1,105 @@
+"""`replog init`: write a deployment into the current directory."""
+
+from __future__ import annotations
+
+import sys
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from replog.cli import values
+from replog.cli.exit_codes import EXIT_USAGE
+from replog.cli.groups import Commands
+from replog.cli.output import JSON_OPTION, print_result, print_warning, say
+from replog.deploy import env_file, layout
+from replog.deploy.cluster import FIVE
+from replog.deploy.host import Failure, Host
+from replog.deploy.project_name import name_generated_project
+from replog.deploy.scaffold import SAMPLE, Choices, find_home, write_project
+from replog.errors import ConfigError
+from replog.server.local_files import taken_port
+from replog.server.state_machine import KEY_VALUE, MACHINE_HELP, check_machine, module_names
+
+_FIRST_PORT: Final = 7001
+
+app = Commands()
+
+
+@app.command(short_help="Write a Docker Compose deployment into the current directory.")
+def init(
+    machine: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[MACHINE]...", parser=values.word, help=f"{MACHINE_HELP} Default: kv, the key-value store."
+        ),
+    ] = None,
+    sample: Annotated[
+        bool, typer.Option("--sample", help="Also write a sample class with a test, and host it.")
+    ] = False,
+    systemd: Annotated[bool, typer.Option("--systemd", help="Also write the systemd unit.")] = False,
+    monitoring: Annotated[
+        bool, typer.Option("--monitoring", help="Also write the Prometheus alerts and the Grafana dashboard.")
+    ] = False,
+    helm: Annotated[bool, typer.Option("--helm", help="Also write the Helm chart.")] = False,
+    as_json: bool = JSON_OPTION,
+) -> None:
+    """Write a Docker Compose deployment of the project in the current directory.
+
+    Commit the files, and run this command again in each clone, which gives that clone its own
+    cluster. Existing files are kept. If the directory already uses Docker, the deployment goes
+    into the subdirectory replog-cluster.
+    """
+    chosen = ",".join(machine) if machine else SAMPLE if sample else None
+    if chosen is not None:
+        check_machine("MACHINE", chosen)
+        if not chosen.isprintable() or {"$", "#"} & set(chosen):
+            raise ConfigError("MACHINE", chosen, "one line without $ or #, which Compose would interpret")
+    host = Host()
+    home = find_home(host)
+    try:
+        hosted, files = write_project(
+            host, home, Choices(app=chosen, sample=sample, systemd=systemd, monitoring=monitoring, helm=helm)
+        )
+    except Failure as failure:
+        say(f"replog: {failure}", stderr=True)
+        raise typer.Exit(EXIT_USAGE) from None
+    local = str(home / env_file.FILE)
+    former = env_file.recorded(host, local).get("COMPOSE_PROJECT_NAME")
+    name = name_generated_project(host, str(home))
+    if name != former:
+        _avoid_taken_ports(host, local)
+    for module in module_names(hosted):
+        if not _exists(module.partition(".")[0]):
+            print_warning(f"the module {module} is not in this directory, in src, or installed")
+
+    endpoint = f"127.0.0.1:{env_file.recorded(host, local).get('REPLOG_PORT_1', _FIRST_PORT)}"
+    certificates = str(home / layout.CLIENT)
+    hint = "To host your own class instead, run `replog init MODULE:CLASS` before the first start."
+    print_result(
+        as_json,
+        {"project": name, "app": hosted, "files": files, "endpoint": endpoint, "certificates": certificates},
+        *(f"{outcome:<9}{path}" for path, outcome in files.items()),
+        f"The project {name} hosts {'the key-value store' if hosted == KEY_VALUE else hosted}.",
+        *([hint] if chosen is None and hosted == KEY_VALUE else []),
+        f"Start it with: {'' if home == Path() else f'cd {home} && '}docker compose up --detach",
+        f"Its first node will be at {endpoint}, and your client certificate in {certificates}.",
+    )
+
+
+def _exists(package: str) -> bool:
+    """Nothing is imported, because the project's dependencies may exist only in the image."""
+    places = (Path(parent, package + suffix) for parent in (".", "src") for suffix in ("", ".py"))
+    return any(map(Path.exists, places)) or package in sys.modules or find_spec(package) is not None
+
+
+def _avoid_taken_ports(host: Host, path: str) -> None:
+    """Record other ports if another cluster is listening on this one's."""
+    present = env_file.recorded(host, path).get("REPLOG_PORT_1", "")
+    wanted = int(present) if present.isdecimal() and int(present) < 60_000 else _FIRST_PORT
+    first = next((port for port in range(wanted, wanted + 1000, 10) if taken_port(port, len(FIVE)) is None), wanted)
+    if first != wanted:
+        env_file.record(
+            host, {f"REPLOG_PORT_{number + 1}": str(first + number) for number in range(len(FIVE))}, path=path
+        )

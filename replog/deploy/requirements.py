@@ -1,0 +1,75 @@
+"""Reads a project's requirements, and makes those on replog refer to the installed one."""
+
+from __future__ import annotations
+
+import codecs
+import re
+from pathlib import Path
+from typing import Final
+
+_BY_NAME: Final = re.compile(r"(?i)replog\s*(?P<extras>\[[^\]]*\])?\s*(?P<rest>$|[@;(<>=!~].*|--.*)")
+_LOCATION: Final = re.compile(r"(?P<place>[^\s#\[]+)(?P<fragment>#[^\s\[]*)?(?P<extras>\[[^\]]*\])?\S*(?P<rest>.*)")
+_OWN_PLACE: Final = re.compile(r"(?i)(?:.*/)?(?:replog(?:\.git)?/?|replog-\d[^/]*\.(?:whl|tar\.gz))")
+ITSELF: Final = re.compile(r"\./?(?:\[(?P<extras>[^\]]*)\])?")
+"""A line that requires the project itself."""
+_INCLUDE: Final = re.compile(r"(?:-[rc]|--requirement|--constraint)[\s=]*(\S.*)")
+
+
+def _by_location(requirement: str) -> re.Match[str] | None:
+    """Match a URL or a path without a name, if it leads to replog."""
+    if (found := _LOCATION.fullmatch(requirement)) is None or re.match(r"[\w.-]+@", requirement):
+        return None
+    if fragment := re.search(r"egg=([\w.-]+)|subdirectory=", found["fragment"] or ""):
+        return found if fragment[1] == "replog" else None
+    path = re.sub(r"^[\w+]+://[^/]*", "", found["place"]).partition("@")[0]  # without host and revision
+    return found if _OWN_PLACE.fullmatch(path) else None
+
+
+def without_source_of_replog(requirement: str) -> str:
+    """Drop the URL, path or hashes of a requirement on replog. Everything else stays."""
+    found = _BY_NAME.fullmatch(requirement) or _by_location(requirement)
+    if found is None:
+        return requirement
+    rest = found["rest"].strip()
+    if "--hash" in rest:
+        return ""  # such a file lists the requirements of the extras too
+    if not rest.startswith(tuple("(<>=!~;")):
+        rest = "".join(rest.partition(" ;")[1:])  # the marker after a URL
+    return f"replog{found['extras'] or ''}{rest}"
+
+
+def without_extras_of_replog(requirement: str) -> str:
+    return re.sub(r"^replog\[[^\]]*\]", "replog", requirement)
+
+
+def read_lines(path: Path) -> list[str]:
+    """Return the lines of a requirements file, without comments and continuations."""
+    data = path.read_bytes()
+    text = data.decode(
+        "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig", "replace"
+    )
+    text = re.sub(r"(?m)(^|[ \t])#.*", "", text.replace("\r\n", "\n")).replace("\\\n", " ")
+    # An editable installation would point into the directory of the build.
+    lines = (re.sub(r"^(?:-e|--editable)[\s=]*", "", line.strip()) for line in text.splitlines())
+    return [kept for line in lines if (kept := without_source_of_replog(line))]
+
+
+def rewrite(path: Path, *, including: frozenset[Path] = frozenset()) -> list[str]:
+    """Apply `read_lines` to a file and to those that it includes. Returns the lines of all.
+
+    The files also lose replog's extras, and the lines that require the project itself.
+    """
+    lines = read_lines(path)
+    path.write_text(
+        "".join(f"{without_extras_of_replog(line)}\n" for line in lines if not ITSELF.fullmatch(line)), encoding="utf-8"
+    )
+    including |= {path.resolve()}
+    for found in list(filter(None, map(_INCLUDE.fullmatch, lines))):
+        if (other := path.parent / found[1]).is_file() and other.resolve() not in including:
+            lines += rewrite(other, including=including)
+    return lines
+
+
+def needs_other_files(line: str) -> bool:
+    """Whether a line may refer to another file of the project."""
+    return bool(re.match(r"[-./]|[\w.-]+/|\S+\.(?:whl|zip|gz)\b", line)) or "file:" in line

@@ -1,0 +1,90 @@
+"""The image's installation of ordinary projects, with the real pip in a virtual environment."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from replog.deploy.repack import write_wheel
+
+pytestmark = pytest.mark.long
+
+PROJECT = '[project]\nname = "shop"\nversion = "1"\n'
+NEEDS = 'dependencies = ["python-slugify", "replog[age] @ git+file://localhost/nowhere/replog"]\n'
+HATCH = '[build-system]\nrequires = ["hatchling"]\nbuild-backend = "hatchling.build"\n'
+HATCH += "[tool.hatch.metadata]\nallow-direct-references = true\n"
+SETUPTOOLS = '[build-system]\nrequires = ["setuptools"]\n'
+EXTRAS = 'optional-dependencies = {web = ["python-slugify"], dev = ["not-available"]}\n'
+CODE = "import slugify\n"
+PROJECTS = {
+    "an application": {"pyproject.toml": PROJECT + NEEDS, "shop.py": CODE, "other.py": ""},
+    "an application in src": {"pyproject.toml": PROJECT + NEEDS, "src/shop.py": CODE},
+    "hatch": {"pyproject.toml": PROJECT + NEEDS + HATCH, "src/shop/__init__.py": CODE},
+    "requirements": {
+        "requirements.txt": "-r more/base.txt\n",
+        "more/base.txt": "python-slugify\n-e git+file://localhost/nowhere/fork#egg=replog\n",
+        "pyproject.toml": "[tool.ruff]\n",
+        "shop.py": CODE,
+    },
+    "itself as a requirement": {
+        "requirements.txt": "-e .[Web]\n",
+        "pyproject.toml": PROJECT + NEEDS.replace('"python-slugify", ', "") + EXTRAS + SETUPTOOLS,
+        "src/shop/__init__.py": CODE,
+    },
+}
+OLDEST_PIP = "pip==23.0.1"  # that of Debian 12
+STEP = "import sys, pathlib; from replog.deploy.image import main; main(sys.argv[1], *map(pathlib.Path, sys.argv[2:]))"
+
+
+@pytest.fixture(scope="module")
+def wheels(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("wheels")
+    write_wheel(directory)
+    download = [sys.executable, "-m", "pip", "download", "--quiet", "--dest", directory]
+    wanted = ("pip", "setuptools", "hatchling", "python-slugify", f"{next(directory.glob('replog-*'))}[age]")
+    subprocess.run([*download, *wanted], check=True)
+    subprocess.run([*download, OLDEST_PIP], check=True)
+    return directory
+
+
+@pytest.fixture
+def install(wheels, tmp_path, request):
+    """Runs both steps without an index. Returns the first that fails, or an import of `shop`."""
+    python, source = tmp_path / "venv/bin/python", tmp_path / "app"
+    environment = {"PATH": os.environ["PATH"], "PIP_NO_INDEX": "1", "PIP_NO_COMPILE": "0"}
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "venv"], check=True)
+    pip = [sys.executable, "-m", "pip", "--python", python, "install", "--quiet", "--find-links", wheels]
+    subprocess.run([*pip, getattr(request, "param", "pip"), next(wheels.glob("replog-*"))], check=True, env=environment)
+
+    def run(files):
+        for name, text in files.items():
+            (source / name).parent.mkdir(parents=True, exist_ok=True)
+            (source / name).write_text(text)
+        (early := tmp_path / "dependencies").mkdir()
+        for name in files.keys() & {"pyproject.toml", "requirements.txt"}:
+            (early / name).write_text(files[name])
+        for arguments in ([STEP, "dependencies", early, wheels], [STEP, "project", source, wheels], ["import shop"]):
+            done = subprocess.run(
+                [python, "-c", *arguments], cwd=source, env=environment, capture_output=True, text=True
+            )
+            if done.returncode:
+                break
+        return done
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("install", "kind"), [*(("pip", kind) for kind in PROJECTS), (OLDEST_PIP, "hatch")], indirect=["install"]
+)
+def test_a_project_can_be_imported_with_its_dependencies(install, kind):
+    done = install(PROJECTS[kind])
+
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_a_project_that_needs_another_version_of_replog_is_refused(install):
+    done = install({"pyproject.toml": PROJECT + 'dependencies = ["replog>=99"]\n'})
+
+    assert (done.returncode, "replog>=99" in done.stdout + done.stderr) == (1, True)

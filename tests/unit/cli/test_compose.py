@@ -1,0 +1,80 @@
+"""`replog compose` against a fake Docker. tests/deployment has the procedures' own tests."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from replog.deploy import env_file, layout
+
+FAKE_DOCKER = """#!/bin/sh
+echo "$*" >> calls
+case "$*" in
+    *"ps --all --quiet node4 node5") ;;
+    *"ps --all"*) echo container ;;
+    *pyrage*) echo "# public key: age1" ;;
+    *"member list"*) echo '{"voters":["node1","node2","node3","node4","node5"]}' ;;
+esac
+"""
+
+
+@pytest.fixture
+def compose(replog, tmp_path, monkeypatch):
+    """Runs the command in a project from `replog init`. Returns its outcome and Docker's calls."""
+    (tmp_path / "docker").write_text(FAKE_DOCKER)
+    (tmp_path / "docker").chmod(0o700)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    monkeypatch.chdir(tmp_path)
+    Path("compose.yaml").write_text(f"# {layout.SECRETS}\n")
+
+    def run(*arguments):
+        Path("calls").write_text("")
+        return replog("compose", *arguments), Path("calls").read_text()
+
+    return run
+
+
+def test_the_options_of_a_restore_reach_the_container_in_order(compose):
+    done, calls = compose("restore", "/backups", "--to-time", "2026-03-01 14:30", "--no-check", "--dry-run")
+
+    assert (done.code, calls.endswith("node1 backup restore /backups --to-time 2026-03-01 14:30 --dry-run\n")) == (
+        0,
+        True,
+    )
+
+
+@pytest.mark.parametrize(
+    "arguments", [["recover", "node2"], ["recover", "--yes"], ["scale", "4"], ["backup", "x", "y"]]
+)
+def test_a_usage_error_runs_nothing(compose, arguments):
+    done, calls = compose(*arguments)
+
+    assert (done.code, calls) == (2, "")
+
+
+def test_a_directory_without_a_compose_file_is_refused(compose):
+    Path("compose.yaml").unlink()
+
+    done, calls = compose("upgrade")
+
+    assert (done.code, "replog init" in done.err, calls) == (1, True, "compose version\n")
+
+
+@pytest.mark.slow
+def test_an_upgrade_packs_replog_and_names_a_misplaced_setting(compose):
+    Path(".env").write_text("REPLOG_LOG_LEVEL=debug\n")
+
+    done, _ = compose("upgrade")
+
+    assert (done.code, len([*Path(layout.WHEELS).glob("replog-*.whl")])) == (0, 1)
+    assert "REPLOG_LOG_LEVEL in .env has no effect; settings belong in replog.env" in done.err
+
+
+def test_scaling_records_the_variable_of_the_generated_file(compose):
+    assert compose("scale", "5")[0].code == 0
+    assert env_file.parse(Path(".env").read_text()) == {"REPLOG_FIVE_NODES": "1"}
+
+
+def test_a_backup_key_of_any_name_stays_out_of_the_image(compose):
+    assert compose("keygen", "key[1]")[0].out == "age1\n"
+    assert Path(".dockerignore").read_text().split() == [r"key\[1\]"]

@@ -1,0 +1,183 @@
+"""`replog init`. tests/containers/test_compose_tutorial.py runs what it writes."""
+
+import json
+import shutil
+import subprocess
+import sys
+import zipfile
+from pathlib import Path
+
+import pytest
+import yaml
+from packaging.utils import parse_wheel_filename
+from packaging.version import Version
+
+from replog import __version__
+from replog.deploy import env_file, repack
+from replog.server.config_file import load
+from tests import ROOT
+
+COMMITTED = {".dockerignore", ".gitignore", "Dockerfile", "compose.yaml", "replog.env"}
+
+
+@pytest.fixture
+def init(replog, tmp_path, monkeypatch):
+    """Runs the command in a directory below `tmp_path`, and returns the variables of its `.env`."""
+    monkeypatch.setattr("replog.deploy.scaffold.write_wheel", lambda directory: None)
+    monkeypatch.setattr("replog.cli.init.taken_port", lambda first, count: None)
+
+    def run(*arguments, directory="a/shop", home="."):
+        (tmp_path / directory).mkdir(parents=True, exist_ok=True)
+        monkeypatch.chdir(tmp_path / directory)
+        done = replog("init", *arguments)
+        assert done.code == 0, done.err
+        return variables(f"{home}/.env")
+
+    (tmp_path / "a/shop").mkdir(parents=True)
+    monkeypatch.chdir(tmp_path / "a/shop")
+    return run
+
+
+def variables(path):
+    return env_file.parse(Path(path).read_text())
+
+
+def files():
+    return {path.as_posix(): path.read_bytes() for path in Path().rglob("*") if path.is_file()}
+
+
+def git(*arguments):
+    return subprocess.check_output(["git", *arguments], text=True)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "app"),
+    [([], "kv"), (["sql"], "sql"), (["a:B", "q=replog.objects:Queue[str]"], "a:B,q=replog.objects:Queue[str]")],
+)
+def test_every_node_gets_valid_settings(init, arguments, app):
+    init(*arguments)
+
+    services = yaml.safe_load(Path("compose.yaml").read_text())["services"]
+    for node in (f"node{number}" for number in range(1, 6)):
+        given = variables("replog.env") | services[node]["environment"] | {"REPLOG_DATA_DIR": "data"}
+        loaded = load(None, given)
+        assert (loaded.node.node_id, loaded.process.app) == (node, app)
+    assert {each["pull_policy"] for each in services.values()} == {"never"}
+
+
+@pytest.mark.parametrize("app", ["visits", "a:B[$HOME]", "a:B,\nc:D"])
+def test_an_invalid_application_writes_nothing(init, replog, app):
+    assert (replog("init", app).code, files()) == (2, {})
+
+
+def test_a_missing_module_is_named(init, replog):
+    Path("src/shop").mkdir(parents=True)
+
+    assert replog("init", "shop.orders:Orders").err == ""
+    assert "shpo" in replog("init", "shpo.orders:Orders").err
+
+
+def test_git_takes_nothing_that_belongs_to_one_clone(init):
+    git("init", "-q")
+    Path(".gitignore").write_text("*.env\nown")
+    init()
+    for name in (".replog/client/tls.key", "replog-backups/one.rbk", "backup.key", "own"):
+        Path(name).parent.mkdir(exist_ok=True)
+        Path(name).touch()
+
+    assert set(git("ls-files", "--others", "--exclude-standard").split()) == COMMITTED
+
+
+def test_a_repetition_keeps_every_edit(init, replog):
+    init("sql", "--systemd")
+    for name in (*COMMITTED, "replog.service", ".replog/secrets.env"):
+        Path(name).write_text(Path(name).read_text().replace("backup.key\n", "") + "# edited\n")
+    before = files()
+
+    report = json.loads(replog("init", "--systemd", "--json").out)
+
+    assert (files(), report["app"], set(report["files"].values())) == (before, "sql", {"kept"})
+
+
+def test_the_application_changes_only_in_unedited_settings(init, replog):
+    init()
+    init("events")
+    assert variables("replog.env")["REPLOG_APP"] == "events"
+    Path("replog.env").write_text("REPLOG_APP=events\nREPLOG_LOG_LEVEL=debug\n")
+    before = files()
+
+    done = replog("init", "sql", "--helm")
+
+    assert (done.code, "REPLOG_APP" in done.err, files()) == (2, True, before)
+
+
+def test_a_clone_or_a_copy_gets_its_own_names_and_a_moved_directory_keeps_them(init, tmp_path):
+    first = init()
+    shutil.copytree(tmp_path / "a", tmp_path / "copy")
+    others = [init(directory="b/shop"), init(directory="copy/shop")]
+    (tmp_path / "a").rename(tmp_path / "moved")
+
+    assert init(directory="moved/shop") == first
+    assert len({value for each in (first, *others) for value in each.values()}) == 6
+
+
+def test_a_second_cluster_gets_free_ports(init, monkeypatch):
+    monkeypatch.setattr("replog.cli.init.taken_port", lambda first, count: first if first == 7001 else None)
+
+    assert init().items() >= {("REPLOG_PORT_1", "7011"), ("REPLOG_PORT_5", "7015")}
+
+
+@pytest.mark.parametrize("own", ["docker-compose.yml", "compose.yaml", "Dockerfile", ".env"])
+def test_a_repository_that_uses_docker_keeps_its_project(init, replog, own):
+    Path(own).write_text("# ours\n")
+    git("init", "-q")
+    git("add", own)
+
+    assert init(home="replog-cluster") == init(home="replog-cluster")
+
+    assert {path.name for path in Path().iterdir()} == {own, ".git", ".dockerignore", "replog-cluster"}
+    assert Path(own).read_text() == "# ours\n"
+    build = yaml.safe_load(Path("replog-cluster/compose.yaml").read_text())["services"]["certificates"]["build"]
+    assert Path("replog-cluster", build["context"], build["dockerfile"]).exists()
+
+
+def test_a_virtual_environment_may_be_called_env(init):
+    Path(".env").mkdir()
+
+    assert init(home="replog-cluster")
+
+
+def test_the_options_write_the_files_of_the_checkout(init):
+    init("sql", "--systemd", "--monitoring", "--helm")
+
+    written, chart = files(), ROOT / "cluster/helm/replog"
+    assert written["replog.service"] == (ROOT / "cluster/systemd/replog.service").read_bytes()
+    assert written["replog-monitoring/alerts.yml"] == (ROOT / "cluster/monitoring/alerts.yml").read_bytes()
+    assert yaml.safe_load(written["replog-chart/values.yaml"])["app"] == "sql"
+    assert {f"replog-chart/{path.relative_to(chart)}" for path in chart.rglob("*") if path.is_file()} <= written.keys()
+
+
+@pytest.mark.long
+def test_the_sample_passes_its_test(init):
+    init("--sample")
+
+    done = subprocess.run([sys.executable, "-Pm", "pytest", "-q"], capture_output=True, text=True, timeout=200)
+
+    assert "1 passed" in done.stdout, done.stdout
+    assert variables("replog.env")["REPLOG_APP"] == "visits:Visits"
+
+
+@pytest.mark.long
+def test_the_wheel_replaces_a_former_one_and_is_reproducible(tmp_path):
+    for name in ("replog-0.1-py3-none-any.whl", "replog_plugin-1-py3-none-any.whl"):
+        (tmp_path / name).touch()
+
+    repack.write_wheel(tmp_path)
+    (wheel,) = tmp_path.glob("replog-*")
+    first = wheel.read_bytes()
+    repack.write_wheel(tmp_path)
+
+    assert (wheel.read_bytes() == first, len([*tmp_path.iterdir()])) == (True, 2)
+    assert parse_wheel_filename(wheel.name)[1] == Version(__version__)
+    with zipfile.ZipFile(wheel) as archive:
+        assert archive.read("replog_program.py") == (ROOT / "replog_program.py").read_bytes()
