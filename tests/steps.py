@@ -81,6 +81,7 @@ STEPS = {
     "exhaustive containers": {
         "compose-guide": ["containers/"],
         "compose-application": ["containers/test_compose_application.py"],
+        "compose-tutorial": ["containers/test_compose_tutorial.py"],
         "memory-limits": ["containers/test_memory_limit.py", "containers/test_sql_memory.py"],
         "systemd-guide": ["containers/test_systemd_guide.py"],
         "kubernetes-guide": ["deployment/"],

@@ -1,4 +1,4 @@
-# Adds the web application to docker-compose.yml. docs/compose.md is the guide.
+# Adds the web application to a cluster's compose file. docs/compose.md is the guide.
 services:
   certificates:
     environment:

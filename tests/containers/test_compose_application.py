@@ -1,4 +1,4 @@
-"""The commands of docs/compose.md, from a class to a restore, while a web client writes."""
+"""A class in a checkout of replog, from its first start to a restore, while a web client writes."""
 
 import json
 import re
@@ -32,6 +32,12 @@ def fetch(url, method="GET"):
             return response.read().decode()
     except OSError as error:
         raise AssertionError(f"{url}: {error}") from error
+
+
+def in_checkout(heading, replacements=None):
+    """Commands of docs/compose.md, changed as docs/deployment.md says for a checkout."""
+    block = commands("compose", heading, replacements)
+    return block.replace("replog compose", "cluster/compose.sh").replace("replog.env", ".env")
 
 
 @contextmanager
@@ -75,16 +81,18 @@ def project(built, tmp_path_factory):
 
 def test_from_a_class_to_a_restore(project, tmp_path):
     def follow(heading, replacements=None):
-        return project.shell(commands("compose", heading, replacements))
+        return project.shell(in_checkout(heading, replacements))
 
     def started():
         return [project.container(node)["StartedAt"] for node in NODES]
 
     web = f"http://127.0.0.1:{project.settings['WEB_PORT']}"
-    follow("Start from the example", {"app/compose.yml": "app/compose.yml:docker-compose.override.yml"})
+    files = {"app/compose.yml": "app/compose.yml:docker-compose.override.yml"}
+    project.shell(commands("deployment", "Your class in a checkout", files))
     project.wait_healthy(*NODES)
     wait_for(lambda: fetch(web))
-    assert '{"hello-world":1}' in follow("Call it", {"http://127.0.0.1:8000": web})
+    fetch(f"{web}/Hello%20World", "POST")
+    assert json.loads(fetch(web)) == {"hello-world": 1}
     assert project.inside("web", "id", "-u") == "10002"
     check_the_page(project)
 
@@ -100,7 +108,11 @@ def test_from_a_class_to_a_restore(project, tmp_path):
     assert started() == before
 
     with traffic(f"{web}/change"):
-        follow("Deploy a change")
+        source = project.directory / "app/visits.py"
+        source.write_text(source.read_text().replace("slugify(title)", 'slugify(title, stopwords=["the"])'))
+        project.shell(commands("deployment", "Upgrading"))
+    follow("Add your application's container")
+    wait_for(lambda: fetch(web))
     assert json.loads(fetch(f"{web}/The%20Hello%20World", "POST")) == {"visits": 2}
     before = started()
     project("up", "--detach", "--no-build")
@@ -126,7 +138,7 @@ def test_from_a_class_to_a_restore(project, tmp_path):
 def check_a_new_host(project, web, copy):
     fetch(f"{web}/last-visit", "POST")
     kept = fetch(web)
-    search = commands("compose", "Find the mistake", {"mistake": "last-visit"})
+    search = in_checkout("Find the mistake", {"mistake": "last-visit"})
     wait_for(lambda: project.shell(search), lambda found: "Visits.add(" in found)
     offsite = {"/mnt/offsite/replog": str(copy)}
     project.shell(commands("deployment", "Continuous backup", offsite, position=1))

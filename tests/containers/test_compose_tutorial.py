@@ -1,0 +1,198 @@
+"""The commands of docs/compose.md, with replog's wheel, in a repository that has only a class."""
+
+import json
+import os
+import re
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from datetime import UTC, datetime
+
+import pytest
+
+import replog.blocking
+from replog.deploy import env_file
+from replog.server.local import free_ports
+from tests import ROOT
+from tests.containers import images
+from tests.containers.compose import FIVE, wait_for
+from tests.containers.guide import commands
+
+pytestmark = [pytest.mark.containers, pytest.mark.exhaustive, pytest.mark.timeout(2400)]
+
+CLASS = re.search(r"(?s)```python\n(.*?)```", (ROOT / "docs/compose.md").read_text())[1]
+PYPROJECT = """
+[build-system]
+requires = ["setuptools"]
+build-backend = "setuptools.build_meta"
+
+[project]
+name = "visits"
+version = "1.0"
+dependencies = ["python-slugify", "replog[speed] @ git+file://localhost/on/another/machine/replog"]
+"""
+
+
+class Clone:
+    """A user's directory, with the wheel's `replog` on the path. Its builds use no network."""
+
+    def __init__(self, directory, environment, wheels):
+        self.directory, self.wheels, self.ports = directory, wheels, free_ports(6)
+        names = [*(f"REPLOG_PORT_{number}" for number in range(1, 6)), "REPLOG_PAGE_PORT"]
+        self.environment = environment | dict(zip(names, map(str, self.ports), strict=True))
+        self.compose = " ".join(images.compose_command())
+
+    def shell(self, script):
+        script = script.replace("docker compose", self.compose)
+        script = re.sub(r"127\.0\.0\.1:700(\d)", lambda found: f"127.0.0.1:{self.ports[int(found[1]) - 1]}", script)
+        command = ("timeout", "900", "sh", "-euc", script)
+        return images.run(*command, seconds=960, directory=self.directory, environment=self.environment)
+
+    def follow(self, heading, replacements=None, position=0):
+        return self.shell(commands("compose", heading, replacements, position))
+
+    def prepare(self):
+        """Keep stopped nodes' names from the host's DNS server, and allow for a busy machine."""
+        node = {"dns": ["127.0.0.1"], "healthcheck": {"interval": "5s", "timeout": "60s"}}
+        (self.directory / "compose.override.yaml").write_text(json.dumps({"services": dict.fromkeys(FIVE, node)}))
+        self.shell(f"cp {self.wheels}/*.whl .replog/wheels")
+
+    def setting(self, name):
+        return env_file.parse((self.directory / ".env").read_text())[name]
+
+    def visit(self, page):
+        script = commands("compose", "Call it", {'"home"': repr(page)}, position=1)
+        return int(re.search(r"visits: (\d+)", self.shell(script))[1])
+
+    def status(self):
+        return json.loads(self.shell("replog status -e 127.0.0.1:7001 --certificates .replog/client --json"))
+
+    def remove(self):
+        if (self.directory / ".env").exists():
+            print(self.shell("docker compose logs --tail 20"))
+            self.shell("docker compose down --volumes --remove-orphans --timeout 1")
+            images.succeeds("docker", "image", "rm", self.setting("REPLOG_IMAGE"))
+
+
+@pytest.fixture
+def clones(tmp_path):
+    if missing := images.engine_missing():
+        pytest.skip(missing)
+    try:
+        base = images.base_images(tmp_path).get("REPLOG_BASE_IMAGE", images.PULLED)
+    except images.NoImage as reason:
+        pytest.skip(str(reason))
+    pip, wheels = (sys.executable, "-m", "pip", "--quiet"), tmp_path / "wheels"
+    images.run(*pip, "wheel", "--no-deps", "--wheel-dir", str(tmp_path), str(ROOT), seconds=300)
+    (wheel,) = tmp_path.glob("replog-*.whl")
+    download = (*pip, "download", "--only-binary=:all:", "--python-version", images.python_version(base))
+    for wanted in (["-r", str(ROOT / "cluster/requirements/image.txt")], ["setuptools", "python-slugify"]):
+        images.run(*download, "--dest", str(wheels), *wanted, seconds=300)
+    images.run(sys.executable, "-m", "venv", "--without-pip", str(tmp_path / "venv"))
+    images.run(*pip, "--python", str(tmp_path / "venv/bin/python"), "install", str(wheel), seconds=600)
+
+    inherited = {
+        name: value for name, value in os.environ.items() if not name.startswith(("REPLOG_", "COMPOSE_", "PYTHON"))
+    }
+    environment = inherited | {"REPLOG_BASE_IMAGE": base, "PIP_NO_INDEX": "1", "DOCKER_BUILDKIT": "0"}
+    environment["PATH"] = f"{tmp_path}/venv/bin:{os.environ['PATH']}"
+    made = [Clone(tmp_path / name / "shop", environment, wheels) for name in ("first", "second")]
+    for clone in made:
+        clone.directory.mkdir(parents=True)
+    yield made
+    for clone in made:
+        clone.remove()
+
+
+@contextmanager
+def traffic(clone, page):
+    """Calls the class throughout the block. Every call must succeed, and count once."""
+    exec(CLASS, module := {"__name__": "visits"})
+    done, addresses = threading.Event(), [f"127.0.0.1:{port}" for port in clone.ports[:3]]
+
+    def visit():
+        counts = []
+        with replog.blocking.ReplogClient(addresses, tls=clone.directory / ".replog/client") as client:
+            while not done.wait(0.1):
+                counts.append(client.call(module["Visits"]().add, page))
+        return counts
+
+    with ThreadPoolExecutor(1) as pool:
+        visiting = pool.submit(visit)
+        try:
+            yield
+        finally:
+            done.set()
+    counts = visiting.result()
+    assert counts == list(range(1, max(len(counts), 10) + 1))
+
+
+def test_from_a_class_to_a_restore(clones):
+    first, second = clones
+    (first.directory / "visits.py").write_text(CLASS)
+    (first.directory / "pyproject.toml").write_text(PYPROJECT)
+    first.shell("git init -q")
+
+    first.follow("Write the deployment")
+    first.prepare()
+    first.follow("Start it")
+    first.follow("Call it")
+    assert first.visit("home") == 1
+    installed = first.shell("docker compose exec -T node1 pip list --format=freeze")
+    assert {"visits", "python-slugify", "replog"} <= set(re.findall(r"(?m)^[\w-]+", installed))
+
+    with traffic(first, "change"):
+        first.follow("Deploy a change")
+    assert first.visit("HOME") == 2
+    with traffic(first, "backup"):
+        first.follow("Turn on an encrypted backup")
+
+    moment = datetime.now(UTC).isoformat()
+    assert first.status()  # the backup's times can be slightly late
+    first.visit("mistake")
+    wait_for(lambda: first.follow("Find the mistake"), lambda found: "Visits.add(" in found)
+    first.follow("Restore the backup", {"2026-03-01T14:30:00Z": moment})
+    assert (first.visit("home"), first.visit("mistake")) == (3, 1)
+
+    for size in (5, 3):
+        first.shell(f"replog compose scale {size} && docker compose up --detach")
+        assert first.status()["voters"] == list(FIVE[:size])
+
+    check_secrets(first)
+    check_a_second_clone(first, second)
+
+    first.shell("replog compose backup create /backups/last.rbk && docker compose down --volumes")
+    first.shell("docker compose run --rm -T certificates && replog compose restore /backups/last.rbk")
+    assert first.visit("home") == 5
+
+
+def check_secrets(clone):
+    clone.shell("replog compose keygen 'spare key' && replog compose upgrade --no-build")
+    clone.shell("echo AWS_SECRET_ACCESS_KEY=dummy >>.replog/secrets.env && docker compose build certificates")
+    search = "grep -rlE 'PRIVATE KEY|AGE-SECRET-KEY|AWS_SECRET' {} || [ $? = 1 ]"
+    assert len(clone.shell(search.format(". --exclude='*.whl' --exclude-dir=replog-backups")).splitlines()) == 4
+
+    image = clone.setting("REPLOG_IMAGE")
+    assert images.run("docker", "run", "--rm", "--entrypoint=sh", image, "-c", search.format("/opt/app")) == ""
+    clone.shell("git add -A && git -c user.name=test -c user.email=test@example.com commit -qm deployment")
+    assert set(clone.shell("git ls-files").split()) == {
+        *(".dockerignore", ".gitignore", "Dockerfile", "compose.yaml", "compose.override.yaml", "replog.env"),
+        *("pyproject.toml", "visits.py"),
+    }
+
+
+def check_a_second_clone(first, second):
+    second.shell(f"git clone -q {first.directory} .")
+    with pytest.raises(AssertionError, match="replog init"):
+        second.shell("docker compose down --volumes")
+    second.shell("replog init")
+    second.prepare()
+    second.follow("Start it")
+    second.follow("Call it")
+    assert second.visit("home") == 1
+    assert second.setting("REPLOG_IMAGE") != first.setting("REPLOG_IMAGE")
+
+    second.shell("docker compose down --volumes")
+
+    assert first.visit("home") == 4
