@@ -138,6 +138,7 @@ def test_from_a_class_to_a_restore(clones):
     first.prepare()
     first.follow("Start it")
     first.follow("Call it")
+    assert '{"result":1}' in first.follow("Call it", position=2)
     assert first.visit("home") == 1
     installed = first.shell("docker compose exec -T node1 pip list --format=freeze")
     assert {"visits", "python-slugify", "replog"} <= set(re.findall(r"(?m)^[\w-]+", installed))
