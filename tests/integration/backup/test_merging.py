@@ -274,13 +274,14 @@ class Interrupted(folder.FolderStore):
             super().delete([name])
 
 
-async def tidy(node, name, store, index):
-    """Three rounds of a tenure that has uploaded up to `index`."""
+async def tidy(node, name, store, index, known):
+    """Three rounds of a tenure that has uploaded the files `known`, up to `index`."""
     target = copy.copy(node._shipper._target)
     target.store = store
     with Worker() as worker:
         tenure = shipper._Tenure(node._group, node._exporter, worker, target)
         tenure._folder, tenure.index = name, index
+        tenure._merger._known.update(known)
         for _ in range(3):
             await tenure._merge()
             await tenure._prune()
@@ -316,9 +317,11 @@ async def enumerate_interruptions(path, wait, key, *, crashes):
         points |= await write_files(former, writer, 1)
         await renew(former)
         points |= await write_files(former, writer, 7)
+        known = dict(former._shipper._tenure._merger._known)
         await former.transfer_leadership()
         await shipped(leader := await cluster.leader(other_than=former.config.node_id))
         points |= await write_files(leader, writer, 2)
+        known |= leader._shipper._tenure._merger._known
         await former.read_barrier()
         (name,) = os.listdir(shutil.copytree(store, saved))
         files_before, oldest = len(log_files(store)), min(store.glob("*/snapshots/*.rbk"))
@@ -329,21 +332,21 @@ async def enumerate_interruptions(path, wait, key, *, crashes):
             for late in log_files(store)[-2:]:  # the two leaders see different files, so their merges differ
                 late.rename(path / late.name)
             interrupted = Interrupted(str(store), at, crashes=crashes)
-            work = asyncio.create_task(tidy(former, name, interrupted, max(points)))
+            work = asyncio.create_task(tidy(former, name, interrupted, max(points), known))
             try:
                 while not work.done() and not interrupted.is_waiting.is_set():
                     await asyncio.sleep(0.002)
                 for late in path.glob("*.rbk"):
                     late.rename(store / name / "log" / late.name)
                 check(listed := Catalog(store, identities=key), points)
-                await tidy(leader, name, folder.FolderStore(str(store)), max(points))
+                await tidy(leader, name, folder.FolderStore(str(store)), max(points), known)
                 check(listed, points)
             finally:
                 interrupted.released.set()
                 (outcome,) = await asyncio.gather(work, return_exceptions=True)
             assert outcome is None or isinstance(outcome, BackupStoreFailed)
             check(Catalog(store, identities=key), points)
-            await tidy(leader, name, folder.FolderStore(str(store)), max(points))
+            await tidy(leader, name, folder.FolderStore(str(store)), max(points), known)
             assert commands_at(store, identities=key) == writer.commands
             assert not oldest.exists()
             assert len(log_files(store)) <= files_before - 8

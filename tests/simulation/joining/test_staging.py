@@ -318,6 +318,7 @@ async def a_copy_at_the_address_of_its_original_starts_first(seeds=("n4:7000", "
             assert "staging" not in cluster.nodes["n1"].state_machine.pairs
             assert "n3" in cluster.nodes["n1"].status().peer_errors
             if machines:
+                cluster.network.aliases["staging"].append(machines[0])
                 await cluster.start(machines.pop(0))
 
 
