@@ -34,7 +34,7 @@ from replog.node.group import Group
 from replog.node.services.replies import ReplyWriter, Results
 from replog.node.services.roles import Roles, in_session
 from replog.node.staleness import has_caught_up
-from replog.replica.sessions.table import CLIENT_SESSION_MIN
+from replog.replica.sessions.table import CLIENT_SESSION_MIN, KEYED_NUMBER_MIN
 from replog.rpc import client_pb2 as pb
 from replog.security.audit import GIVEN_UP
 from replog.statemachine import internal_hooks
@@ -82,6 +82,8 @@ class SessionProposals:
         try:
             if propose.history or self._is_early:
                 self._check_state(propose.history)
+            if numbers.first + len(commands) > KEYED_NUMBER_MIN:
+                self._check_may_use_keys()
             self._budget.check(self._client, size)
             if commands_bytes > self._entry_bytes_max:
                 # The numbers of a session must be contiguous.
@@ -103,6 +105,12 @@ class SessionProposals:
         if self._is_early and not has_caught_up(self._group):
             raise Unavailable("this node is catching up, and cannot check permissions yet")
         self._is_early = False
+
+    def _check_may_use_keys(self) -> None:
+        """A key's session can be guessed, so only a node, which has checked its owner, names it."""
+        caller = self._stream.caller
+        if not caller.is_trusted and (caller.identity is None or caller.identity.kind != "node"):
+            raise PermissionDenied(f"command numbers from {KEYED_NUMBER_MIN} on are reserved for idempotency keys")
 
     def _fitting(self, commands: list[bytes], waiter: _Waiter, *, is_atomic: bool) -> list[bytes]:
         """Leave out oversized commands, whose errors go to `waiter`. Raises `ProposalTooLarge`."""

@@ -18,6 +18,7 @@ from replog.replica.sessions.table import Limits, Sessions
 from replog.security.identity import ClientRole
 from replog.testing import virtual_time
 from replog.testing.shell.cluster import PORT
+from replog.types import Numbers
 from tests.certificates import Authority
 from tests.integration.objects.single_node import alone_in
 from tests.unit.objects.releases import Fleet, NewSale, release_1, release_2
@@ -256,6 +257,9 @@ async def test_roles_and_the_command_line_with_tls(tmp_path, capsys, caplog):
             assert (found, text in output) == (code, True), output
         tls = Certificates(authority.client("writer", writer), listens=False)
         assert (await ask(address, "/Account/add", {"amount": 1}, tls=tls, origin="null"))[0] == 403
+        async with replog.ReplogClient([address], tls=directories[writer]) as client:
+            with pytest.raises(replog.errors.PermissionDenied, match="reserved for idempotency keys"):
+                await client.propose_again([b"x"], Numbers(2**63, 2**60, opens=True))
     records = [json.loads(each.getMessage()) for each in caplog.records if each.name == "replog.audit"]
     assert [(each["user"], each["action"]) for each in records if each["kind"] == "admin"] == [
         ("admin", "/v1/objects/Account:dump")
