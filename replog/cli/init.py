@@ -65,6 +65,11 @@ def init(
     except Failure as failure:
         say(f"replog: {failure}", stderr=True)
         raise typer.Exit(EXIT_USAGE) from None
+    if home != Path() and files[".dockerignore"] != "kept":
+        print_warning(
+            ".dockerignore now keeps .git, *.env, .env.* and keys out of your other images too; "
+            "add a line such as `!.env.production` for a file that one of them needs"
+        )
     local = str(home / env_file.FILE)
     former = env_file.recorded(host, local).get("COMPOSE_PROJECT_NAME")
     name = name_generated_project(host, str(home))

@@ -90,6 +90,8 @@ def _keep_out_of_git(host: Host, directory: str, name: str) -> None:
     if (found := git("rev-parse", "--git-path", "info/exclude", "--show-prefix")).has_succeeded:
         rules, prefix, *_ = found.output.split("\n")
         host.append(posixpath.join(directory, rules), f"\n/{_as_pattern(prefix + name)}\n")
+    elif host.real_path(rules := posixpath.join(directory, ".gitignore")) or directory == host.real_path("."):
+        host.append(rules, f"\n/{_as_pattern(name)}\n")  # the project may become a repository later
 
 
 def _keep_out_of_the_image(cluster: Cluster, path: str) -> None:

@@ -63,7 +63,8 @@ class RelayedHost(Host):
     def read(self, path: str) -> str | None:
         if self.real_path(path) is None:
             return None
-        return self._evaluate(f"cat -- {_quoted(path)}").checked().removeprefix("\ufeff").replace("\r\n", "\n")
+        # The path may be /dev/stdin, which must then be the user's.
+        return self._evaluate(f"cat -- {_quoted(path)} <&4").checked().removeprefix("\ufeff").replace("\r\n", "\n")
 
     def read_all(self, pattern: str) -> str:
         return self._evaluate(f"cat -- {pattern} 2>/dev/null").output

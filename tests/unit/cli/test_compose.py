@@ -78,3 +78,11 @@ def test_scaling_records_the_variable_of_the_generated_file(compose):
 def test_a_backup_key_of_any_name_stays_out_of_the_image(compose):
     assert compose("keygen", "key[1]")[0].out == "age1\n"
     assert Path(".dockerignore").read_text().split() == [r"key\[1\]"]
+
+
+def test_a_backup_key_stays_out_of_a_repository_that_does_not_exist_yet(compose, monkeypatch):
+    monkeypatch.setenv("GIT_CEILING_DIRECTORIES", str(Path.cwd().parent))
+
+    assert compose("keygen", "prod.key")[0].code == 0
+
+    assert "/prod.key" in Path(".gitignore").read_text().split()

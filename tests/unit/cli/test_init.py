@@ -141,6 +141,16 @@ def test_a_repository_that_uses_docker_keeps_its_project(init, replog, own):
     assert Path("replog-cluster", build["context"], build["dockerfile"]).exists()
 
 
+def test_the_ignore_rules_suit_a_repository_with_its_own_image(init, replog):
+    Path("Dockerfile").write_text("COPY . .\n")
+    Path(".dockerignore").write_text("**/Dockerfile*\n")
+
+    done = replog("init")
+
+    assert ".dockerignore now keeps .git, *.env, .env.* and keys out of your other images too" in done.err
+    assert "!replog-cluster/Dockerfile" in Path(".dockerignore").read_text().split()
+
+
 def test_a_virtual_environment_may_be_called_env(init):
     Path(".env").mkdir()
 
