@@ -169,10 +169,11 @@ async def test_files_for_other_keys_stay_as_they_are(tmp_path):
         await cluster.start("n1")
         await shipped(node := await cluster.leader())
         await write_files(node, writer, 8)
+        before = log_files(tmp_path)  # the stop and the start may each have added one
         await merge(node, 4)
 
         assert set(plain) < set(log_files(tmp_path))
-        assert len(log_files(tmp_path)) <= len(plain) + 3
+        assert len(log_files(tmp_path)) <= len(before) - 5
         assert commands_at(tmp_path, index=max(points)) == points[max(points)]
 
 

@@ -328,6 +328,21 @@ def test_a_copy_at_the_address_of_its_original_takes_no_seat_if_it_starts_first(
     run(a_copy_at_the_address_of_its_original_starts_first(seeds, down=down), seed=1)
 
 
+async def a_copy_has_the_address_of_its_original_while_no_member_leads():
+    async with Production() as cluster:
+        await cluster.stop("n2", "n3")
+        await asyncio.sleep(3)  # n1 forgets its leader
+        await cluster.start(*cluster.copy("n1", join=["n4:7000", "n3:7000"]))
+        cluster.options["n3"]["join"], cluster.settings["n3"] = ["n4:7000"], {}
+        await cluster.start("n3")
+        await asyncio.sleep(14)
+        assert cluster.nodes["n3"]._group.owner.replica.admission.routes.stays_apart
+
+
+def test_a_copy_whose_seed_has_a_running_original_takes_no_seat_without_a_leader():
+    run(a_copy_has_the_address_of_its_original_while_no_member_leads(), seed=1)
+
+
 async def two_copies_of_five_have_the_addresses_of_their_originals():
     async with Production(("n1", "n2", "n3", "n4", "n5")) as cluster:
         await cluster.stop("n4", "n5")
@@ -358,7 +373,7 @@ async def the_only_voter_is_copied(machine="n1"):
         for _ in range(2):  # having led does not confirm its seeds
             await cluster.start(machine)
             assert await cluster.nodes[machine].propose(b"staging=1", timeout=5) == b"ok"
-            await asyncio.sleep(8)
+            await asyncio.sleep(14)
             assert "staging" not in cluster.nodes["n2"].state_machine.pairs
             await cluster.stop(machine)
 
@@ -678,7 +693,7 @@ CHECK = "replog.node.joining.edited_seeds"
         ((SEARCH, "_has_rival", "return any", "return False and any"), a_copy_has_the_address_of_a_retired_member),
         (
             (CHECK, "SeedCheck.is_uncontradicted", "not (has_rival or", "not (False and"),
-            a_copy_has_the_address_of_its_original,
+            a_copy_has_the_address_of_its_original_while_no_member_leads,
         ),
         ((CHECK, "SeedCheck.is_uncontradicted", "bool(self._seeded) and", ""), the_only_voter_is_copied),
         ((CHECK, "SeedCheck.is_shared_mistake", "bool(others) and", ""), the_only_voter_is_copied),
