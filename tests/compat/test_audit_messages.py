@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 
+import msgspec
 import pytest
 
 from replog.config import ClusterConfig
@@ -67,3 +68,7 @@ def test_an_earlier_release_accepts_them(commit, tmp_path):
     done = subprocess.run(command, input=FIXTURE.read_bytes(), env=environment, capture_output=True, check=False)
 
     assert done.returncode == 0, done.stderr.decode()
+
+
+def test_the_report_of_a_witnessed_copy_is_frozen():
+    assert msgspec.msgpack.encode(StateReport(is_witnessed=True)) == b"\x81\xacis_witnessed\xc3"

@@ -81,4 +81,5 @@ class ReplacementGuard:
             )
             # This is a warning and not an alert, since it also happens with unchanged code.
             logger.warning("%s: %s", self._node_id, text)
+        verification.is_witnessed = verification.has_other_majority
         verification.before_copy(late_from)

@@ -7,6 +7,7 @@ from functools import partial
 
 from msgspec import structs
 
+from replog.cluster_version import VERSION_14
 from replog.replica.apply import Applier
 from replog.replica.audit.points import OwnPoints
 from replog.replica.audit.trust import StateTrust, Use
@@ -61,6 +62,7 @@ class Reporter:
             wanted_index=self._repair.wanted_index(snapshot_index),
             is_disputed=self._verdicts.disputes.since is not None,
             code=code,
+            is_witnessed=self._verification.is_witnessed and self._applier.application.cluster_version >= VERSION_14,
         )
         # A node that waits for verification repeats its recent points, because a peer that has only
         # just connected has missed them.

@@ -95,6 +95,8 @@ class PeerVerification:
         self.late_from, self.is_copy = records.standing()
         """`late_from` is the index of the first late command. It is 0 exactly in `Phase.TRUSTED`.
         """
+        self.is_witnessed = False
+        """The last copy was taken while `has_other_majority` held. A restart forgets that."""
         self.phase = Phase.RELEASED if self.late_from else Phase.TRUSTED
         self.is_held = False
         """A cache of `phase.is_held`."""
@@ -128,10 +130,17 @@ class PeerVerification:
 
     @property
     def has_other_majority(self) -> bool:
-        """Whether a majority of the voters is connected besides this node, not counting copies."""
+        """Whether a majority of the voters is connected besides this node.
+
+        A copy counts only if such a majority was there when it was taken. Confirming a large one
+        takes minutes, in which the next node of a rolling restart may already need a snapshot.
+        """
         voters, reports = self._core.membership.all_voters, self.reports()
-        connected = [node for node in voters - {self._node_id} if self.takes_part(node) is not None]
-        return sum(not reports.get(node, StateReport()).doubt for node in connected) > len(voters) // 2
+        others = [node for node in voters - {self._node_id} if self.takes_part(node) is not None]
+        found = [reports.get(node, StateReport()) for node in others]
+        return (
+            sum(not each.doubt or (each.doubt is Doubt.COPY and each.is_witnessed) for each in found) > len(voters) // 2
+        )
 
     def _enter(self, phase: Phase, late_from: Index) -> None:
         before = self.reported_late_from

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from replog.replica.audit.verification import PeerVerification
 from replog.replica.disk_space import SpaceGuard
 from replog.replica.state import ReplicatedState
 from replog.restore import plan_restore, restore_node
@@ -119,6 +120,31 @@ async def test_an_ordinary_catch_up_writes_nothing(monkeypatch):
         *_, behind = await lagging(cluster)
         assert not await cluster.deploy(same, behind)
         assert await cluster.totals() == {3}
+
+
+async def catch_up_in_turn(monkeypatch, *, is_first_alone):
+    """Both followers need a snapshot, and the first one's is not confirmed, as in a large state."""
+    monkeypatch.setattr(PeerVerification, "_confirm", lambda *_: None)
+    async with Counters(as_object, **SHORT_LOG) as cluster:
+        leader, second, first = await lagging(cluster)
+        if is_first_alone:
+            await cluster.stop(second)
+        assert not await cluster.deploy(same, first)
+        if not is_first_alone:
+            await cluster.stop(second)
+        for _ in range(2):  # the log reaches back to the older snapshot
+            await compact(cluster)
+        cluster.nodes[leader]._endpoints.transport._peers[second].outbox.clear()
+
+        assert not await cluster.deploy(same, second)
+
+        assert cluster.nodes[second]._group.owner.replica.state.trust.verification.is_copy
+        return kept(cluster, second)
+
+
+@pytest.mark.parametrize(("is_first_alone", "files"), [(False, []), (True, ["behind.snap"])])
+def test_a_copy_counts_towards_a_majority_if_a_majority_has_witnessed_it(monkeypatch, is_first_alone, files):
+    assert run(catch_up_in_turn(monkeypatch, is_first_alone=is_first_alone), seed=1) == files
 
 
 @each_kind
