@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, BinaryIO, NamedTuple
@@ -11,18 +11,19 @@ from typing import Any, BinaryIO, NamedTuple
 from replog.backup.keys import IdentityArgument
 from replog.backup.manifest import format_time
 from replog.config import ClusterConfig, NodeConfig
-from replog.errors import BackupCorrupt, ConfigError, MalformedMessage
+from replog.errors import BackupCorrupt, ConfigError, DiskFull, MalformedMessage
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem
 from replog.replica.snapshots.bundle import unbundle
 from replog.restore.coverage import ReplayedCommands
 from replog.restore.sources import RestoreSource, open_source
 from replog.restore.times import parse_time
+from replog.statemachine import StateFile
 from replog.storage.entry_frames import cluster_version_in, memberships_in
 from replog.storage.file_pool import FilePool
 from replog.storage.outcomes import Mark
 from replog.storage.restore import LastEntry, check_target, restore_directory
 from replog.storage.state_directory import StateDirectory
-from replog.text.escaping import escape
+from replog.text.escaping import escape, quote
 from replog.types import EntryKind, Index, SnapshotWriter, with_needs_files
 from replog.validation.arguments import WrongArgument
 
@@ -194,11 +195,13 @@ def restore_node(
     if plan.command_bytes_max > cluster.entry_bytes_max:
         allowed = f"at least {plan.command_bytes_max}, the size of the largest command in the backup"
         raise ConfigError("entry_bytes_max", cluster.entry_bytes_max, allowed)
+    reader = plan._reader
+    body: SnapshotWriter = reader
+    if reader.state_files is not None and filesystem is OS_FILE_SYSTEM:
+        pool = FilePool(StateDirectory(filesystem, node.directory).path)
+        _check_room(reader.state_files, pool, node.directory)
+        body = _Unbundled(reader, pool)
     if not dry_run:
-        reader = plan._reader
-        body: SnapshotWriter = reader
-        if reader.has_files and filesystem is OS_FILE_SYSTEM:
-            body = _Unbundled(reader, FilePool(StateDirectory(filesystem, node.directory).path))
         with reader.reporting(progress):
             restore_directory(
                 cluster,
@@ -212,6 +215,16 @@ def restore_node(
                 keep_revisions=keep_revisions,
                 outcomes=plan._outcomes,
             )
+
+
+def _check_room(files: Sequence[StateFile], pool: FilePool, directory: str) -> None:
+    """The old data stays until the restore is complete, and may fill most of the disk."""
+    free_bytes = pool.free_bytes  # unlimited for a directory that does not exist yet
+    if sum(each.size_bytes for each in files) > free_bytes and (needed := pool.missing_bytes(files)) > free_bytes:
+        raise DiskFull(
+            f"{directory}: the backup has {needed:,} bytes of files that this node lacks, but only {free_bytes:,} are"
+            f" free; add space, or first delete the old data with `replog reset {quote(directory)} --delete`"
+        )
 
 
 class _Unbundled(NamedTuple):

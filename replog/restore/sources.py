@@ -6,7 +6,7 @@ import hashlib
 import os
 import shutil
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from datetime import UTC, datetime
 from typing import BinaryIO, Final
@@ -26,6 +26,7 @@ from replog.replica.application import file_list
 from replog.replica.sessions.code import CodeRecord
 from replog.replica.sessions.format import Table
 from replog.replica.sessions.table import read_sessions
+from replog.statemachine import StateFile
 from replog.storage.outcomes import Mark
 from replog.storage.snapshots import files
 from replog.storage.snapshots import format as snapshot_format
@@ -57,8 +58,8 @@ class RestoreSource:
     """The SQLite that wrote the snapshot, if that is a database. `verify_snapshot` sets it."""
     code = CodeRecord()
     """The snapshot's record of the code in force. `verify_snapshot` sets it."""
-    has_files = False
-    """Whether the snapshot contains a state machine's files. `verify_snapshot` sets it."""
+    state_files: Sequence[StateFile] | None = None
+    """The state machine's files that the snapshot contains. `verify_snapshot` sets it."""
     has_state_digest = False
     """Whether the snapshot has a digest of its state. `verify_snapshot` sets it."""
     notes: tuple[str, ...] = ()
@@ -72,7 +73,7 @@ class RestoreSource:
         raise NotImplementedError
 
     def open_body(self) -> AbstractContextManager[BinaryIO]:
-        """Open the snapshot's body, if it `has_files`."""
+        """Open the snapshot's body, if it has `state_files`."""
         raise NotImplementedError
 
     def entries(self) -> Iterator[EntryFrames]:
@@ -90,9 +91,12 @@ class RestoreSource:
         try:
             sessions = read_sessions(body, self.snapshot.index)
             time, self.code, self.has_state_digest = sessions.time, sessions.code, bool(sessions.snapshot_digest)
-            start = read_magic(body) + body.read(_SQLITE_HEADER_BYTES)
-            self.sqlite_version = _sqlite_version_in(start)
-            self.has_files = self.snapshot.cluster_version >= VERSION_14 and start.startswith(file_list.MAGIC)
+            start = read_magic(body)
+            start += body.read(len(file_list.MAGIC) - len(start))
+            if self.snapshot.cluster_version >= VERSION_14 and start == file_list.MAGIC:
+                self.state_files = file_list.read_after_magic(body).files
+            else:
+                self.sqlite_version = _sqlite_version_in(start + body.read(_SQLITE_HEADER_BYTES))
         except MalformedMessage as error:
             if self.snapshot.cluster_version != VERSION_2:
                 raise BackupCorrupt(f"{self.path}: {error}") from None

@@ -209,6 +209,15 @@ class FilePool:
                     del sizes[path]
                 yield found
 
+    def missing_bytes(self, files: Sequence[StateFile]) -> int:
+        """The size of those of `files` that `search` could not link. It changes nothing."""
+        wanted: dict[int, list[StateFile]] = {}
+        for file in files:
+            wanted.setdefault(file.size_bytes, []).append(file)
+        paths = [*self.state_paths(), *self._discarded_paths()]
+        found = {each for path in paths for each in _prefixes(path, wanted.get(_size(path), ()))}
+        return sum(each.size_bytes for each in files if each not in found)
+
     def state_paths(self) -> list[str]:
         """All files in the state machine's directory. It must not be using them.
 

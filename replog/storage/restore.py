@@ -45,6 +45,7 @@ from replog.storage.hard_state import StoredHardState
 from replog.storage.opening import lock_directory, wal_options
 from replog.storage.outcomes import Mark, store_marks
 from replog.storage.snapshots.store import SnapshotStore
+from replog.storage.space import fitted
 from replog.storage.state_directory import StateDirectory
 from replog.types import (
     EntryFrames,
@@ -135,6 +136,7 @@ def restore_directory(
         lock = lock_directory(fs, directory)
         try:
             check_target(cluster, node, fs, force=force)
+            node = fitted(fs, directory, node)
             with staging.replacing(fs, directory) as staged:
                 _create(staged, cluster, node, last, replace(snapshot, membership=membership), body)
                 if StateDirectory(fs, directory).exists:

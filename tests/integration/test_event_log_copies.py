@@ -4,12 +4,14 @@ import asyncio
 import os
 import subprocess
 import sys
+from dataclasses import replace
 
 import pytest
 
 from replog import Node
-from replog.errors import BackupCorrupt, Unavailable
+from replog.errors import BackupCorrupt, DiskFull, Unavailable
 from replog.events import EventLog, segments, store
+from replog.filesystem import OsFileSystem
 from replog.replica.disk_space import SpaceGuard
 from replog.restore import plan_restore, restore_node
 from tests.unit.events.support import embedded_node
@@ -107,3 +109,35 @@ async def test_without_room_for_a_copy_a_snapshot_lists_its_files_and_the_export
     replog("snapshot", "import", tmp_path / "imported", tmp_path / "exported", *identity)
     async with imported:
         assert [each.data async for each in EventLog(imported).read("a")] == RECORDS
+
+
+async def backed_up(tmp_path):
+    async with node_in(tmp_path / "old") as node:
+        await fill(node)
+        await node.create_backup(tmp_path / "copy.rbk")
+    return await asyncio.to_thread(plan_restore, tmp_path / "copy.rbk")
+
+
+async def test_a_restore_fits_its_log_to_a_small_disk(tmp_path, monkeypatch):
+    plan = await backed_up(tmp_path)
+    monkeypatch.setattr(OsFileSystem, "space", lambda *_: (64 << 20, 64 << 20))
+    config = replace(node_in(tmp_path / "new").config, preallocate=True)
+
+    await asyncio.to_thread(restore_node, plan, node_in(tmp_path / "new").cluster, config)
+
+    assert stored_bytes(tmp_path / "new", "wal/*") <= 2 << 20
+
+
+async def test_a_dry_run_tells_whether_the_files_fit_beside_the_old_ones(tmp_path, monkeypatch):
+    plan = await backed_up(tmp_path)
+    monkeypatch.setattr(OsFileSystem, "space", lambda *_: (3 * SEGMENT, 64 << 20))
+    node = node_in(tmp_path / "old")
+
+    def dry_run():
+        restore_node(plan, node.cluster, node.config, force=True, dry_run=True)
+
+    dry_run()  # the node has those files
+    for path in sorted(tmp_path.glob("old/state_machine/*/records/*.wal"))[:4]:
+        path.write_bytes(bytes(path.stat().st_size))
+    with pytest.raises(DiskFull, match="replog reset"):
+        dry_run()
