@@ -65,8 +65,12 @@ def test_the_leader_does_not_run_a_rehearsed_write_again(auto, monkeypatch):
     monkeypatch.setattr(Digester, "is_spare", lambda _: False)
     runs, run = [], commands.run
     monkeypatch.setattr(commands, "run", lambda db, statement: runs.append(statement) or run(db, statement))
-    auto.execute("CREATE INDEX i ON other (v)")
-    assert (len(runs), column(auto, "SELECT name FROM pragma_index_list('other')")) == (1, ["i"])
+    counts = []
+    for name in "abcde":  # a new cluster's own entries, such as its version, end a rehearsal too
+        auto.execute(f"CREATE INDEX {name} ON other (v)")
+        counts.append(len(runs) - sum(counts))
+    assert min(counts) == 1
+    assert column(auto, "SELECT name FROM pragma_index_list('other') ORDER BY name") == [*"abcde"]
 
 
 def test_a_commit_decides_its_outcome_if_its_rehearsal_fails(auto, connect, all_writes_are_long, monkeypatch):

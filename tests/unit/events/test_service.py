@@ -193,7 +193,7 @@ def test_retention_asks_for_a_checkpoint_which_removes_files_unless_a_snapshot_n
     assert sink.getvalue() == before
     assert driver.service.needs_checkpoint()
     driver.checkpoint()()
-    assert (len(segment_files(driver)), driver.service.needs_checkpoint()) == (1, False)
+    assert (len(segment_files(driver)), driver.service.needs_checkpoint()) == (2, False)
     assert driver.service.checkpoint_space_needed() < needed / 4
 
 

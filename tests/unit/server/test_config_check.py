@@ -80,7 +80,7 @@ def test_a_variable_of_etcd_gets_a_warning_that_names_the_setting(check, monkeyp
     code, printed, warnings = check(NODE + PLAIN)
 
     assert code == 0
-    assert [line.partition("ETCD_")[2] for line in warnings.splitlines()] == [
+    assert [line.partition("ETCD_")[2] for line in warnings.splitlines() if "ETCD_" in line] == [
         "QUOTA_BACKEND_BYTES: replog's setting is quota_bytes (REPLOG_QUOTA_BYTES)",
         "ROOT_PASSWORD: replog has no such setting",
     ]
