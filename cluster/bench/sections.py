@@ -18,6 +18,7 @@ from cluster.bench import beside_etcd, bytecodes, compare, delays, events, sql
 from cluster.bench.audit import audit
 from cluster.bench.backup import backup
 from cluster.bench.backup_growth import WEEK_SECONDS, backup_growth
+from cluster.bench.catch_up import catch_up
 from cluster.bench.disk_engine import Workload, engines
 from cluster.bench.etcd_cluster import etcd_version
 from cluster.bench.fast_paths import fast_paths
@@ -235,6 +236,7 @@ SECTIONS: Final = {
     "events": Section(_events, 90, [_nats]),
     "events-slower-disk": Section(lambda run: _events(run, sync_ms=2), 90, [_nats, _COMPILER]),
     "event-growth": Section(_event_growth, 180),
+    "catch-up": Section(lambda run: catch_up(run.directory, run.pick([200, 2048], [100])), 600),
     "wal": Section(_wal, 25),
     "workloads": Section(lambda run: workloads(run.directory, rounds=run.rounds, seconds=0.7 * run.seconds), 85),
     "watches": Section(lambda run: watches(run.directory, seconds=3 * run.seconds, rate=run.pick(5_000, 200)), 20),
