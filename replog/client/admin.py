@@ -59,7 +59,7 @@ class AdminClient:
     - `TypeError`: an argument has the wrong type.
     """
 
-    _replog_metadata: Sequence[tuple[str, str]] = ()
+    _replog_metadata: tuple[tuple[str, str], ...] = ()
 
     def __init__(self, address: str, *, timeout: float = 10.0, tls: Tls = None, forward: bool = False) -> None:
         """Create a client for the node at `address` (`host:port`). It connects on first use.

@@ -32,7 +32,7 @@ _NOT_SERVED: Final = (streams.UNIMPLEMENTED, streams.PERMISSION_DENIED, streams.
 class _Leader(AdminClient):
     async def call(self, method: str, request: Message) -> pb.AdminReply:
         reply, self._channel.connect_seconds_max = pb.AdminReply(), _CONNECT_SECONDS_MAX
-        self._replog_metadata = [(CALLER_HEADER, claim)] if (claim := on_behalf_of.get()) else []
+        self._replog_metadata = ((CALLER_HEADER, claim),) if (claim := on_behalf_of.get()) else ()
         await self._ask(method, request, reply, harmless=False)
         return reply
 

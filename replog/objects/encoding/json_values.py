@@ -121,7 +121,7 @@ def from_json(hint: Any, tree: Any) -> Any:
 
 
 def _expected(what: str, tree: Any) -> NotJson:
-    shown = {dict: "an object", list: "an array"}.get(type(tree))
+    shown = "an object" if type(tree) is dict else "an array" if type(tree) is list else ""
     return NotJson(f"expected {what}, got {shown or (str(tree) if type(tree) is Decimal else json.dumps(tree))[:80]}")
 
 
@@ -204,7 +204,8 @@ def _items(hint: Any, cls: Any, tree: Any) -> Any:
 
 
 def _mapping(cls: Any, arguments: tuple[Any, ...], tree: Any) -> Any:
-    key_hint, value_hint, *_ = *arguments, *((Any, Any) if cls is not Counter or not arguments else (int | float,))
+    defaults: tuple[Any, ...] = (Any, Any) if cls is not Counter or not arguments else (int | float,)
+    key_hint, value_hint, *_ = *arguments, *defaults
     if type(tree) is list:
         pairs = _each([tuple[key_hint, value_hint]] * len(tree), tree)  # type: ignore[valid-type]
     elif type(tree) is dict:
