@@ -21,7 +21,7 @@ from replog.filesystem import OS_FILE_SYSTEM
 from replog.sqlite import unsupported
 from replog.sqlite.dbapi.channel import in_parts, statement_of
 from replog.sqlite.dbapi.connection import Connection
-from replog.sqlite.dbapi.script import keeps_orphans
+from replog.sqlite.dbapi.script import keeps_orphans, with_line_numbers
 from replog.sqlite.foreign_keys import MISMATCH, orphans_by_table
 from replog.sqlite.protocol import OWN_TABLES, UNCHECKED_DROP, ExportFile, Statement
 from replog.sqlite.rowids import quoted, rowid_of
@@ -126,8 +126,12 @@ def _load_dump(lines: Iterable[str], path: Path) -> None:
     with closing(sqlite3.connect(path, isolation_level=None)) as database:
         database.setlimit(sqlite3.SQLITE_LIMIT_ATTACHED, 0)  # a dump must not write other files
         database.execute("PRAGMA synchronous = OFF")
-        for statement in statements_in(lines):
-            database.execute(statement)
+        for statement in with_line_numbers(statements_in(lines)):
+            try:
+                database.execute(statement.sql)
+            except sqlite3.Error as error:
+                error.args = (f"{error}, {statement}",)
+                raise
         if database.in_transaction:
             raise sqlite3.DatabaseError("the dump is truncated: its transaction has no COMMIT")
 

@@ -60,7 +60,7 @@ class _Located(NamedTuple):
         return f"in line {self.line}: {' '.join(without_prefix(self.sql)[:1000].split())[:80]}"
 
 
-def _located(statements: Iterable[str]) -> Iterator[_Located]:
+def with_line_numbers(statements: Iterable[str]) -> Iterator[_Located]:
     line = 1
     for sql in statements:
         if text := without_prefix(sql):
@@ -104,7 +104,7 @@ class Script:
         """The virtual tables of a dump, which are created once their shadow tables are complete."""
 
     def run(self, statements: Iterable[str]) -> None:
-        self._unread = _located(statements)
+        self._unread = with_line_numbers(statements)
         with self._connection._running_script():
             self._run_all()
 

@@ -150,3 +150,10 @@ def test_an_import_keeps_the_content_and_settings_of_full_text_indexes(sql, auto
         assert sql("--import", tmp_path / "in.db")[::2] == (0, "")
         for query in ("SELECT * FROM docs_content", "SELECT rank FROM docs('fox')", "SELECT lang FROM old"):
             assert auto.execute(query).fetchall() == source.execute(query).fetchall() != []
+
+
+def test_an_error_in_an_imported_dump_names_its_line(sql, tmp_path):
+    (path := tmp_path / "dump.sql").write_text("CREATE TABLE a (v);\n\n-- rows\nINSERT INTO a VALUS (1);\n")
+    code, _, error = sql("--import", path)
+    assert code == 1
+    assert "syntax error, in line 4: INSERT INTO a VALUS" in error
