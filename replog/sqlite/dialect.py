@@ -6,6 +6,7 @@ from collections.abc import Callable
 from importlib import import_module
 from typing import Any, Final
 
+import sqlalchemy
 from sqlalchemy import exc
 from sqlalchemy.dialects.sqlite.base import SQLiteCompiler, SQLiteDialect
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
@@ -14,6 +15,12 @@ from sqlalchemy.engine import URL, Connection
 from replog.sqlite import dbapi
 from replog.sqlite.foreign_keys import BOOLEANS
 from replog.sqlite.protocol import OWN_TABLES
+
+if sqlalchemy.__version__.startswith("1."):
+    raise ImportError(
+        f"sqlite+replog:// URLs need SQLAlchemy 2.0.30 or newer, but {sqlalchemy.__version__} is installed;"
+        " upgrade it, or use replog.sqlite.dbapi"
+    )
 
 _LEVELS: Final = {
     "SERIALIZABLE": "DEFERRED",

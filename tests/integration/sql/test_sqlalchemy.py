@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import runpy
 import subprocess
 import sys
 
@@ -158,3 +159,9 @@ def test_a_connection_is_usable_after_a_failed_commit(engine, auto):
             connection.commit()
         connection.rollback()
         assert connection.exec_driver_sql("SELECT * FROM child").all() == []
+
+
+def test_sqlalchemy_1_is_told_to_upgrade(monkeypatch):
+    monkeypatch.setattr(sa, "__version__", "1.4.54")
+    with pytest.raises(ImportError, match=r"need SQLAlchemy 2.*1\.4\.54"):
+        runpy.run_path(str(ROOT / "replog/sqlite/dialect.py"))
