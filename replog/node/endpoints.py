@@ -128,6 +128,7 @@ class Endpoints:
         )
         self._repair_log = repair_log
         self.certificates, self._audit = certificates, audit = host.certificates, host.audit
+        audit.cluster_version = lambda: replica.application.cluster_version
         self.transport, self.ticker = host.connect(self.identity)
         roles = self._roles = Roles(
             audit,

@@ -6,6 +6,7 @@ import logging
 from replog import ReplogClient
 from replog.client import AdminClient
 from replog.client.admin import add_learner
+from replog.cluster_version import VERSION_14
 from replog.kv.commands import encode_command
 from replog.kv.commands.auth import AddUser
 from replog.net.certificates import Certificates
@@ -13,6 +14,7 @@ from replog.net.dial import fetch
 from replog.security.audit import on_behalf_of
 from tests.certificates import Authority
 from tests.integration.etcd.etcd_caller import etcd_nodes
+from tests.integration.served_node import until
 
 
 async def test_the_leader_names_the_caller_the_target_and_the_forwarding_node(tmp_path, caplog):
@@ -31,6 +33,7 @@ async def test_the_leader_names_the_caller_the_target_and_the_forwarding_node(tm
         }
 
     async with etcd_nodes(2, authority=authority) as (cluster, _):
+        await until(lambda: all(node.status().cluster_version >= VERSION_14 for node in cluster.nodes.values()))
         follower, leader = sorted(cluster.names, key=lambda name: cluster.nodes[name].is_leader)
         address = cluster.nodes[follower].bound_address
 
