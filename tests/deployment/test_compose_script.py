@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 
@@ -14,6 +15,8 @@ FAKE_DOCKER = """#!/bin/sh
 echo "$*" >> calls
 case "$*" in
     *$FAILING*) [ -z "$SIGNAL" ] || kill -s "$SIGNAL" $PPID; exit 1 ;;
+    create*) while [ "$1" != container ]; do shift; done; printf '%s\\n' "$@" > created; echo relay ;;
+    start*relay) exec "$PYTHON" -c "$RELAY" ;;
     *RestartCount*) [ ! -e crashes ] || grep -c RestartCount calls ;;
     *" node1 sh -c"*) [ ! -e crashes ] && echo '{"voters":["node1"]}' ;;
     *"restore --help") [ -e old-image ] || echo " --check " ;;
@@ -28,6 +31,8 @@ case "$*" in
     *"--entrypoint test"*) [ ! -e "data-${10}" ] ;;
 esac
 """
+RELAY = "from replog.deploy.script import main; main(*open('created').read().splitlines())"
+"""The fake runs this in place of the container that the script starts on a host without Python."""
 
 
 @pytest.fixture
@@ -38,11 +43,13 @@ def run(tmp_path):
         (tmp_path / f"node{number}").mkdir()
         (tmp_path / f"node{number}/tls.key").touch()
 
-    def run(arguments, failing="nothing", signal=""):
+    def run(arguments, failing="nothing", signal="", piped=""):
         environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "FAILING": failing, "SIGNAL": signal}
-        environment["PYTHON"] = sys.executable
+        environment |= {"PYTHON": sys.executable, "RELAY": RELAY}
         command = [ROOT / "cluster/compose.sh", *arguments.split()]
-        done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=60)
+        done = subprocess.run(
+            command, cwd=tmp_path, env=environment, input=piped, capture_output=True, text=True, timeout=60
+        )
         return done, (tmp_path / "calls").read_text()
 
     return run
@@ -154,6 +161,17 @@ def test_a_backup_is_searched_with_a_key_on_the_host(run, tmp_path):
 
     assert (done.returncode, (tmp_path / "piped").read_text().split()) == (0, ["KEY"])
     assert calls.endswith("node1 backup log /backups --grep wipe --identity /dev/stdin\n")
+
+
+@pytest.mark.parametrize("has_python", [True, False])
+def test_a_key_can_come_from_standard_input(run, tmp_path, has_python):
+    (tmp_path / "python3").symlink_to(sys.executable if has_python else shutil.which("false"))
+
+    done, calls = run("backup list /backups --identity /dev/stdin", piped="SECRET\n")
+
+    assert (done.returncode, (tmp_path / "piped").read_text().split()) == (0, ["SECRET"])
+    assert ("start --attach" in calls) != has_python
+    assert "SECRET" not in calls + done.stdout + done.stderr
 
 
 def test_each_change_of_size_is_recorded_for_compose(run, tmp_path):
