@@ -26,7 +26,7 @@ GROWTH_MIN: Final = 4
 Each entry is therefore uploaded a few times at most, however long the backup runs.
 """
 ANCHORS_MAX: Final = 8192
-"""Keeps a receipt well below the size that is read of it."""
+"""This limit keeps a receipt well below the size that is read of it."""
 _ENTRIES_PER_MARK: Final = 64
 _MARKS_MIN: Final = 16
 _MARKS_MAX: Final = 128
@@ -79,7 +79,10 @@ def _balanced(run: list[BackupPart], *, can_grow: bool) -> list[list[BackupPart]
 
 
 def _is_mergeable(log: Sequence[BackupPart], at: int) -> bool:
-    """The name of the first file after the clock stepped back shows that step to a restore."""
+    """Return whether the file `log[at]` may be merged with others.
+
+    The first file after the clock stepped back may not, since its name shows the step to a restore.
+    """
     is_in_order = not at or log[at].unix_ms >= log[at - 1].unix_ms - DISORDER_MS_MAX
     return is_in_order and 0 < log[at].size_bytes <= MERGED_BYTES_MAX // GROWTH_MIN
 
@@ -92,7 +95,7 @@ def anchors_by_file(manifests: Sequence[Manifest], ends: Sequence[tuple[Term, Ti
 
 
 def merged_manifest(manifests: Sequence[Manifest], anchors: Sequence[Anchor]) -> Manifest:
-    """It dates every entry as the files did, and keeps a sample of their outcomes."""
+    """Return a manifest that dates every entry as `manifests` did, and samples their outcomes."""
     first, last = manifests[0], manifests[-1]
     kept = [anchor for anchor, following in pairwise(anchors) if anchor.offset_ms != following.offset_ms]
     marks_max = min(_MARKS_MAX, max(_MARKS_MIN, (last.last_index - first.base_index) // _ENTRIES_PER_MARK))

@@ -52,7 +52,7 @@ class Copy(NamedTuple):
     name: str
     size_bytes: int
     sha256: str
-    """Of the stored bytes; empty unless the copy has a receipt with its size."""
+    """The hash of the stored bytes. It is empty unless the copy has a receipt with its size."""
 
     @property
     def part(self) -> BackupPart:
@@ -68,7 +68,11 @@ class Stored(NamedTuple):
 
 
 def key_of(sha256: bytes, recipients: Recipients) -> str:
-    """The store has no public keys, so it is not enough to test a guess of the contents."""
+    """Return the key under which the store keeps the file with the hash `sha256`.
+
+    The key depends on the recipients' public keys, which are not in the store. Someone who can only
+    read the store therefore cannot test a guess of an encrypted file's contents.
+    """
     secret = " ".join(["replog shared file", *sorted(map(str, recipients.keys))])
     return hmac.digest(secret.encode(), sha256, "sha256").hex()[:32]
 

@@ -66,7 +66,7 @@ class Draft:
 
 
 class FilePool:
-    """Any thread may call it. Methods raise `OSError`.
+    """The pool holds files in transit. Any thread may call its methods, which raise `OSError`.
 
     Files belong to owners, such as a snapshot or a repair, and `sweep` removes those without one.
     """

@@ -26,14 +26,14 @@ class Profile:
     state_machine: str = ""
     cluster_version_max: int = 0
     knows_cluster: bool = False
-    """It has or had data, or has met a node that knows of a cluster."""
+    """The node has or had data, or has met a node that knows of a cluster."""
     term: Term = 0
     leader_address: str = ""
-    """Empty if it knows no leader."""
+    """The leader's address, which is empty if the node knows no leader."""
     has_initial_members: bool = False
     expected_size: int = 0
     can_pledge: bool = False
-    """It has seeds, has asked them, and has found no reason not to found a cluster."""
+    """The node has seeds, has asked them, and has found no reason not to found a cluster."""
     proposal: int = 0
     """The random id of its own proposal to found a cluster; 0 if none is open."""
     pledged_to: NodeId = ""
@@ -45,7 +45,9 @@ class Profile:
     version 14 on.
     """
     has_stray_seeds: bool = False
-    """It has started with edited seeds that lead nowhere. It is never set below cluster version 14.
+    """The node has started with edited seeds that lead nowhere.
+
+    This field is never set below cluster version 14.
     """
 
     @property

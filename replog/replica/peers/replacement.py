@@ -191,7 +191,11 @@ class Replacement:
         self._stated_sizes = {size for size in self._stated_sizes if membership.intended_voters < size <= VOTERS_MAX}
 
     def _follow_demotions(self) -> None:
-        """Every node does this too. A restart forgets it, which leaves a standby at worst."""
+        """Remember the surplus voters that were demoted without a successor.
+
+        Followers track them as the leader does. A node forgets them when it restarts, which at
+        worst leaves a standby in the cluster.
+        """
         before, now = self._membership, self._core.membership
         if before is now:
             return

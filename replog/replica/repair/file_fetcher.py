@@ -52,7 +52,7 @@ class FileFetcher:
         self._preferred: NodeId = ""
         """The donor of the last good copy, which is asked first."""
         self._request: FileRequest | None = None
-        """None once the connection to its target is lost."""
+        """The latest request. It becomes None when the connection to its target is lost."""
         self._replies: list[FileReply] = []
         self._requests = 0
 
@@ -165,7 +165,7 @@ class FileFetcher:
         return draft
 
     def _own_parts(self, file: StateFile, start: int, end: int) -> Iterator[bytes]:
-        """They are read as they are consumed, in the thread."""
+        """Yield pieces of this node's copy of `file`. The thread that consumes them reads them."""
         for offset in range(start, end, PIECE_BYTES):
             yield (data := self._files.read_own(file, offset, min(PIECE_BYTES, end - offset)))
             if len(data) < PIECE_BYTES:
