@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from contextlib import suppress
 from datetime import datetime, timedelta
-from typing import Final
+from typing import Any, Final
 
 from msgspec.msgpack import Decoder
 from msgspec.structs import replace
@@ -75,10 +75,8 @@ class Reader:
         self._access, self._read, self._consistency = access, read, consistency
         self._has_begun = False
 
-    async def records(self) -> AsyncIterator[Record]:
-        while page := await self.next_page():
-            for record in page:
-                yield record
+    def records(self) -> AsyncIterator[Record]:
+        return _Records(self)
 
     async def next_page(self) -> list[Record]:
         """The next records; none at the end."""
@@ -149,3 +147,38 @@ class Subscriber(Reader):
         if records or self._read.since_ms is None:  # a time in the future has no number yet
             self._move(records, following, NUMBER_MAX)
         return list(records)
+
+
+class _Records(AsyncGenerator[Record, None]):
+    """Iterates over a reader's pages.
+
+    A real generator would end at its first exception, such as the cancellation by `wait_for`, and
+    the caller's loop would take that for the end of the records.
+    """
+
+    def __init__(self, reader: Reader) -> None:
+        self._reader: Reader | None = reader
+        self._page: Iterator[Record] = iter(())
+        self._is_fetching = False
+
+    async def __anext__(self) -> Record:
+        for record in self._page:
+            return record
+        if self._is_fetching:
+            raise RuntimeError("another task is already waiting for the next record of this iterator")
+        self._is_fetching = True
+        try:
+            if self._reader is None or not (page := await self._reader.next_page()):
+                self._reader = None
+                raise StopAsyncIteration
+        finally:
+            self._is_fetching = False
+        self._page = iter(page)
+        return next(self._page)
+
+    async def asend(self, _value: None, /) -> Record:
+        return await anext(self)
+
+    async def athrow(self, error: Any, value: Any = None, _trace: Any = None, /) -> Record:
+        self._reader, self._page = None, iter(())
+        raise value or error

@@ -2,7 +2,7 @@
 
 import asyncio
 import shutil
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 from datetime import UTC, datetime, timedelta
 from functools import wraps
 
@@ -488,3 +488,17 @@ async def test_a_position_gives_its_record_with_the_version_and_the_cursor():
         for unknown in (6, 7):
             with pytest.raises(PositionUnknown, match=f"position {unknown}, since the newest is 5; if it was valid"):
                 await log.record_at(unknown)
+
+
+@pytest.mark.parametrize("method", ["read", "subscribe"])
+@virtual
+async def test_an_iteration_continues_after_a_cancelled_wait_until_it_is_closed(method):
+    async with event_log() as (_, log):
+        await log.append_batch([("a", b"1"), ("a", b"2")])
+        async with aclosing(getattr(log, method)("a")) as records:
+            with pytest.raises(TimeoutError):
+                async with asyncio.timeout(0):
+                    await anext(records)
+
+            assert (await anext(records)).data == b"1"
+        assert await data_of(records) == []
