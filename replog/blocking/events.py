@@ -67,6 +67,7 @@ class EventLog(Proxy[events.EventLog]):
 
     append = blocking(events.EventLog.append)
     append_batch = blocking(events.EventLog.append_batch)
+    delete_stream = blocking(events.EventLog.delete_stream)
     record_at = blocking(events.EventLog.record_at)
     version = blocking(events.EventLog.version)
     info = blocking(events.EventLog.info)
@@ -80,6 +81,7 @@ class EventLog(Proxy[events.EventLog]):
         self,
         stream: str | None = None,
         *,
+        prefix: str = "",
         start: int | None = None,
         after: str | None = None,
         since: datetime | None = None,
@@ -88,20 +90,23 @@ class EventLog(Proxy[events.EventLog]):
         consistency: Consistency = "linearizable",
     ) -> Iterator[Record]:
         """Iterate over the records of `stream` or of the log. See `replog.events.EventLog.read`."""
-        read = first_read(stream, start, after, since, backwards=backwards, limit=limit)
+        read = first_read(stream, start, after, since, backwards=backwards, limit=limit, prefix=prefix)
         return self._records(Reader(self._inner._access, read, consistency))
 
     def subscribe(
         self,
         stream: str | None = None,
         *,
+        prefix: str = "",
         start: int | None = None,
         after: str | None = None,
         since: datetime | None = None,
         idle_timeout: float | None = None,
     ) -> Iterator[Record]:
         """Like `read`, but block for new records. See `replog.events.EventLog.subscribe`."""
-        return self._records(Subscriber(self._inner._access, first_read(stream, start, after, since), idle_timeout))
+        return self._records(
+            Subscriber(self._inner._access, first_read(stream, start, after, since, prefix=prefix), idle_timeout)
+        )
 
     def _records(self, reader: Reader) -> Iterator[Record]:
         while page := self._loop_thread.run(reader.next_page):

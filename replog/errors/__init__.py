@@ -4,7 +4,7 @@
       TryElsewhere      NotLeader
       TryLater          Busy, Unavailable, DeadlineExceeded, UpgradePending
       OutcomeUnknown, LeaseLost, SessionExpired, HistoryCompacted, IndexUnknown
-      VersionConflict, AlreadyCommitted, RecordsRemoved, PositionUnknown
+      VersionConflict, IdConflict, AlreadyCommitted, RecordsRemoved, PositionUnknown
       CallerError       ConfigError, ProposalTooLarge, MembershipRefused, CommandFailed, ...
       PeerError         MalformedMessage, PeerRefused
       OperatorError     PortTaken, ApplicationOutdated, LocalFailure, StateCorrupt
@@ -18,7 +18,7 @@
 """
 
 from replog.errors.backups import BackupCorrupt, BackupError, BackupKeyMismatch, BackupNotFound, BackupStoreFailed
-from replog.errors.events import AlreadyCommitted, PositionUnknown, RecordsRemoved, VersionConflict
+from replog.errors.events import AlreadyCommitted, IdConflict, PositionUnknown, RecordsRemoved, VersionConflict
 from replog.errors.operators import (
     ApplicationOutdated,
     CommittedEntriesLost,
@@ -127,6 +127,7 @@ __all__ = [
     "HardStateCorrupt",
     "HardStateDamaged",
     "HistoryCompacted",
+    "IdConflict",
     "IdentityMismatch",
     "IncompatibleSchema",
     "IndexUnknown",

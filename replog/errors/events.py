@@ -18,6 +18,21 @@ class VersionConflict(ReplogError):
         )
 
 
+class IdConflict(ReplogError):
+    """A record's id is already used in its stream, for other data at `position`.
+
+    Nothing was stored. `index` says which record of the batch it is. A repeat must have the same
+    data, so create timestamps and random values once, together with the id.
+    """
+
+    def __init__(self, index: int, position: int) -> None:
+        self.index, self.position = index, position
+        super().__init__(
+            f"id conflict: record {index} of the append has the id of the record at position {position}, "
+            "but other data; nothing was stored"
+        )
+
+
 class AlreadyCommitted(ReplogError):
     """The `consumer` has already committed the record at `position`, or a later one.
 

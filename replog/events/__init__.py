@@ -15,10 +15,10 @@ and can serve as a model for yours: begin with `replog.events.service`.
 from typing import TYPE_CHECKING
 
 from replog._exports import lazy
-from replog.errors import AlreadyCommitted, PositionUnknown, RecordsRemoved, VersionConflict
+from replog.errors import AlreadyCommitted, IdConflict, PositionUnknown, RecordsRemoved, VersionConflict
 from replog.events.client import EventLog
 from replog.events.consumer import Consumer
-from replog.events.values import ConsumerInfo, LogInfo, Record
+from replog.events.values import ConsumerInfo, LogInfo, NewRecord, Record
 
 if TYPE_CHECKING:
     from replog.events.service import EventLogService
@@ -31,7 +31,9 @@ __all__ = [
     "ConsumerInfo",
     "EventLog",
     "EventLogService",
+    "IdConflict",
     "LogInfo",
+    "NewRecord",
     "PositionUnknown",
     "Record",
     "RecordsRemoved",

@@ -3,20 +3,29 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from types import EllipsisType
 from typing import Any, Final
 
 from msgspec.msgpack import Decoder
 
-from replog.errors import PositionUnknown
+from replog.errors import ConfigError, PositionUnknown, UpgradePending
 from replog.events import protocol
 from replog.events.consumer import Consumer
 from replog.events.protocol import NAME_LENGTH_MAX, pack, result_of
 from replog.events.reader import Reader, Subscriber, first_read
-from replog.events.requests import Access, answer_of, check_name, check_optional, checked_append
-from replog.events.values import ConsumerInfo, LogInfo, Record
+from replog.events.requests import (
+    Access,
+    answer_of,
+    check_name,
+    check_optional,
+    checked_append,
+    checked_record,
+    outcome_of,
+)
+from replog.events.values import ConsumerInfo, LogInfo, NewRecord, Record
+from replog.events.worker import ATTEMPTS_DEFAULT, Worker
 from replog.system.wall_clock import unix_ms
 from replog.types import Consistency, OrderedCommand
 from replog.validation.arguments import WrongArgument, check_bytes, check_number, check_type
@@ -47,7 +56,14 @@ class EventLog:
     # -- appending --------------------------------------------------------------------------------
 
     async def append(
-        self, stream: str, data: bytes, *, expected_version: int | None = None, timeout: float | None = None
+        self,
+        stream: str,
+        data: bytes,
+        *,
+        id: str | None = None,  # noqa: A002 - as `Record.id`
+        headers: Mapping[str, str] | None = None,
+        expected_version: int | None = None,
+        timeout: float | None = None,
     ) -> int:
         """Append one record, and return its position once it is durable on a majority.
 
@@ -55,11 +71,14 @@ class EventLog:
         stores it only if the stream is at that version, which is 0 for a new stream. The record
         then has the next version. `record_at` gives the version and the cursor of any position.
 
+        An `id` extends that to other clients and processes. If the stream has received it within
+        the log's last million ids, nothing is stored, and the first position is returned.
+
         The appends of one client or node are stored in the order in which they start, also if many
         are in flight. Each succeeds or fails by itself. One that is cancelled or raises
         `OutcomeUnknown` may have been stored, but never after a later one.
 
-        Raises `VersionConflict` or `ProposalTooLarge`, and then stores nothing.
+        Raises `VersionConflict`, `IdConflict` or `ProposalTooLarge`, and then stores nothing.
         """
         is_plain = type(stream) is str and 0 < len(stream) <= NAME_LENGTH_MAX and stream.isascii()
         if not is_plain or type(data) is not bytes:
@@ -69,25 +88,47 @@ class EventLog:
         if expected_version is not None:
             check_optional("expected_version", expected_version)
             expected[stream] = expected_version
+        if id is not None or headers:
+            command = pack(protocol.AppendFull([checked_record(stream, data, id, headers)], expected, None, unix_ms()))
+            positions: list[int] = await outcome_of(self._access.propose(_OrderedAppend(command), timeout=timeout))
+            return positions[0]
         command = pack(protocol.Append([(stream, data)], expected, None, unix_ms()))
         position: int = result_of(await self._access.propose(_OrderedAppend(command), timeout=timeout))
         return position
 
     async def append_batch(
         self,
-        records: Iterable[tuple[str, bytes]],
+        records: Iterable[tuple[str, bytes] | NewRecord],
         *,
         expected_versions: Mapping[str, int] | None = None,
         timeout: float | None = None,
-    ) -> range:
-        """Append `(stream, data)` pairs atomically, and return their consecutive positions.
+    ) -> Sequence[int]:
+        """Append `(stream, data)` pairs or `NewRecord`s atomically, and return their positions.
+
+        The result is a `range`, or a list if a record has an id or headers. A record whose id is
+        known keeps its first position, and the others are stored.
 
         `expected_versions` maps streams to the versions that they must have before the batch. It
         may name streams to which the batch appends nothing. Order and errors are as in `append`.
         """
         command = checked_append(records, expected_versions)
-        first = result_of(await self._access.propose(_OrderedAppend(pack(command)), timeout=timeout))
-        return range(first, first + len(command.records))
+        result = await outcome_of(self._access.propose(_OrderedAppend(pack(command)), timeout=timeout))
+        return result if isinstance(result, list) else range(result, result + len(command.records))
+
+    async def delete_stream(
+        self, stream: str, *, before_version: int | None = None, expected_version: int | None = None
+    ) -> bool:
+        """Delete the records of `stream`, or those before a version. Returns whether it had any.
+
+        Readers and consumers pass the gap, and the next append continues the stream's versions. The
+        bytes stay on the nodes' disks until retention or `replog events erase` removes them.
+        The order and `expected_version` are as in `append`.
+        """
+        check_name("stream", stream)
+        check_optional("before_version", before_version)
+        check_optional("expected_version", expected_version)
+        command = pack(protocol.DeleteStream(stream, before_version, expected_version))
+        return bool(await outcome_of(self._access.propose(_OrderedAppend(command))))
 
     # -- reading ----------------------------------------------------------------------------------
 
@@ -95,6 +136,7 @@ class EventLog:
         self,
         stream: str | None = None,
         *,
+        prefix: str = "",
         start: int | None = None,
         after: str | None = None,
         since: datetime | None = None,
@@ -104,6 +146,7 @@ class EventLog:
     ) -> AsyncIterator[Record]:
         """Iterate over the records that `stream` has now, or without one over the whole log.
 
+        `prefix` limits a read of the whole log to the streams whose names begin with it.
         By default it begins with the oldest retained record, or `backwards` with the newest. One of
         these arguments can select others:
 
@@ -115,13 +158,14 @@ class EventLog:
         Raises `RecordsRemoved` if retention has removed the next record, and `PositionUnknown` for
         a cursor of another history or a `start` beyond the next record.
         """
-        read = first_read(stream, start, after, since, backwards=backwards, limit=limit)
+        read = first_read(stream, start, after, since, backwards=backwards, limit=limit, prefix=prefix)
         return Reader(self._access, read, consistency).records()
 
     def subscribe(
         self,
         stream: str | None = None,
         *,
+        prefix: str = "",
         start: int | None = None,
         after: str | None = None,
         since: datetime | None = None,
@@ -132,16 +176,18 @@ class EventLog:
         The iteration waits through outages of any length. It ends only with `idle_timeout`, once it
         has caught up and has then received no record for that many seconds.
         """
-        return Subscriber(self._access, first_read(stream, start, after, since), idle_timeout).records()
+        return Subscriber(self._access, first_read(stream, start, after, since, prefix=prefix), idle_timeout).records()
 
     async def record_at(self, position: int) -> Record:
         """Return the record at `position`, such as to get the version or the cursor of an append.
 
-        Raises `RecordsRemoved`, or `PositionUnknown` if the log ends before it.
+        Raises `RecordsRemoved`, or `PositionUnknown` if it is deleted or the log ends before it.
         """
         check_number("position", position, 1, protocol.NUMBER_MAX)
-        if not (page := await Reader(self._access, first_read(None, position, None, None, limit=1)).next_page()):
-            raise PositionUnknown(f"there is no record at position {position}, since the newest is {position - 1}")
+        reader = Reader(self._access, first_read(None, position, None, None, limit=1))
+        if not (page := await reader.search_page()) or page[0].position != position:
+            reason = f"the newest is {position - 1}" if reader.anchor is None else "it was deleted"
+            raise PositionUnknown(f"there is no record at position {position}, since {reason}")
         return page[0]
 
     async def version(self, stream: str) -> int:
@@ -164,7 +210,10 @@ class EventLog:
 
     async def info(self) -> LogInfo:
         """Return the first and last position, the size and the retention of the log."""
-        info: LogInfo = await self._ask(protocol.GetInfo(), _INFO)
+        try:
+            info: LogInfo = await self._ask(protocol.GetDetails(), _INFO)
+        except UpgradePending:
+            info = await self._ask(protocol.GetInfo(), _INFO)
         return info
 
     async def _ask(self, query: protocol.Query, decoder: Decoder[Any] | None = None) -> Any:
@@ -175,19 +224,36 @@ class EventLog:
     def consumer(
         self,
         name: str,
-        stream: str | None,
+        stream: str | EllipsisType | None = ...,
         *,
+        prefix: str = "",
         start: int | None = None,
         ttl: float = 10.0,
         idle_timeout: float | None = None,
+        shared: bool = False,
+        max_attempts: int = ATTEMPTS_DEFAULT,
+        dead_letter_stream: str | None = None,
     ) -> Consumer:
-        """Return the consumer `name` of `stream`, or for None of the whole log.
+        """Return the consumer `name` of `stream`, of a `prefix`, or for None of the whole log.
 
         Its first use creates it, at the version or position `start`, by default the oldest. After
         that, only `reset_consumer` moves it. If its holder dies, another client can take it after
         `ttl` seconds. `idle_timeout` is as in `subscribe`.
+
+        With `shared`, several clients work at once, each stream's records in order. A record that
+        is not committed within `ttl` is delivered again. After `max_attempts` deliveries it is
+        copied to `dead_letter_stream`, by default `dead/NAME/STREAM`, and its stream continues.
         """
-        return Consumer(self._access, name, stream, start, ttl, idle_timeout)
+        if stream is ...:
+            if not prefix:  # `consumer("orders")` would otherwise consume everything, with its own output
+                raise TypeError("consumer() needs a stream or a prefix after its name; None is the whole log")
+            stream = None
+        if shared:
+            read = first_read(stream, start, None, None, prefix=prefix)
+            return Worker(self._access, name, read, ttl, idle_timeout, max_attempts, dead_letter_stream)
+        if max_attempts != ATTEMPTS_DEFAULT or dead_letter_stream is not None:
+            raise ConfigError("shared", shared, "True, since max_attempts or dead_letter_stream is given")
+        return Consumer(self._access, name, stream, start, ttl, idle_timeout, prefix)
 
     async def consumers(self) -> list[ConsumerInfo]:
         """Return the progress of all named consumers, by name."""
@@ -212,12 +278,19 @@ class EventLog:
     # -- retention --------------------------------------------------------------------------------
 
     async def set_retention(
-        self, *, max_age: float | timedelta | EllipsisType | None = ..., max_bytes: int | EllipsisType | None = ...
+        self,
+        *,
+        max_age: float | timedelta | EllipsisType | None = ...,
+        max_bytes: int | EllipsisType | None = ...,
+        max_expired_streams: int | EllipsisType | None = ...,
     ) -> None:
-        """Set the given limits of the log, on all nodes. `None` means no limit, as at first.
+        """Set the given limits of the log, on all nodes. `None` means no limit.
 
         The oldest records are removed for good once they are older than `max_age` seconds, or the
         log is larger than `max_bytes`, even if a consumer has not read them.
+
+        A stream without records keeps its version until `max_expired_streams` (100,000) newer
+        streams have begun to expire. It is then forgotten, unless it has a consumer.
         """
         seconds = max_age.total_seconds() if isinstance(max_age, timedelta) else max_age
         max_age_ms: int | None = protocol.UNCHANGED if seconds is ... else None
@@ -228,5 +301,8 @@ class EventLog:
             max_age_ms = round(seconds * 1000)
         if max_bytes is not ...:
             check_optional("max_bytes", max_bytes, 1)
+        if max_expired_streams is not ...:
+            check_optional("max_expired_streams", max_expired_streams, 1)
+            await outcome_of(self._access.propose(pack(protocol.LimitExpiredStreams(max_expired_streams))))
         command = protocol.SetRetention(max_age_ms, protocol.UNCHANGED if max_bytes is ... else max_bytes)
         result_of(await self._access.propose(pack(command)))

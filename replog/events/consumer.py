@@ -21,10 +21,18 @@ from replog.errors import (
     SessionExpired,
 )
 from replog.events import protocol
-from replog.events.protocol import pack, result_of
+from replog.events.protocol import pack
 from replog.events.reader import Subscriber, first_read
-from replog.events.requests import PAUSE_SECONDS_MIN, Access, answer_of, check_name, checked_append, through_outages
-from replog.events.values import Record
+from replog.events.requests import (
+    PAUSE_SECONDS_MIN,
+    Access,
+    answer_of,
+    check_name,
+    checked_append,
+    outcome_of,
+    through_outages,
+)
+from replog.events.values import NewRecord, Record
 from replog.validation.arguments import check_seconds, check_timeout, check_type
 
 _TTL_SECONDS_MIN: Final = 0.1
@@ -44,10 +52,20 @@ class Consumer:
     Entering the block waits until no other client holds the consumer. The records then begin after
     the last commit. The hold is renewed in the background. If it is lost, iterating and committing
     raise `LeaseLost`; enter the block again to continue. All calls wait through outages.
+
+    With `shared=True`, many clients can be in the block at once. Each holds only the records that
+    it has received, for `ttl` seconds, and must commit every one of them.
     """
 
     def __init__(
-        self, access: Access, name: str, stream: str | None, start: int | None, ttl: float, idle_timeout: float | None
+        self,
+        access: Access,
+        name: str,
+        stream: str | None,
+        start: int | None,
+        ttl: float,
+        idle_timeout: float | None,
+        prefix: str = "",
     ) -> None:
         check_name("name", name)
         check_seconds("ttl", ttl)
@@ -56,7 +74,7 @@ class Consumer:
             raise ConfigError("ttl", ttl, f"at least {_TTL_SECONDS_MIN} seconds")
         self.name = name
         self._access, self._ttl, self._idle_timeout = access, ttl, idle_timeout
-        self._read = first_read(stream, start, None, None)
+        self._read = first_read(stream, start, None, None, prefix=prefix)
         self._holder: int | None = None
         """The random number that identifies this hold; None outside of the block."""
         self._held_until = 0.0
@@ -67,11 +85,23 @@ class Consumer:
         """A commit covers earlier records, so it waits until their output is stored or refused."""
 
     async def __aenter__(self) -> Self:
+        start = await self._claim(is_shared=False)
+        self._fetched.clear()
+        self._subscribe(start)
+        self._renewals = asyncio.create_task(self._keep_renewing(), name=f"replog-consumer-{self.name}")
+        return self
+
+    async def _claim(self, *, is_shared: bool) -> int:
+        """Wait until no other client holds the consumer, and return its next number."""
         if self._holder is not None:
             raise RuntimeError(f"the consumer {self.name!r} is in use; call `consumer` again for a second client")
         self._holder, self._is_lost = secrets.randbelow(protocol.NUMBER_MAX), False
         stream, is_free = self._read.stream, pack(protocol.IsFree(self.name))
         claim = protocol.Claim(self.name, self._holder, round(self._ttl * 1000), stream, self._read.start)
+        if is_shared or self._read.prefix:
+            claim = protocol.Join(
+                self.name, self._holder, claim.ttl_ms, stream, claim.start, self._read.prefix, is_shared
+            )
         try:
             while (start := await through_outages(lambda: self._hold(claim))) is None:
                 while not await through_outages(lambda: answer_of(self._access.long_poll(is_free))):  # noqa: ASYNC110
@@ -79,10 +109,7 @@ class Consumer:
         except BaseException:
             self._holder = None  # a claim that was granted all the same expires
             raise
-        self._fetched.clear()
-        self._subscribe(start)
-        self._renewals = asyncio.create_task(self._keep_renewing(), name=f"replog-consumer-{self.name}")
-        return self
+        return int(start)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -91,8 +118,13 @@ class Consumer:
         if holder is not None:
             self._renewals.cancel()
             await asyncio.wait([self._renewals])
-            with suppress(ReplogError):  # the hold then expires
-                await self._access.propose(pack(protocol.Release(self.name, holder)), timeout=_RELEASE_SECONDS)
+            if (passed := self._passed(holder)) is not None:
+                await self._give_back(passed)
+            await self._give_back(protocol.Release(self.name, holder))
+
+    async def _give_back(self, command: protocol.Command) -> None:
+        with suppress(ReplogError):  # the hold then expires
+            await self._access.propose(pack(command), timeout=_RELEASE_SECONDS)
 
     def __aiter__(self) -> Self:
         return self
@@ -115,9 +147,10 @@ class Consumer:
         return self._fetched.popleft() if self._fetched else None
 
     def _subscribe(self, start: int | None) -> None:
-        read = first_read(self._read.stream, start, None, None)
+        read = first_read(self._read.stream, start, None, None, prefix=self._read.prefix)
         self._subscriber = Subscriber(self._access, read, self._idle_timeout, self._held)
         self._has_fetched = False
+        self._fetched_position = self._committed_position = 0
 
     async def _next_page(self) -> list[Record]:
         try:
@@ -128,13 +161,28 @@ class Consumer:
             self._subscribe(None)  # the oldest record was removed between the claim and the read
             page = await self._subscriber.next_page()
         self._has_fetched = True
+        self._fetched_position = page[-1].position if page else self._fetched_position
         return page
+
+    def _passed(self, holder: int) -> protocol.Append | None:
+        """Return a commit of the records that were deleted or are of other streams, if that is due.
+
+        Otherwise they would count as lag, and their removal by retention as a loss.
+        """
+        anchor = self._subscriber.anchor
+        if (
+            anchor is None
+            or self._read.stream
+            or not self._fetched_position <= self._committed_position < anchor.position
+        ):
+            return None
+        return protocol.Append([], {}, protocol.Commit(self.name, holder, anchor.position, anchor))
 
     async def commit(
         self,
         record: Record,
         *,
-        append: Iterable[tuple[str, bytes]] = (),
+        append: Iterable[tuple[str, bytes] | NewRecord] = (),
         expected_versions: Mapping[str, int] | None = None,
     ) -> None:
         """Store that `record` and all records before it have been processed.
@@ -145,15 +193,40 @@ class Consumer:
 
         Raises `LeaseLost` if this client no longer holds the consumer, `VersionConflict`, or
         `AlreadyCommitted` for an `append` with a record that was committed before.
+
+        For a shared consumer, the commit covers only `record`. `LeaseLost` then means that another
+        worker has taken it, or that it is committed or deleted, and the loop can go on.
         """
+        await self._commit(checked_append(append, expected_versions, self._commit_of(record)))
+
+    async def _commit(self, command: protocol.Append | protocol.AppendFull) -> None:
+        async with self._storing_output:
+            if command.records:
+                await self._advance(command)
+                return
+        await self._advance(command)
+
+    def _commit_of(self, record: Record) -> protocol.Commit:
         check_type("record", record, Record)
-        stream = self._read.stream
-        if stream not in (None, record.stream):
-            raise ConfigError("record.stream", record.stream, f"{stream!r}, which the consumer reads")
+        stream, prefix = self._read.stream, self._read.prefix
+        if stream not in (None, record.stream) or not record.stream.startswith(prefix):
+            allowed = f"a name with the prefix {prefix!r}" if prefix else repr(stream)
+            raise ConfigError("record.stream", record.stream, f"{allowed}, which the consumer reads")
         number, anchor = record.version if stream else record.position, protocol.Anchor(record.position, record.history)
-        holder = self._held()
-        command = checked_append(append, expected_versions, protocol.Commit(self.name, holder, number, anchor))
-        may_be_stored = False
+        return protocol.Commit(self.name, self._held(), number, anchor)
+
+    async def _advance(self, command: protocol.Append | protocol.AppendFull) -> None:
+        try:
+            await self._store(command)
+        except PositionUnknown as error:
+            raise self._lost_in_a_restore() from error
+        if command.commit is not None and command.commit.holder == self._holder:
+            self._committed_position = max(self._committed_position, command.commit.anchor.position)
+
+    async def _store(self, command: protocol.Append | protocol.AppendFull) -> None:
+        """Repeat a commit until its outcome is known."""
+        assert command.commit is not None
+        holder, may_be_stored = command.commit.holder, False
 
         async def attempt() -> None:
             nonlocal may_be_stored
@@ -162,16 +235,10 @@ class Consumer:
             except (OutcomeUnknown, SessionExpired):
                 may_be_stored = True
                 raise
-            except PositionUnknown as error:
-                raise self._lost_in_a_restore() from error
             except AlreadyCommitted:
                 if not may_be_stored:  # otherwise an earlier attempt has committed it
                     raise
 
-        async with self._storing_output:
-            if command.records:
-                await through_outages(attempt)
-                return
         await through_outages(attempt)
 
     # -- holding --
@@ -186,7 +253,7 @@ class Consumer:
 
     async def _send(self, command: protocol.Command, holder: int) -> Any:
         try:
-            return result_of(await self._access.propose(pack(command)))
+            return await outcome_of(self._access.propose(pack(command)))
         except LeaseLost:
             self._is_lost |= holder == self._holder
             raise
@@ -212,3 +279,5 @@ class Consumer:
             await asyncio.sleep(self._ttl / 3)
             with suppress(ReplogError):  # the holder's next call meets the same error
                 await self._renew()
+                if (passed := self._passed(self._held())) is not None:
+                    await self._advance(passed)

@@ -11,9 +11,11 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import astuple
 
 from replog.errors import PositionUnknown
-from replog.events.protocol import Anchor, Refusal
+from replog.events.pool import Pool
+from replog.events.protocol import UNCHANGED, Anchor, Refusal, encode
 
 BLOCK_BYTES: Final = 4096
 BLOCK_MS: Final = 1000
@@ -65,13 +67,44 @@ class ConsumerState(Struct, array_like=True):
         return -self.progress - 1 if self.follows_oldest else self.progress
 
 
+class Erasure(NamedTuple):
+    """The latest request to overwrite deleted records, with the extent that the log then had."""
+
+    number: int = 0
+    first_position: int = 0
+    last_position: int = 0
+
+
+class Extension(Struct, array_like=True):
+    """The state that cluster version 14 has added. A log that uses none of it has none."""
+
+    since: int
+    """From this position on, the index has the newest position of each stream."""
+    id_count: int = 0
+    prefixes: dict[str, str] = {}
+    pools: dict[str, Pool] = {}
+    """Both by consumer."""
+    ever_shared: list[str] = []
+    """The consumers that may have left dead letters, including deleted ones."""
+    erasure: Erasure = Erasure()
+    needs_erasure: bool = False
+    expired_streams_max: int | None = UNCHANGED
+    stream_count: int = 0
+    marks: list[int] = []
+    """The first position of every thousandth new stream after the horizon."""
+    horizon: int = 0
+    """A stream is forgotten if it was last appended to or deleted before this position."""
+    kept_versions: dict[str, int] = {}
+    """The streams that had a consumer when the horizon last moved, and so are not forgotten."""
+
+
 class Head(Struct, array_like=True):
     last_position: int = 0
     end_offset: int = 0
     time_ms: int = 0
     """The time of the newest record."""
     checksum: int = 0
-    """A running CRC of all records, which makes the state's digest cheap."""
+    """A running CRC of all records and deletions, which makes the state's digest cheap."""
     clock_offset_ms: int | None = None
     """Unix time minus cluster time. It is logged once all founding members have connected."""
     oldest: Block = Block(1, 0, 0, 0)
@@ -81,6 +114,14 @@ class Head(Struct, array_like=True):
     max_bytes: int | None = None
     epochs: list[Epoch] = []
     consumers: dict[str, ConsumerState] = {}
+    extension: Extension | None = None
+
+    def encode(self) -> bytes:
+        """Without an extension, this gives the same bytes as earlier releases."""
+        return encode(self if self.extension is not None else astuple(self)[:-1])
+
+    def consumed_streams(self) -> list[str]:
+        return sorted({each.stream for each in self.consumers.values() if each.stream is not None})
 
     @property
     def is_empty(self) -> bool:
@@ -90,8 +131,16 @@ class Head(Struct, array_like=True):
     def size_bytes(self) -> int:
         return self.end_offset - self.oldest.offset
 
+    def anchor_at(self, position: int) -> Anchor:
+        """Return the anchor of a position that the log has, or has had."""
+        return Anchor(
+            position, self.epochs[bisect_right(self.epochs, position, key=attrgetter("position")) - 1].history
+        )
+
+    def has(self, anchor: Anchor) -> bool:
+        return 1 <= anchor.position <= self.last_position and self.anchor_at(anchor.position) == anchor
+
     def check_anchor(self, anchor: Anchor) -> None:
         """Refuse a record that this history does not have, and never had."""
-        epoch = bisect_right(self.epochs, anchor.position, key=attrgetter("position")) - 1
-        if epoch < 0 or anchor.position > self.last_position or self.epochs[epoch].history != anchor.history:
+        if not self.has(anchor):
             raise Refusal(PositionUnknown, f"the record that was read at position {anchor.position} is not in this log")

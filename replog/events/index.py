@@ -8,16 +8,20 @@ from __future__ import annotations
 
 import sqlite3
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import chain
 from typing import Any, Final, Literal
+from zlib import crc32
 
-from replog.errors import FormatUnknown
+from replog.errors import FormatUnknown, StateCorrupt
 from replog.events.failures import translated
 from replog.events.head import Block
+from replog.events.ids import last_number
+from replog.events.streams import Deletion, StreamRow
 
-FORMAT: Final = 1
+FORMAT: Final = 2
+"""A database has format 1 until its log has an `Extension`."""
 BlockField = Literal["offset", "cluster_time", "time_ms"]
 """The fields by which blocks can be searched. None of them decreases along the log."""
 
@@ -32,7 +36,11 @@ _RUN_RECORDS_MAX: Final = 96
 """A row with this many positions fits into a page."""
 _RUNS_AT_ONCE: Final = 16
 _ROWS_AT_ONCE: Final = 1024
-_SCHEMA: Final = f"""
+BUSY_SECONDS = 5.0
+_KEYS_AT_ONCE: Final = 64
+_VACUUM_IN_MEMORY_BYTES: Final = 64 << 20
+_DELETION: Final = struct.Struct("<5Q")
+_SCHEMA: Final = """
     BEGIN;
     CREATE TABLE checkpoint (id INTEGER PRIMARY KEY, record BLOB, head BLOB, segments BLOB, checksum INTEGER);
     CREATE TABLE blocks (position INTEGER PRIMARY KEY, offset INTEGER, cluster_time INTEGER, time_ms INTEGER);
@@ -44,7 +52,16 @@ _SCHEMA: Final = f"""
         bucket INTEGER, stream TEXT, last_version INTEGER, last_position INTEGER, positions BLOB,
         PRIMARY KEY (bucket, stream, last_version)
     ) WITHOUT ROWID;
-    PRAGMA user_version = {FORMAT};
+    PRAGMA user_version = 1;
+    COMMIT;
+"""
+_EXTENSION: Final = """
+    BEGIN IMMEDIATE;
+    ALTER TABLE streams ADD COLUMN last_position INTEGER DEFAULT 0;
+    CREATE TABLE deletions (key BLOB PRIMARY KEY, position INTEGER, value BLOB, checksum INTEGER) WITHOUT ROWID;
+    CREATE TABLE ids (last_number INTEGER PRIMARY KEY, entries BLOB, checksum INTEGER);
+    CREATE TABLE erasure (id INTEGER PRIMARY KEY, number INTEGER, position INTEGER, completed_index INTEGER);
+    PRAGMA user_version = 2;
     COMMIT;
 """
 
@@ -54,8 +71,11 @@ class Index:
 
     def __init__(self, path: str) -> None:
         self.path = path
+        self._is_extended = False
         with translated(path):
-            self._db = sqlite3.connect(path, isolation_level=None, check_same_thread=False, cached_statements=16)
+            self._db = sqlite3.connect(
+                path, timeout=BUSY_SECONDS, isolation_level=None, check_same_thread=False, cached_statements=32
+            )
 
     def close(self) -> None:
         self._db.close()
@@ -71,6 +91,20 @@ class Index:
             raise FormatUnknown(self.path, found, FORMAT, "event log format")
         return bool(found)
 
+    @property
+    def is_extended(self) -> bool:
+        """Whether the database has format 2. A flush may bring that about at any moment."""
+        self._is_extended = self._is_extended or self._rows("PRAGMA user_version") == [(FORMAT,)]
+        return self._is_extended
+
+    @property
+    def _last_position(self) -> str:
+        return "last_position" if self.is_extended else "0"
+
+    def _many_rows(self, sql: str, *parameters: object) -> Iterator[Any]:
+        with translated(self.path):
+            yield from self._db.execute(sql, parameters)
+
     # -- reading --
 
     def freeze(self) -> None:
@@ -81,24 +115,49 @@ class Index:
     def checkpoint(self) -> tuple[bytes, bytes, bytes, int] | None:
         return next(iter(self._rows("SELECT record, head, segments, checksum FROM checkpoint")), None)
 
-    def stream(self, name: str) -> tuple[int, int | None]:
-        """The version of a stream, and a position before which it has no retained record."""
-        return next(iter(self._rows("SELECT version, first_position FROM streams WHERE name = ?", name)), (0, None))
+    def stream(self, name: str) -> tuple[int, int | None, int]:
+        """A stream's version, a position before which it has no record, and its newest position."""
+        for _, version, first_position, *last in self._rows("SELECT * FROM streams WHERE name = ?", name):
+            return version, first_position, last[0] if last else 0
+        return 0, None, 0
 
-    def streams(self, first: str) -> list[tuple[str, int]]:
-        """Some names from `first` on, in order, with their versions."""
-        return self._rows(
-            "SELECT name, version FROM streams WHERE name >= ? ORDER BY name LIMIT ?", first, _ROWS_AT_ONCE
-        )
+    def streams(self, first: str, horizon: int) -> list[StreamRow]:
+        """Some streams from the name `first` on, in order, without the forgotten ones."""
+        sql = f"""SELECT name, version, {self._last_position} AS newest FROM streams
+            WHERE name >= ? AND newest >= ? ORDER BY name LIMIT ?"""  # noqa: S608 - a literal
+        return self._rows(sql, first, horizon, _ROWS_AT_ONCE)
 
-    def expired_streams(self, position: int) -> Iterator[tuple[str, int]]:
-        """The names without a record from `position` on, in order, with their versions."""
-        sql = """SELECT name, version FROM streams
-            WHERE name NOT IN (SELECT stream FROM runs WHERE last_position >= ?) ORDER BY name"""
-        with translated(self.path):
-            cursor = self._db.execute(sql, [position])
-            while rows := cursor.fetchmany(_ROWS_AT_ONCE):
-                yield from rows
+    def expired_streams(self, position: int) -> Iterator[StreamRow]:
+        """The streams without a record from `position` on, in order."""
+        sql = f"""SELECT name, version, {self._last_position} FROM streams
+            WHERE name NOT IN (SELECT stream FROM runs WHERE last_position >= ?) ORDER BY name"""  # noqa: S608 - a literal
+        return self._many_rows(sql, position)
+
+    def deletions(self, keys: Sequence[bytes] | None = None) -> Iterator[tuple[bytes, Deletion]]:
+        """The deletions that have one of `keys`, or by default all of them in order."""
+        if keys == [] or not self.is_extended:
+            return
+        sql = "SELECT key, value, checksum FROM deletions"
+        rows: Iterable[Any] = self._many_rows(f"{sql} ORDER BY key")
+        if keys is not None:
+            parts = (keys[first : first + _KEYS_AT_ONCE] for first in range(0, len(keys), _KEYS_AT_ONCE))
+            rows = chain(*(self._rows(f"{sql} WHERE key IN ({','.join('?' * len(part))})", *part) for part in parts))
+        for key, value, checksum in rows:
+            if crc32(key + value) != checksum:  # a wrong position would have live records erased
+                raise StateCorrupt(f"{self.path}: a deletion does not match its checksum")
+            yield key, Deletion(*_DELETION.unpack(value))
+
+    def ids(self) -> Iterator[bytes]:
+        """The entries of `replog.events.ids`, in order. The first ones may have expired."""
+        if self.is_extended:
+            for entries, checksum in self._many_rows("SELECT entries, checksum FROM ids ORDER BY last_number"):
+                if crc32(entries) != checksum:
+                    raise StateCorrupt(f"{self.path}: the ids of records do not match their checksum")
+                yield entries
+
+    def erasure_progress(self) -> tuple[int, ...]:
+        rows = self._rows("SELECT number, position, completed_index FROM erasure") if self.is_extended else []
+        return next(iter(rows), ())
 
     def used_bytes(self) -> int:
         """The size of the database without its free pages."""
@@ -126,7 +185,7 @@ class Index:
 
         A run is the version of a record, and the positions of it and of the next ones.
         """
-        last_version, first_position = self.stream(stream)
+        last_version, first_position, _ = self.stream(stream)
         if first_position is None:
             return
         sql = f"""SELECT last_version, positions FROM runs
@@ -150,6 +209,25 @@ class Index:
             if not self.exists():
                 self._db.executescript(f"PRAGMA journal_mode = WAL; {_SCHEMA}")
             self._db.execute("PRAGMA journal_size_limit = 33554432").fetchall()
+
+    def extend(self) -> None:
+        """Migrate to format 2, unless that is done."""
+        if not self.is_extended:
+            with translated(self.path, writes=True), self._db:
+                self._db.executescript(_EXTENSION)
+
+    def vacuum(self) -> str:
+        """Rewrite the files without the remains of deleted rows. Returns why not, or "".
+
+        A failure changes nothing, and may be that of the temporary directory, so it stops no node.
+        """
+        place = "MEMORY" if self.used_bytes() <= _VACUUM_IN_MEMORY_BYTES else "FILE"
+        try:
+            self._db.executescript(f"PRAGMA temp_store = {place}; VACUUM")
+            ((is_busy, _, _),) = self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+        except sqlite3.Error as error:
+            return f"{self.path} could not be rewritten, which needs its size in the temporary directory too: {error}"
+        return f"a snapshot is still reading {self.path}" if is_busy else ""
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
@@ -175,10 +253,14 @@ class Index:
     def add_blocks(self, blocks: Sequence[Block]) -> None:
         self._insert("blocks", blocks)
 
-    def add_streams(self, streams: Sequence[tuple[str, int, int | None]]) -> None:
-        """Set the version of each stream, and its first position unless it has one."""
-        update = "version = excluded.version, first_position = coalesce(first_position, excluded.first_position)"
-        self._insert("streams", streams, f"ON CONFLICT (name) DO UPDATE SET {update}")
+    def add_streams(self, streams: Sequence[tuple[str, int, int | None, int]]) -> None:
+        """Store what `stream` returns. A stream keeps the first position that it has."""
+        update = """ON CONFLICT (name) DO UPDATE
+            SET version = excluded.version, first_position = coalesce(first_position, excluded.first_position)"""
+        if self.is_extended:
+            self._insert("streams", streams, f"{update}, last_position = excluded.last_position")
+        else:
+            self._insert("streams", [each[:3] for each in streams], update)
 
     def add_runs(self, versions: dict[str, int], positions: dict[str, list[int]]) -> None:
         """Add the new `positions` of each stream, after which it has its version in `versions`."""
@@ -189,11 +271,40 @@ class Index:
                 run = added[first : first + _RUN_RECORDS_MAX]
                 version = versions[name] - len(added) + first + len(run)
                 rows.append((run[-1] // BUCKET_RECORDS, name, version, run[-1], struct.pack(f"<{len(run)}Q", *run)))
-        self._insert("runs", rows)
-        self.add_streams([(name, versions[name], positions[name][0]) for name in names])
+        # A forgotten stream begins again at version 1, and its expired runs may still be here.
+        update = "last_position = excluded.last_position, positions = excluded.positions"
+        self._insert("runs", rows, f"ON CONFLICT (bucket, stream, last_version) DO UPDATE SET {update}")
+        self.add_streams([(name, versions[name], positions[name][0], positions[name][-1]) for name in names])
+
+    def add_ids(self, entries: bytes, window: int) -> None:
+        self._insert("ids", [(last_number(entries), entries, crc32(entries))])
+        self._db.execute("DELETE FROM ids WHERE last_number <= ?", [last_number(entries) - window])
+
+    def add_deletions(self, deletions: Iterable[tuple[bytes, Deletion]]) -> None:
+        rows = [(key, each.before, value := _DELETION.pack(*each), crc32(key + value)) for key, each in deletions]
+        update = "position = excluded.position, value = excluded.value, checksum = excluded.checksum"
+        self._insert("deletions", rows, f"ON CONFLICT (key) DO UPDATE SET {update}")
+
+    def remove_deleted(self, stream: str, deletion: Deletion, first_position: int) -> None:
+        """Remove the rows that only deleted records need. They have the stream's name."""
+        buckets = range(first_position // BUCKET_RECORDS, deletion.before // BUCKET_RECORDS + 1)
+        where = f"bucket IN ({','.join(map(str, buckets))}) AND stream = ? AND last_position < ?"
+        self._db.execute(f"DELETE FROM runs WHERE {where}", [stream, deletion.before])  # noqa: S608 - numbers
+        if deletion.version == deletion.newest:
+            self._db.execute("DELETE FROM streams WHERE name = ? AND last_position < ?", [stream, deletion.before])
+
+    def remove_forgotten(self, horizon: int) -> None:
+        """Remove what belongs to the streams before the horizon. It scans two whole tables."""
+        self._db.execute("DELETE FROM streams WHERE last_position < ?", [horizon])
+        self._db.execute("DELETE FROM deletions WHERE position < ?", [horizon])
+        sql = "DELETE FROM runs WHERE bucket <= ? AND last_position < ?"
+        self._db.execute(sql, [horizon // BUCKET_RECORDS, horizon])
+
+    def set_erasure_progress(self, progress: tuple[int, int, int]) -> None:
+        self._db.execute("REPLACE INTO erasure VALUES (1, ?, ?, ?)", progress)
 
     def remove_before(self, position: int) -> None:
-        """Streams keep their rows, so that their versions are never issued twice."""
+        """Streams keep their rows, and so their versions, until `remove_forgotten`."""
         self._db.execute("DELETE FROM blocks WHERE position < ?", [position])
         self._db.execute("DELETE FROM runs WHERE bucket < ?", [position // BUCKET_RECORDS])
 

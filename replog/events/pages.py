@@ -16,9 +16,9 @@ from msgspec.msgpack import Decoder
 
 from replog.errors import PositionUnknown, RecordsRemoved, StateCorrupt
 from replog.events.head import BLOCK_BYTES, Head
-from replog.events.protocol import Read, Refusal, encode
+from replog.events.protocol import Read, Refusal, Scan, encode
 from replog.events.values import Record
-from replog.events.view import View
+from replog.events.view import View, as_array
 
 PAGE_BYTES: Final = 256 << 10
 """A page ends with the record that reaches this size."""
@@ -26,7 +26,7 @@ PAGE_RECORDS: Final = 4096
 _SEEKS_MAX: Final = 128
 _NEAR_RECORDS: Final = 32
 """A record of a stream counts as a seek if it is further than this from the one before."""
-_RECORD: Final = Decoder(Record)
+RECORD: Final = Decoder(Record)
 
 
 class Pager:
@@ -34,34 +34,48 @@ class Pager:
 
     def __init__(self, read: Read, head: Head, view: View, newest: int) -> None:
         self._read, self._head, self._view, self._newest = read, head, view, newest
+        self._deleted = view.deletion(read.stream).version if read.stream is not None else 0
 
     def start(self) -> int:
         """The number of the first record to return. Raises `Refusal`."""
         read, head = self._read, self._head
         if read.anchor is not None:
             head.check_anchor(read.anchor)
+            # The stream may have been forgotten, and have issued the reader's versions again.
+            if read.stream and read.anchor.position < self._view.horizon and read.stream not in head.consumed_streams():
+                raise Refusal(RecordsRemoved, head.oldest.position, self._number_at(head.oldest.position))
         if read.start is None:
             return self._newest if read.backwards else self._earliest()
-        start = min(read.start, self._newest) if read.backwards else max(read.start, 1)
+        start = min(read.start, self._newest) if read.backwards else max(read.start, self._deleted + 1)
         if start > self._newest + 1:
             what = "position" if read.stream is None else "version"
             raise Refusal(PositionUnknown, f"cannot start at {what} {start}, since the newest is {self._newest}")
-        if start and start < (oldest := self._number_at(head.oldest.position)):
+        if start > self._deleted and start < (oldest := self._number_at(head.oldest.position)):
             raise Refusal(RecordsRemoved, head.oldest.position, None if read.stream is None else oldest)
         return start
 
-    def page(self) -> bytes:
-        read, start = self._read, self.start()
+    def entries(self) -> tuple[list[bytes], int, int]:
+        """Return the page's records, the number to read next, and the last one that there is."""
+        read, number = self._read, self.start()
         step, last = (-1, self._earliest()) if read.backwards else (1, self._newest)
-        count = min(read.limit, PAGE_RECORDS, (last - start) * step + 1)
-        if count <= 0:
-            entries = []
-        elif read.stream is not None:
-            entries = self._of_stream(read.stream, start, count)
-        else:
-            entries = self._backwards(start, count) if read.backwards else self._forwards(start, count, PAGE_BYTES)
-        records = Raw(b"".join([b"\xdc", len(entries).to_bytes(2), *entries]))  # a MessagePack array
-        return encode((records, start + step * len(entries), last))
+        entries: list[bytes] = []
+        while not entries and read.limit and (available := (last - number) * step + 1) > 0:
+            if read.stream is not None:
+                entries = self._of_stream(read.stream, number, min(read.limit, PAGE_RECORDS, available))
+                number += step * len(entries)
+            else:
+                entries, number = self._of_log(number, available)
+            if isinstance(read, Scan):  # an earlier client takes an empty page for the end
+                break
+        return entries, number, last
+
+    def page(self) -> bytes:
+        read, (entries, following, last) = self._read, self.entries()
+        if not isinstance(read, Scan):
+            return encode((Raw(as_array(entries)), following, last))
+        searched = following + 1 if read.backwards else following - 1
+        has_anchor = read.stream is None and following != read.start and 1 <= searched <= self._newest
+        return encode((Raw(as_array(entries)), following, last, self._head.anchor_at(searched) if has_anchor else None))
 
     # -- finding the start --
 
@@ -73,17 +87,31 @@ class Pager:
             end = self._head.last_position + 1 if block is None else block.position
             if end > position:  # the block before may end with such records
                 position = self._view.block_of(end - 1).position
-                entries = self._forwards(position, end - position, BLOCK_BYTES)
-                position += sum(_RECORD.decode(each).time_ms < since_ms for each in entries)
+                records = map(RECORD.decode, self._view.visible(self._forwards(position, end - position, BLOCK_BYTES)))
+                position = next((each.position for each in records if each.time_ms >= since_ms), end)
         return self._number_at(position)
 
     def _number_at(self, position: int) -> int:
         """The number of the first record from the retained `position` on."""
         if self._read.stream is None or position == 1:
-            return position
-        return next(self._view.positions(self._read.stream, 1, position), (self._newest + 1, 0))[0]
+            return position + self._deleted
+        return next(self._view.positions(self._read.stream, self._deleted + 1, position), (self._newest + 1, 0))[0]
 
     # -- reading --
+
+    def _of_log(self, start: int, available: int) -> tuple[list[bytes], int]:
+        """Search one page of the log. Returns the matching records, and the next position."""
+        read, prefix = self._read, self._read.prefix if isinstance(self._read, Scan) else ""
+        step, count = -1 if read.backwards else 1, min(available, PAGE_RECORDS)
+        # A small limit needs few records, unless they are hidden.
+        for size in dict.fromkeys([min(count, read.limit), count]):
+            searched = self._backwards(start, size) if read.backwards else self._forwards(start, size, PAGE_BYTES)
+            entries = self._view.visible(searched, prefix)
+            if len(entries) >= read.limit:
+                return entries[: read.limit], RECORD.decode(entries[read.limit - 1]).position + step
+            if len(searched) < size:
+                break
+        return entries, start + step * len(searched)
 
     def _forwards(self, position: int, count: int, bytes_max: int) -> list[bytes]:
         entries: list[bytes] = []
@@ -120,7 +148,7 @@ class Pager:
                 bytes_ahead = min(2 * bytes_ahead + BLOCK_BYTES, PAGE_BYTES // 4) if is_dense else 0
                 window_start, window = position, self._view.entries(position, 1 + bytes_ahead // 64, bytes_ahead)
             entry = window[position - window_start]
-            record = _RECORD.decode(entry)
+            record = RECORD.decode(entry)
             # SQLite has no checksums, so the index is checked against the record, which has one.
             if record.stream != stream or abs(record.version - start) != len(entries):
                 raise StateCorrupt(f"{self._view.index.path} has a wrong position for stream {stream!r}")

@@ -3,10 +3,13 @@
 A request is `PREFIX`, whose last byte is the format, and a MessagePack array that begins with the
 tag of its class. A response is a MessagePack value, or `_REFUSED` and an array that describes an
 error. A *number* is a version if the request names a stream, and otherwise a position.
+
+Release 0.16 has added requests, and has changed none. Its commands need cluster version 14.
 """
 
 from __future__ import annotations
 
+from hashlib import blake2b
 from typing import Annotated, Any, Final, TypeVar
 
 from msgspec import DecodeError, Meta, Struct
@@ -15,6 +18,7 @@ from msgspec.msgpack import Decoder, Encoder, decode
 from replog.errors import (
     AlreadyCommitted,
     ConfigError,
+    IdConflict,
     LeaseLost,
     PositionUnknown,
     RecordsRemoved,
@@ -28,16 +32,23 @@ NUMBER_MAX: Final = 2**62
 UNCHANGED: Final = 0
 BATCH_RECORDS_MAX: Final = 32_768
 """An atomic batch is applied in one call, which must not delay heartbeats."""
+UNKNOWN_REQUEST: Final = "this cluster hosts the event log, and the request is not valid in its format 1"
+CONSUMER_HEADER: Final = "replog-consumer"
+STREAM_HEADER: Final = "replog-stream"
+"""The headers of a dead letter that name who gave up, and where the record was."""
 _REFUSED: Final = b"\xc1"
 """No MessagePack value begins with this byte."""
 _ERRORS: Final = {
     each.__name__: each
-    for each in (AlreadyCommitted, ConfigError, LeaseLost, PositionUnknown, RecordsRemoved, VersionConflict)
+    for each in (AlreadyCommitted, ConfigError, IdConflict, LeaseLost, PositionUnknown, RecordsRemoved, VersionConflict)
 }
 
 _T = TypeVar("_T")
 Name = Annotated[str, Meta(min_length=1, max_length=NAME_LENGTH_MAX)]
 Number = Annotated[int, Meta(ge=0, le=NUMBER_MAX)]
+PlainRecord = tuple[Name, bytes]
+FullRecord = tuple[Name, bytes, Name | None, dict[str, str]]
+"""The stream, the data, the id and the headers."""
 
 encode: Final = Encoder().encode
 
@@ -62,13 +73,44 @@ class Commit(Message, frozen=True):
     anchor: Anchor
 
 
+class Source(Message, frozen=True):
+    """A shared consumer, with the streams that its worker expects it to have."""
+
+    consumer: Name
+    stream: Name | None
+    prefix: str
+
+
+class Offer(Message, frozen=True):
+    """The number and the stream's key of a pool's records from `start` to before `end`."""
+
+    start: Number
+    end: Number
+    anchor: Anchor
+    records: list[tuple[Number, bytes]]
+
+
+class Delivery(Message, frozen=True):
+    """A record that a worker has taken. Results are cached in snapshots, so it has no data."""
+
+    number: Number
+    attempt: Number
+    anchor: Anchor
+
+
+class ErasureStatus(Message, frozen=True):
+    completed_index: Number
+    """The index of the node's first checkpoint without the erased data; 0 until there is one."""
+    problem: str
+
+
 # -- Commands --
 
 
 class Append(Message, frozen=True, tag=1):
     """Store all `(stream, data)` and the commit, or nothing. Returns the first position."""
 
-    records: Annotated[list[tuple[Name, bytes]], Meta(max_length=BATCH_RECORDS_MAX)]
+    records: Annotated[list[PlainRecord], Meta(max_length=BATCH_RECORDS_MAX)]
     expected_versions: Annotated[dict[Name, Number], Meta(max_length=BATCH_RECORDS_MAX)]
     commit: Commit | None
     sent_ms: Number = 0
@@ -117,6 +159,60 @@ class ResetConsumer(Message, frozen=True, tag=7):
     start: Number | None
 
 
+# -- Commands of cluster version 14 --
+
+
+class AppendFull(Message, frozen=True, tag=8):
+    """As `Append`, but skip the records whose id is known. Returns the position of each record."""
+
+    records: Annotated[list[FullRecord], Meta(max_length=BATCH_RECORDS_MAX)]
+    expected_versions: Annotated[dict[Name, Number], Meta(max_length=BATCH_RECORDS_MAX)]
+    commit: Commit | None
+    sent_ms: Number = 0
+
+
+class Join(Claim, frozen=True, tag=9):
+    """As `Claim`. A shared consumer is only created or converted, and is not held."""
+
+    prefix: str
+    is_shared: bool
+
+
+class Take(Message, frozen=True, tag=10):
+    """Returns a `Delivery`, or None if no record is free. A repeated ticket gets the same one."""
+
+    source: Source
+    holder: Number
+    ticket: Number
+    ttl_ms: Number
+    offer: Offer | None
+
+
+class Leave(Message, frozen=True, tag=11):
+    """Give back a worker's records. No handler has seen the one of `unused_ticket`."""
+
+    consumer: Name
+    holder: Number
+    unused_ticket: Number
+    has_failed: bool
+
+
+class DeleteStream(Message, frozen=True, tag=12):
+    """Delete the records before a version, or all. Returns whether any were not deleted yet."""
+
+    stream: Name
+    before_version: Number | None
+    expected_version: Number | None
+
+
+class Erase(Message, frozen=True, tag=13):
+    """Have each node overwrite the deleted records. Returns the number for `GetErasure`."""
+
+
+class LimitExpiredStreams(Message, frozen=True, tag=14):
+    count: Number | None
+
+
 # -- Queries --
 
 
@@ -159,8 +255,35 @@ class IsFree(Message, frozen=True, tag=21):
     consumer: Name
 
 
-Command = Append | Claim | Renew | Release | DeleteConsumer | SetRetention | ResetConsumer
-Query = Read | GetVersion | ListStreams | GetInfo | ListConsumers | IsFree
+class Scan(Read, frozen=True, tag=22):
+    """As `Read`, for the streams that begin with `prefix`. A page may be empty before the end.
+
+    The result has a fourth item: the anchor of the last record that was searched, or None.
+    """
+
+    prefix: str
+
+
+class GetOffer(Message, frozen=True, tag=23):
+    """Returns an `Offer`, or else whether a record is free. As a long poll, it waits for either."""
+
+    source: Source
+
+
+class GetDetails(Message, frozen=True, tag=24):
+    """As `GetInfo`, with the fields that release 0.16 has added. One of them differs by node."""
+
+
+class GetErasure(Message, frozen=True, tag=25):
+    """Returns the `ErasureStatus` of the node that answers."""
+
+    erasure: Number
+
+
+_CommandBefore14 = Append | Claim | Renew | Release | DeleteConsumer | SetRetention | ResetConsumer
+Command = _CommandBefore14 | AppendFull | Join | Take | Leave | DeleteStream | Erase | LimitExpiredStreams
+Query = Read | GetVersion | ListStreams | GetInfo | ListConsumers | IsFree | Scan | GetOffer | GetDetails | GetErasure
+COMMANDS_BEFORE_14: Final[Decoder[Command]] = Decoder(_CommandBefore14)
 COMMANDS: Final[Decoder[Command]] = Decoder(Command)
 QUERIES: Final[Decoder[Query]] = Decoder(Query)
 
@@ -187,7 +310,7 @@ def unpack(decoder: Decoder[_T], request: bytes) -> _T:
             return decoder.decode(request[len(PREFIX) :])
         except (DecodeError, ValueError):
             pass
-    raise ValueError("this cluster hosts the event log, and the request is not valid in its format 1")
+    raise ValueError(UNKNOWN_REQUEST)
 
 
 def result_of(response: bytes, decoder: Decoder[_T] | None = None) -> Any:
@@ -196,3 +319,15 @@ def result_of(response: bytes, decoder: Decoder[_T] | None = None) -> Any:
         name, arguments = decode(response[1:])
         raise _ERRORS[name](*arguments)
     return decode(response) if decoder is None else decoder.decode(response)
+
+
+def dead_letters_of(consumer: str, stream: str) -> str:
+    """Return the default stream for the records of `stream` that `consumer` has given up."""
+    name = f"dead/{consumer}/{stream}"
+    digest = blake2b(name.encode(), digest_size=16).hexdigest()
+    return name if len(name) <= NAME_LENGTH_MAX else name[: NAME_LENGTH_MAX - len(digest)] + digest
+
+
+def describe_hold(commit: Commit) -> str:
+    """Name a worker's hold on a record, for `LeaseLost`."""
+    return f"the hold of consumer {commit.consumer!r} on position {commit.anchor.position}"

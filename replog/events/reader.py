@@ -8,22 +8,32 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import suppress
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any, Final
 
 from msgspec.msgpack import Decoder
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
-from replog.errors import ConfigError, PositionUnknown, RepairPending
-from replog.events.protocol import NUMBER_MAX, Anchor, Read, pack
-from replog.events.requests import PAUSE_SECONDS_MIN, Access, answer_of, check_name, check_optional, through_outages
+from replog.errors import ConfigError, PositionUnknown, RepairPending, UpgradePending
+from replog.events.protocol import NUMBER_MAX, Anchor, Read, Scan, pack
+from replog.events.requests import (
+    PAUSE_SECONDS_MIN,
+    Access,
+    answer_of,
+    check_name,
+    check_optional,
+    logger,
+    through_outages,
+)
 from replog.events.values import UNIX_EPOCH, Record, stream_tag
 from replog.types import Consistency
 from replog.validation.arguments import WrongArgument, check_seconds, check_type
 
 _PAGE: Final = Decoder(tuple[list[Record], int, int])
+_SCANNED: Final = Decoder(tuple[list[Record], int, int, Anchor | None])
 _REPAIR_ATTEMPTS: Final = 100
 _REPAIR_PAUSE_SECONDS: Final = 0.1
 _CURSOR: Final = re.compile(r"([0-9]{1,18})-([0-9]{1,18})-([0-9a-f]{8})([0-9a-f]{8})")
@@ -37,10 +47,15 @@ def first_read(
     *,
     backwards: bool = False,
     limit: int | None = None,
-) -> Read:
+    prefix: str | None = "",
+) -> Scan:
     """The request for the arguments of `EventLog.read`, which it checks."""
     if stream is not None:
         check_name("stream", stream)
+    if prefix not in ("", None):
+        check_name("prefix", prefix)
+        if stream is not None:
+            raise ConfigError("the streams", "stream and prefix", "only one of them")
     check_optional("start", start)
     check_optional("limit", limit)
     check_type("backwards", backwards, bool)
@@ -55,7 +70,7 @@ def first_read(
         check_type("since", since, datetime)
         aware = since if since.utcoffset() is not None else since.astimezone()
         since_ms = max(0, (aware - UNIX_EPOCH) // timedelta(milliseconds=1))
-    return Read(stream, start, since_ms, backwards, NUMBER_MAX if limit is None else limit, anchor)
+    return Scan(stream, start, since_ms, backwards, NUMBER_MAX if limit is None else limit, anchor, prefix or "")
 
 
 def _parse_cursor(cursor: object, stream: str | None) -> tuple[Anchor, int]:
@@ -68,43 +83,86 @@ def _parse_cursor(cursor: object, stream: str | None) -> tuple[Anchor, int]:
     return Anchor(int(found[1]), int(found[3], 16)), int(found[1 if stream is None else 2])
 
 
+def _number(record: Record, read: Read) -> int:
+    return record.position if read.stream is None else record.version
+
+
 class Reader:
     """Reads the records that exist at its first request."""
 
-    def __init__(self, access: Access, read: Read, consistency: Consistency = "linearizable") -> None:
+    def __init__(self, access: Access, read: Scan, consistency: Consistency = "linearizable") -> None:
         self._access, self._read, self._consistency = access, read, consistency
-        self._has_begun = False
+        self._last: int | None = None
+        """The last number at the first request. Without this bound, a busy log would never end."""
+        self._is_node_older = False
+        self._has_ended = not read.limit
+        self.has_caught_up = False
+        """Whether the last request has reached the end."""
+
+    @property
+    def anchor(self) -> Anchor | None:
+        """The last record that the reader has returned or passed."""
+        return self._read.anchor
 
     def records(self) -> AsyncIterator[Record]:
         return _Records(self)
 
     async def next_page(self) -> list[Record]:
         """The next records; none at the end."""
+        while not self._has_ended:
+            if records := await self.search_page():
+                return records
+        return []
+
+    async def search_page(self) -> list[Record]:
+        """Make one request, which may find only deleted records, or those of other streams."""
         read = self._read
-        if not read.limit:
-            return []
         try:
-            records, following, last = await answer_of(self._query(self._consistency), _PAGE)
+            records, following, last, anchor = await self._ask(partial(self._query, self._consistency))
         except PositionUnknown:
             if self._consistency != "stale":
                 raise
-            records, following, last = await answer_of(self._query("linearizable"), _PAGE)  # the node may be behind
-        left = read.limit - len(records)
-        if not self._has_begun:  # without this bound, a busy log would never end
-            self._has_begun, left = True, min(left, (following - last if read.backwards else last - following) + 1)
-        self._move(records, following, max(0, left) if records else 0)
-        return list(records)
+            # The node may be behind.
+            records, following, last, anchor = await self._ask(partial(self._query, "linearizable"))
+        assert self._last is not None
+        while not read.backwards and records and _number(records[-1], read) > self._last:
+            records.pop()
+        # Going backwards, the end moves up with a deletion, and with retention. Only the next
+        # request can tell them apart, since it raises `RecordsRemoved` for retention.
+        left = following - self._last if read.backwards else self._last - following
+        self.has_caught_up = left < 0 or (read.backwards and not records and following < last)
+        self._has_ended = self.has_caught_up or len(records) == read.limit
+        self._move(records, following, read.limit - len(records), anchor if left >= -1 else None)
+        return records
 
-    async def _query(self, consistency: Consistency) -> bytes:
+    async def _ask(self, send: Callable[[bytes], Awaitable[bytes]]) -> tuple[list[Record], int, int, Anchor | None]:
+        read, anchor = self._read, None
+        try:
+            if self._is_node_older:
+                records, following, last = await answer_of(send(pack(Read(*astuple(read)[:-1]))), _PAGE)
+            else:
+                records, following, last, anchor = await answer_of(send(pack(read)), _SCANNED)
+        except UpgradePending:
+            if read.prefix or self._is_node_older:
+                raise
+            self._is_node_older = True
+            return await self._ask(send)
+        if self._last is None:
+            self._last = last
+            if not records and (name := read.stream or read.prefix).endswith("*"):
+                logger.warning("%r is not a pattern; to read several streams, give the prefix %r", name, name[:-1])
+        return records, following, last, anchor
+
+    async def _query(self, consistency: Consistency, request: bytes) -> bytes:
         """A client retries by itself, but an embedded node raises while it repairs a file."""
         for _ in range(_REPAIR_ATTEMPTS):
             with suppress(RepairPending):
-                return await self._access.query(pack(self._read), consistency)
+                return await self._access.query(request, consistency)
             await asyncio.sleep(_REPAIR_PAUSE_SECONDS)
-        return await self._access.query(pack(self._read), consistency)
+        return await self._access.query(request, consistency)
 
-    def _move(self, records: list[Record], following: int, limit: int) -> None:
-        anchor = Anchor(records[-1].position, records[-1].history) if records else self._read.anchor
+    def _move(self, records: list[Record], following: int, limit: int, anchor: Anchor | None) -> None:
+        anchor = anchor or (Anchor(records[-1].position, records[-1].history) if records else self._read.anchor)
         self._read = replace(self._read, start=following, since_ms=None, limit=limit, anchor=anchor)
 
 
@@ -112,41 +170,47 @@ class Subscriber(Reader):
     """Continues with new records, and waits through outages."""
 
     def __init__(
-        self, access: Access, read: Read, idle_timeout: float | None, check: Callable[[], object] = lambda: None
+        self, access: Access, read: Scan, idle_timeout: float | None, check: Callable[[], object] = lambda: None
     ) -> None:
         """`check` is called every few seconds of a wait, and may end it by raising."""
         super().__init__(access, read)
         if idle_timeout is not None:
             check_seconds("idle_timeout", idle_timeout)
         self._idle_timeout, self._check = idle_timeout, check
-        self._has_caught_up = False
 
     async def next_page(self) -> list[Record]:
         """The next records; none after `idle_timeout`, which counts only at the end of the log."""
-        while not self._has_caught_up:
-            if records := await through_outages(lambda: self._fetch(waits=False)):
-                return records
+        if records := await self._catch_up():
+            return records
         idle = asyncio.timeout(self._idle_timeout)
         try:
             async with idle:
-                while not (records := await through_outages(lambda: self._fetch(waits=True))):  # noqa: ASYNC110
-                    await asyncio.sleep(PAUSE_SECONDS_MIN)  # a node that forwards its reads does not wait
+                while not (records := await through_outages(lambda: self.fetch(waits=self.has_caught_up))):
+                    if self.has_caught_up:
+                        await asyncio.sleep(PAUSE_SECONDS_MIN)  # a node that forwards its reads does not wait
         except TimeoutError:
             if not idle.expired():
                 raise
             # Only the cluster can confirm that nothing has arrived: it may have been unreachable.
-            records = await through_outages(lambda: self._fetch(waits=False))
-            self._has_caught_up = False  # a caller that asks again gets what has arrived by then
+            self.has_caught_up = False
+            records = await self._catch_up()
+            self.has_caught_up = False  # a caller that asks again gets what has arrived by then
         return records
 
-    async def _fetch(self, *, waits: bool) -> list[Record]:
+    async def _catch_up(self) -> list[Record]:
+        while not self.has_caught_up:
+            if records := await through_outages(lambda: self.fetch(waits=False)):
+                return records
+        return []
+
+    async def fetch(self, *, waits: bool) -> list[Record]:
+        """Make one request. With `waits` it is a long poll."""
         self._check()
-        ask = self._access.long_poll if waits else self._access.query
-        records, following, last = await answer_of(ask(pack(self._read)), _PAGE)
-        self._has_caught_up = following > last
-        if records or self._read.since_ms is None:  # a time in the future has no number yet
-            self._move(records, following, NUMBER_MAX)
-        return list(records)
+        records, following, last, anchor = await self._ask(self._access.long_poll if waits else self._access.query)
+        self.has_caught_up = following > last
+        if records or self._read.since_ms is None or not self.has_caught_up:  # a future time has no number yet
+            self._move(records, following, self._read.limit, anchor)
+        return records
 
 
 class _Records(AsyncGenerator[Record, None]):

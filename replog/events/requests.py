@@ -10,6 +10,7 @@ from msgspec.msgpack import Decoder
 
 from replog.errors import (
     ClientClosed,
+    CommandFailed,
     ConfigError,
     OutcomeUnknown,
     QueryFailed,
@@ -17,8 +18,20 @@ from replog.errors import (
     TryElsewhere,
     TryLater,
     Unavailable,
+    UpgradePending,
 )
-from replog.events.protocol import BATCH_RECORDS_MAX, NAME_LENGTH_MAX, NUMBER_MAX, Append, Commit, result_of
+from replog.events.protocol import (
+    BATCH_RECORDS_MAX,
+    NAME_LENGTH_MAX,
+    NUMBER_MAX,
+    UNKNOWN_REQUEST,
+    Append,
+    AppendFull,
+    Commit,
+    FullRecord,
+    result_of,
+)
+from replog.events.values import NewRecord
 from replog.system.wall_clock import unix_ms
 from replog.text.loggers import named_logger
 from replog.types import Consistency
@@ -29,6 +42,9 @@ logger = named_logger("replog")
 _T = TypeVar("_T")
 PAUSE_SECONDS_MIN: Final = 0.05
 _PAUSE_SECONDS_MAX: Final = 1.0
+_NEEDS_UPGRADE: Final = (
+    "this feature of the event log needs cluster version 14; start all members, and upgrade them to replog 0.16"
+)
 _FAILURES_OF_A_NODE: Final = ("StateCorrupt", "LocalFailure", "Unavailable")
 
 
@@ -47,8 +63,12 @@ def check_name(what: str, name: object) -> None:
         raise WrongArgument(what, name, "str")
     if not 0 < len(name) <= NAME_LENGTH_MAX:
         raise ConfigError(what, name, f"a name of 1 to {NAME_LENGTH_MAX} characters")
-    if not name.isascii() and any("\ud800" <= each <= "\udfff" for each in name):
+    if not _is_unicode(name):
         raise ConfigError(what, name, "a name that is valid Unicode")
+
+
+def _is_unicode(text: str) -> bool:
+    return text.isascii() or not any("\ud800" <= each <= "\udfff" for each in text)
 
 
 def check_optional(what: str, number: int | None, least: int = 0) -> None:
@@ -56,15 +76,40 @@ def check_optional(what: str, number: int | None, least: int = 0) -> None:
         check_number(what, number, least, NUMBER_MAX)
 
 
+def checked_record(stream: str, data: bytes, record_id: str | None, headers: Mapping[str, str] | None) -> FullRecord:
+    check_name("stream", stream)
+    check_bytes("data", data)
+    if record_id is not None:
+        check_name("id", record_id)
+    if headers is None:
+        return stream, data, record_id, {}
+    check_type("headers", headers, Mapping)
+    for name, value in headers.items():
+        check_name("the name of a header", name)
+        check_type(f"the header {name!r}", value, str)
+        if not _is_unicode(value):
+            raise WrongArgument(f"the header {name!r}", value, "valid Unicode")
+    return stream, data, record_id, dict(headers)
+
+
 def checked_append(
-    records: Iterable[tuple[str, bytes]], expected_versions: Mapping[str, int] | None, commit: Commit | None = None
-) -> Append:
+    records: Iterable[tuple[str, bytes] | NewRecord],
+    expected_versions: Mapping[str, int] | None,
+    commit: Commit | None = None,
+) -> Append | AppendFull:
+    """Return an `Append` if that is enough, since every cluster version has it."""
     pairs: list[Any] = list(records)
-    for pair in pairs:
-        if not isinstance(pair, tuple | list) or len(pair) != 2:
-            raise WrongArgument("a record", pair, "a pair of stream and data")
-        check_name("stream", pair[0])
-        check_bytes("data", pair[1])
+    is_full = False
+    for number, pair in enumerate(pairs):
+        if isinstance(pair, (tuple, list)) and len(pair) == 2:
+            check_name("stream", pair[0])
+            check_bytes("data", pair[1])
+        elif isinstance(pair, NewRecord):
+            full = checked_record(pair.stream, pair.data, pair.id, pair.headers)
+            is_full |= any(full[2:])
+            pairs[number] = full if is_full else full[:2]
+        else:
+            raise WrongArgument("a record", pair, "a pair of stream and data, or a NewRecord")
     if expected_versions is not None:
         check_type("expected_versions", expected_versions, Mapping)
     expected = dict(expected_versions or {})
@@ -73,6 +118,10 @@ def checked_append(
         check_number("expected version", version, 0, NUMBER_MAX)
     if (count := max(len(pairs), len(expected))) > BATCH_RECORDS_MAX:
         raise ConfigError("the size of an atomic batch", count, f"at most {BATCH_RECORDS_MAX} records")
+    if is_full:
+        return AppendFull(
+            [each if len(each) > 2 else (each[0], each[1], None, {}) for each in pairs], expected, commit, unix_ms()
+        )
     return Append(pairs, expected, commit, unix_ms())
 
 
@@ -83,6 +132,18 @@ async def answer_of(query: Awaitable[bytes], decoder: Decoder[Any] | None = None
     except QueryFailed as failure:
         if failure.kind in _FAILURES_OF_A_NODE:
             raise Unavailable(f"a node could not read its files ({failure.detail}); try again") from failure
+        if failure.detail == UNKNOWN_REQUEST:
+            raise UpgradePending(_NEEDS_UPGRADE) from None
+        raise
+
+
+async def outcome_of(proposal: Awaitable[bytes], decoder: Decoder[Any] | None = None) -> Any:
+    """The decoded result of a command, which an older cluster version may lack."""
+    try:
+        return result_of(await proposal, decoder)
+    except CommandFailed as failure:
+        if failure.detail == UNKNOWN_REQUEST:
+            raise UpgradePending(_NEEDS_UPGRADE) from None
         raise
 
 

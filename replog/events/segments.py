@@ -7,14 +7,18 @@ where the files end, and each read verifies the entries that it returns.
 The frames of all records form one sequence of bytes, which is equal on all nodes. Files begin at
 fixed places in it, so nodes have equal files. Those of earlier releases begin elsewhere, but any
 node can produce another's file from its own bytes.
+
+An erasure replaces a file in three steps: it writes `NAME.HASH.new`, commits the checkpoint with
+that hash, and renames the file. After a crash, the hash decides which of the two files counts.
 """
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import struct
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from operator import attrgetter
@@ -45,7 +49,7 @@ class Place(NamedTuple):
     @classmethod
     def of(cls, name: str) -> Place:
         """The start of the file that has this `StateFile.name`."""
-        return cls(*map(int, name.split("-")))
+        return cls(*map(int, name.split("-")[:2]))
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,21 +61,23 @@ class Segments:
     end: Place
     hashes: tuple[bytes, ...] = ()
     """The SHA-256 of each file. It is empty for one that was written before cluster version 14."""
+    erasures: Mapping[Place, int] = field(default_factory=dict)
+    """The last erasure that has changed a file. It is part of the name of the new contents."""
     _running: hashlib._Hash | None = field(default=None, compare=False)
     """The state of the last file's hash, unless that file has to be read for it."""
 
     def path(self, start: Place) -> str:
         return join(self.directory, f"{start.position:020d}.wal")
 
-    def _end_of(self, number: int) -> Place:
+    def end_of(self, number: int) -> Place:
         return self.starts[number + 1] if number + 1 < len(self.starts) else self.end
 
     def file(self, number: int) -> StateFile:
         start = self.starts[number]
         return StateFile(
-            name=f"{start.position}-{start.offset}",
+            name=f"{start.position}-{start.offset}" + (f"-{erasure}" if (erasure := self.erasures.get(start)) else ""),
             path=self.path(start),
-            size_bytes=_HEADER.size + self._end_of(number).offset - start.offset,
+            size_bytes=_HEADER.size + self.end_of(number).offset - start.offset,
             sha256=self.hashes[number],
         )
 
@@ -80,6 +86,7 @@ class Segments:
 
     def recover(self) -> list[StateFile]:
         """Remove what an unfinished flush has added, and return the files that are incomplete."""
+        self.install_replacements()
         incomplete = []
         for listed in self.files():
             if (size := _size(listed.path)) < listed.size_bytes:
@@ -136,7 +143,7 @@ class Segments:
             running.update(frames)
         hashes = (*self.hashes[: len(starts) - 1], running.digest() if running is not None else b"")
         end = Place(self.end.position + count, self.end.offset + len(frames))
-        return Segments(self.directory, starts, end, hashes, running)
+        return Segments(self.directory, starts, end, hashes, self.erasures, running)
 
     def with_hash(self, number: int) -> Segments | None:
         """This instance with the missing hash of a file; None if that file is corrupt."""
@@ -146,7 +153,7 @@ class Segments:
 
     def _verified(self, number: int) -> hashlib._Hash | None:
         """Read and hash a file. Without a stored hash, its records' checksums vouch for it."""
-        listed, start, end = self.file(number), self.starts[number], self._end_of(number)
+        listed, start, end = self.file(number), self.starts[number], self.end_of(number)
         running = hashlib.sha256(_header(start))
 
         def hashed() -> Iterator[bytes]:
@@ -164,6 +171,46 @@ class Segments:
                 return running
         return None
 
+    def without_hash(self, number: int) -> Segments:
+        return replace(self, hashes=(*self.hashes[:number], b"", *self.hashes[number + 1 :]), _running=None)
+
+    def rewritten(self, number: int, erasure: int, change: Callable[[list[bytes]], list[bytes]]) -> Segments | None:
+        """Write a replacement for a file if `change` alters its entries. None: it is corrupt."""
+        start, end = self.starts[number], self.end_of(number)
+        contents, count, is_changed = bytearray(_header(start)), 0, False
+        try:
+            for entries in filter(None, entries_in(self.pieces(start.offset, end.offset))):
+                changed = change(entries)
+                count, is_changed = count + len(entries), is_changed or changed != entries
+                contents += CODEC.encode_batch(changed)[0]
+        except (ValueError, OSError) as error:
+            if isinstance(error, OSError) and error.errno not in (errno.ENOENT, errno.EIO):
+                raise
+            return None
+        if (count, len(contents)) != (end.position - start.position, self.file(number).size_bytes):
+            return None
+        if not is_changed:
+            return self
+        digest = hashlib.sha256(contents).digest()
+        remove_if_present(FILES, path := _replacement(self.path(start), digest))
+        with closing(FILES.create(path)) as file:
+            write_all(file, memoryview(contents), 0)
+            file.sync()
+        FILES.sync_dir(self.directory)
+        hashes = (*self.hashes[:number], digest, *self.hashes[number + 1 :])
+        return Segments(self.directory, self.starts, self.end, hashes, {**self.erasures, start: erasure})
+
+    def install_replacements(self) -> None:
+        """Rename the replacements that this checkpoint lists, and remove any others."""
+        if found := [join(self.directory, name) for name in FILES.list(self.directory) if name.endswith(".new")]:
+            targets = {_replacement(each.path, each.sha256): each.path for each in self.files()}
+            for path in found:
+                if path in targets:
+                    FILES.rename(path, targets[path])
+                else:
+                    FILES.remove(path)
+            FILES.sync_dir(self.directory)
+
     def count_before(self, position: int) -> int:
         """The number of files that hold only records before `position`."""
         if position >= self.end.position:
@@ -180,7 +227,7 @@ class Segments:
         """The unverified frames between two offsets, as far as the files have them."""
         while self.starts and self.starts[0].offset <= offset < min(end, self.end.offset):
             number = bisect_right(self.starts, offset, key=attrgetter("offset")) - 1
-            start, wanted = self.starts[number], min(PIECE_BYTES, min(end, self._end_of(number).offset) - offset)
+            start, wanted = self.starts[number], min(PIECE_BYTES, min(end, self.end_of(number).offset) - offset)
             with closing(FILES.open(self.path(start))) as file:
                 if not (piece := file.pread(wanted, _HEADER.size + offset - start.offset)):
                     return
@@ -196,7 +243,7 @@ class Segments:
     def read(self, block: Block, position: int, bytes_wanted: int) -> list[bytes]:
         """The verified entry at `position`, which is in `block`, and about `bytes_wanted` more."""
         number = self.count_before(position)
-        start, end = self.starts[number], self._end_of(number)
+        start, end = self.starts[number], self.end_of(number)
         first = max(start, Place(block.position, block.offset))  # a block may begin in an earlier file
         skipped, available = position - first.position, end.offset - first.offset
         wanted = min(available, BLOCK_BYTES + bytes_wanted)
@@ -229,6 +276,10 @@ def entries_in(pieces: Iterable[bytes]) -> Iterator[list[bytes]]:
 
 def _header(start: Place) -> bytes:
     return _HEADER.pack(b"WAL\0", 1, CODEC.length_encoding, CODEC.checksum_type, start.position)
+
+
+def _replacement(path: str, sha256: bytes) -> str:
+    return f"{path}.{sha256.hex()}.new"
 
 
 def _size(path: str) -> int:

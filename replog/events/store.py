@@ -17,37 +17,46 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import closing
+from copy import copy
 from dataclasses import replace
 from typing import Final, NamedTuple
 from zlib import crc32
 
 from msgspec.msgpack import decode
 
-from replog.errors import RepairPending, StateCorrupt
+from replog.errors import LocalFailure, RepairPending, StateCorrupt
+from replog.events import ids
+from replog.events.eraser import Eraser, Progress
 from replog.events.failures import translated
-from replog.events.head import Block, Head
+from replog.events.head import Block, Extension, Head
 from replog.events.index import Index
 from replog.events.protocol import encode
 from replog.events.segments import Place, Segments
+from replog.events.streams import Deletion, StreamRow, key_of
 from replog.events.view import Buffer, View
 from replog.filesystem import OS_FILE_SYSTEM as FILES
 from replog.filesystem import join, list_if_present
-from replog.statemachine import StateFile
+from replog.statemachine import Checkpoint, StateFile
 
 BUFFER_BYTES = 16 << 20
 """A buffer that takes this much memory asks for a checkpoint."""
 _RECORD_OVERHEAD_BYTES: Final = 100
 _STREAM_OVERHEAD_BYTES: Final = 200
+_DELETION_OVERHEAD_BYTES: Final = 4096
+"""A deletion costs a flush two statements, so it counts for more than its memory."""
+_SWEEP_SHARE: Final = 8
+"""Forgotten streams are removed when the horizon has moved by 1/n of its distance from the end."""
 _REPORTS_MAX: Final = 1024
 _GENERATION: Final = re.compile(r"events-([0-9]+)")
 
 
 class _StoredPlace(NamedTuple):
-    """The start of a file, or the end of the last one. A missing hash is not stored."""
+    """The start of a file, or the end of the last one. Defaults are not stored."""
 
     position: int
     offset: int
     sha256: bytes = b""
+    erasure: int = 0
 
 
 class FrozenView:
@@ -89,18 +98,20 @@ class Store:
             if stored is None:
                 self.clear(Place(1, 0))
                 return None
-            record, head, places = stored
+            record, encoded_head, places = stored
+            head = decode(encoded_head, type=Head)
             *starts, end = decode(places, type=list[_StoredPlace])
             segments = Segments(
                 self._path("records"),
                 tuple(Place(*each[:2]) for each in starts),
                 Place(*end[:2]),
                 tuple(each.sha256 for each in starts),
+                {Place(*each[:2]): each.erasure for each in starts if each.erasure},
             )
             self._corrupt += segments.recover()
-            self._begin(segments)
+            self._begin(segments, head.extension)
             self._remove_older_generations()
-        return record, decode(head, type=Head)
+        return record, head
 
     def _read_checkpoint(self) -> tuple[bytes, bytes, bytes] | None:
         index = self._connect()
@@ -114,13 +125,13 @@ class Store:
             raise StateCorrupt(f"{index.path}: the checkpoint does not match its checksum")
         return row[:3]
 
-    def clear(self, first: Place) -> None:
+    def clear(self, first: Place, extension: Extension | None = None) -> None:
         """Durably begin a generation without records and without a checkpoint."""
         self.close()
         self._generation += 1
         with translated(self._directory):
             FILES.make_dirs(self._path("records"))
-            self._begin(Segments(self._path("records"), (), first))
+            self._begin(Segments(self._path("records"), (), first), extension)
             FILES.sync_dir(self._path(""))
             if not self._views_in_use():
                 self._remove_older_generations()
@@ -128,7 +139,8 @@ class Store:
     def adopt(self, files: Sequence[StateFile], end: Place) -> None:
         """After `clear`, take these files. The caller indexes them with `add` and `load`."""
         starts = tuple(Place.of(each.name) for each in files)
-        segments = Segments(self._path("records"), starts, end, tuple(each.sha256 for each in files))
+        erasures = {Place.of(each.name): int(number) for each in files for number in each.name.split("-")[2:]}
+        segments = Segments(self._path("records"), starts, end, tuple(each.sha256 for each in files), erasures)
         if [each.size_bytes for each in segments.files()] != [each.size_bytes for each in files]:
             raise ValueError(f"the snapshot's files do not end at position {end.position - 1}")
         with translated(self._directory, writes=True):
@@ -142,12 +154,20 @@ class Store:
         self.index_bytes = self._writer.used_bytes()
         self._has_unhashed = bool(set(self._unhashed(segments).values()) - self._unhashable)
 
-    def _begin(self, segments: Segments) -> None:
+    def _begin(self, segments: Segments, extension: Extension | None) -> None:
         self.close()
         self._writer = self._connect()
         self._writer.prepare_to_write()
         self._buffer = Buffer(segments.end.position)
-        self.view = View(self._connect(), segments, [self._buffer], self._on_corrupt)
+        self.view = View(self._connect(), segments, [self._buffer], self._on_corrupt, extension)
+        self.ids, self.eraser = ids.IdTable(), Eraser(Progress(*self._writer.erasure_progress()))
+        self._swept_horizon = 0
+        if extension is not None:
+            self._writer.extend()
+        for entries in self.view.id_entries():
+            self.ids.add(entries)
+        for key, _ in self._writer.deletions():
+            self.view.deletion_filter.add(key)
         self._unhashable = set()
         self._publish(segments)
 
@@ -222,6 +242,21 @@ class Store:
                 added_bytes += _STREAM_OVERHEAD_BYTES
         buffer.memory_bytes += added_bytes
 
+    def add_deleted(self, entries: Sequence[bytes]) -> None:
+        """During a restore, buffer records that the index must not have."""
+        self._buffer.entries += entries
+        self._buffer.memory_bytes += sum(map(len, entries)) + len(entries) * _RECORD_OVERHEAD_BYTES
+
+    def add_ids(self, entries: bytes) -> None:
+        self.ids.add(entries)
+        self._buffer.ids += entries
+        self._buffer.memory_bytes += len(entries)
+
+    def add_deletion(self, stream: str, deletion: Deletion) -> None:
+        self.view.deletion_filter.add(key := key_of(stream))
+        self._buffer.deletions[key] = stream, deletion
+        self._buffer.memory_bytes += _DELETION_OVERHEAD_BYTES
+
     @property
     def is_buffer_full(self) -> bool:
         return self._buffer.memory_bytes >= BUFFER_BYTES
@@ -249,24 +284,35 @@ class Store:
     def _freeze_buffers(self) -> list[Buffer]:
         """Begin a new buffer. Returns the earlier ones, including any whose flush has failed."""
         self.drop_flushed_buffers()
-        if self._buffer.entries:
+        if self._buffer.memory_bytes:
             self._buffer = Buffer(self._buffer.end)
             self.view.buffers.append(self._buffer)
         return self.view.buffers[:-1]
 
-    def checkpoint(self, head: Head, encode_record: Callable[[], bytes]) -> Callable[[], None]:
+    def checkpoint(self, head: Head, checkpoint: Checkpoint) -> Callable[[], None]:
         """Freeze the state, and return the function that stores it with the node's record."""
         assert self._buffer.end == head.last_position + 1, "a restore has failed halfway"
-        buffers, frozen_head = self._freeze_buffers(), encode(head)
+        buffers, frozen_head, extension = self._freeze_buffers(), head.encode(), copy(head.extension)
         first_needed, has_views = self._first_needed(head.oldest.position), bool(self._views_in_use())
 
         def flush() -> None:
-            self._write(buffers, first_needed, (encode_record(), frozen_head))
+            stored = checkpoint.encode(), frozen_head
+            if extension is not None:
+                self._writer.extend()
+            self._write(buffers, first_needed, stored)
             # Only now would a restart no longer look for the files that retention has emptied.
             with translated(self._directory):
                 self.view.segments.remove_other_files()
                 if not has_views:
                     self._remove_older_generations()
+            if extension is not None:
+                if (
+                    extension.horizon - self._swept_horizon
+                ) * _SWEEP_SHARE > self.view.segments.end.position - extension.horizon:
+                    self._sweep(extension.horizon)
+                # A view from before a deletion must not find that record erased.
+                if not (has_views or self.eraser.has_completed(extension.erasure.number)):
+                    self._erase_some(extension, stored, checkpoint.index)
 
         return flush
 
@@ -284,33 +330,88 @@ class Store:
             for buffer in buffers:
                 self._writer.add_blocks(buffer.blocks)
                 self._writer.add_runs(buffer.versions, buffer.positions)
+                if buffer.ids:
+                    self._writer.add_ids(bytes(buffer.ids), ids.WINDOW)
+                self._writer.add_deletions((key, deletion) for key, (_, deletion) in buffer.deletions.items())
+                for stream, deletion in buffer.deletions.values():
+                    self._writer.remove_deleted(stream, deletion, first_needed)
             self._writer.remove_before(first_needed)
             if checkpoint is not None:
-                starts = [
-                    (*at, each) if each else at for at, each in zip(segments.starts, segments.hashes, strict=True)
-                ]
-                row = (*checkpoint, encode([*starts, segments.end]))
-                self._writer.set_checkpoint(*row, crc32(encode(row)))
+                self._set_checkpoint(checkpoint, segments)
         self._publish(segments)
         for buffer in buffers:
             buffer.is_flushed = True
+
+    def _set_checkpoint(self, checkpoint: tuple[bytes, bytes], segments: Segments) -> None:
+        starts = [
+            (*at, sha256, segments.erasures[at]) if at in segments.erasures else (*at, sha256) if sha256 else at
+            for at, sha256 in zip(segments.starts, segments.hashes, strict=True)
+        ]
+        row = (*checkpoint, encode([*starts, segments.end]))
+        self._writer.set_checkpoint(*row, crc32(encode(row)))
+
+    def _sweep(self, horizon: int) -> None:
+        with self._writer.transaction():
+            self._writer.remove_forgotten(horizon)
+        self._swept_horizon, self.index_bytes = horizon, self._writer.used_bytes()
+
+    # -- erasing --
+
+    @property
+    def has_files_to_erase(self) -> bool:
+        extension, eraser = self.view.extension, self.eraser
+        return not (
+            extension is None
+            or eraser.has_completed(extension.erasure.number)
+            or eraser.is_paused
+            or self._views_in_use()
+        )
+
+    def _erase_some(self, extension: Extension, checkpoint: tuple[bytes, bytes], index: int) -> None:
+        """Continue the erasure after a flush, when the index and the files have the whole state."""
+        eraser, view = self.eraser, replace(self.view, index=self._writer, buffers=[], extension=extension)
+        segments, progress, problem = eraser.rewrite_some(view, extension.erasure)
+        with self._writer.transaction():
+            self._set_checkpoint(checkpoint, segments)
+            self._writer.set_erasure_progress(progress)
+        try:
+            segments.install_replacements()
+        except OSError as error:  # the files no longer match the checkpoint, until the next start
+            raise LocalFailure(f"{segments.directory}: {error}") from error
+        self._publish(segments)
+        eraser.progress = progress
+        if progress.position > extension.erasure.last_position:
+            self._sweep(extension.horizon)
+            if not (problem := self._writer.vacuum()):
+                with self._writer.transaction():
+                    self._writer.set_erasure_progress(progress := progress._replace(completed_index=index))
+                eraser.progress, self.index_bytes = progress, self._writer.used_bytes()
+        eraser.problem, eraser.is_paused = problem, bool(problem)
 
     # -- snapshots --
 
     def frozen_view(self, first_position: int) -> FrozenView:
         """A view for another thread, which keeps the files from `first_position` on."""
         buffers = [*self._freeze_buffers(), Buffer(self._buffer.first)]
-        view = replace(self.view, index=Index(self._writer.path), buffers=buffers)
+        view = replace(self.view, index=Index(self._writer.path), buffers=buffers, extension=copy(self.view.extension))
         frozen = FrozenView(view, first_position)
         view.index.freeze()
         self._frozen_views.add(frozen)
         return frozen
 
-    def load(self, blocks: Sequence[Block] = (), streams: Sequence[tuple[str, int]] = ()) -> None:
+    def load(
+        self,
+        blocks: Sequence[Block] = (),
+        streams: Sequence[StreamRow] = (),
+        deletions: Sequence[tuple[bytes, Deletion]] = (),
+    ) -> None:
         """During a restore, write these rows and the buffer. Only a checkpoint makes them count."""
         with self._writer.transaction():
             self._writer.add_blocks(blocks)
-            self._writer.add_streams([(name, version, None) for name, version in streams])
+            self._writer.add_streams([(name, version, None, last) for name, version, last in streams])
+            self._writer.add_deletions(deletions)
+        for key, _ in deletions:
+            self.view.deletion_filter.add(key)
         self._write(self._freeze_buffers(), 0, None)
 
 

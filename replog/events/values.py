@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Final
 from zlib import crc32
 
 from msgspec import Struct
+from msgspec.structs import astuple
 
 UNIX_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -20,7 +22,7 @@ class Record(Struct, frozen=True, array_like=True, gc=False):
     """One record of the event log."""
 
     position: int
-    """The record's number in the whole log. Positions begin at 1 and have no gaps."""
+    """The record's number in the whole log. Positions begin at 1. Only deletions leave gaps."""
     stream: str
     version: int
     """The record's number in its stream. Versions begin at 1 and have no gaps."""
@@ -29,6 +31,13 @@ class Record(Struct, frozen=True, array_like=True, gc=False):
     history: int
     """Distinguishes this record from one at the same position of a recreated or restored log."""
     data: bytes
+    id: str | None = None
+    """The id that the append gave, which keeps a repeat from being stored."""
+    headers: dict[str, str] = {}
+    """The headers that the append gave."""
+
+    def __hash__(self) -> int:
+        return hash((self.position, self.history))
 
     @property
     def time(self) -> datetime:
@@ -45,6 +54,15 @@ class Record(Struct, frozen=True, array_like=True, gc=False):
         return f"{self.position}-{self.version}-{self.history:08x}{stream_tag(self.stream)}"
 
 
+class NewRecord(Struct, frozen=True):
+    """A record with an id or headers. A batch takes it in place of a `(stream, data)` pair."""
+
+    stream: str
+    data: bytes
+    id: str | None = None
+    headers: Mapping[str, str] | None = None
+
+
 class LogInfo(Struct, frozen=True, array_like=True):
     """The extent and the retention of the event log."""
 
@@ -58,6 +76,20 @@ class LogInfo(Struct, frozen=True, array_like=True):
     """The retention in seconds; `None` if age does not limit it."""
     max_bytes: int | None
     """The retention in bytes; `None` if size does not limit it."""
+    max_expired_streams: int | None = None
+    """How many expired streams keep their versions; `None` if all of them do."""
+    disk_bytes: int = 0
+    """The size of the records and their index on the node that answered; 0 before release 0.16."""
+
+    # Programs compare the results of several nodes, and with instances that have five fields.
+    def __eq__(self, other: object) -> bool:
+        return astuple(self)[:5] == astuple(other)[:5] if isinstance(other, LogInfo) else NotImplemented
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    def __hash__(self) -> int:
+        return hash(astuple(self)[:5])
 
 
 class ConsumerInfo(Struct, frozen=True, array_like=True):
@@ -69,6 +101,10 @@ class ConsumerInfo(Struct, frozen=True, array_like=True):
     committed: int
     """The consumer continues after this version of its stream, or this position of the log."""
     lag: int
-    """The number of records after `committed`."""
+    """The number of uncommitted records. With a prefix, unread ones of other streams count too."""
     is_held: bool
-    """Whether a client holds it now."""
+    """Whether a client holds it, or one of its records, now."""
+    prefix: str = ""
+    """It consumes only the streams whose names begin with this."""
+    is_shared: bool = False
+    """Whether several workers share it."""

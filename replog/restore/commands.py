@@ -100,12 +100,18 @@ def _describe_events(payload: bytes) -> str | None:
     except ValueError:
         return None
     match command:
-        case protocol.Append(records, _, commit):
-            streams = ", ".join(dict.fromkeys(stream for stream, _ in records))
+        case protocol.Append(commit=commit) | protocol.AppendFull(commit=commit):
+            streams = ", ".join(dict.fromkeys(record[0] for record in command.records))
             parts = [f"append {streams}"] if streams or commit is None else []
             return "; ".join([*parts, f"commit consumer {commit.consumer}"] if commit else parts)
-        case protocol.SetRetention():
+        case protocol.SetRetention() | protocol.LimitExpiredStreams():
             return "set retention"
+        case protocol.DeleteStream(stream, version):
+            return f"delete stream {stream}" if version is None else f"truncate stream {stream} before {version}"
+        case protocol.Erase():
+            return "erase deleted records"
+        case protocol.Take(source):
+            return f"take from consumer {source.consumer}"
     return f"{type(command).__name__.removesuffix('Consumer').lower()} consumer {command.consumer}"
 
 

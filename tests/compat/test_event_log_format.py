@@ -1,7 +1,7 @@
-"""Format 1 of the event log: its commands, results, snapshot and files keep their meaning.
+"""The formats of the event log: their commands, results, snapshot and files keep their meaning.
 
-Never change the fixture. `steps.jsonl` has the time and term of each request, with it and its
-response in Latin-1. `snapshot` and `files` hold the state after all of them.
+Never change a released fixture. `steps.jsonl` has the time and term of each request, with it and
+its response in Latin-1. `snapshot` and `files` hold the state after all of them.
 """
 
 import io
@@ -11,13 +11,11 @@ from contextlib import closing
 
 import pytest
 
-from replog.events import EventLogService, Record, head, index, protocol
+from replog.events import EventLogService, Record, head, ids, index, ledger, pool, protocol
 from replog.types import Entry, EntryKind
 from tests import ROOT
-from tests.unit.events.support import Driver
+from tests.unit.events.support import Checkpoint, Driver
 
-FIXTURE = ROOT / "tests/data/compat/event-log-1"
-STEPS = [json.loads(line) for line in (FIXTURE / "steps.jsonl").read_text(encoding="utf-8").splitlines()]
 OFFSET_MS = 1_800_000_000_000
 
 
@@ -32,19 +30,41 @@ def perform(service, step):
 
 
 @pytest.mark.parametrize("source", ["commands", "snapshot", "files"])
-def test_format_1(source, tmp_path):
+@pytest.mark.parametrize(("number", "version"), [(1, 13), (2, 14)])
+def test_a_format(number, version, source, tmp_path):
+    fixture = ROOT / f"tests/data/compat/event-log-{number}"
+    steps = [json.loads(line) for line in (fixture / "steps.jsonl").read_text(encoding="utf-8").splitlines()]
     if source == "files":
-        shutil.copytree(FIXTURE / "files", tmp_path, dirs_exist_ok=True)
+        shutil.copytree(fixture / "files", tmp_path, dirs_exist_ok=True)
     with closing(EventLogService()) as service:
         assert service.open(str(tmp_path)) == (b"record" if source == "files" else None)
+        service.set_cluster_version(version)
         if source == "snapshot":
-            service.restore(io.BytesIO((FIXTURE / "snapshot").read_bytes()))
+            service.restore(io.BytesIO((fixture / "snapshot").read_bytes()))
 
-        for step in STEPS:
+        for step in steps:
             if step["is_query"] or source == "commands":
                 assert perform(service, step) == step["response"]
         service.snapshot().write(sink := io.BytesIO())
-        assert sink.getvalue() == (FIXTURE / "snapshot").read_bytes()
+        assert sink.getvalue() == (fixture / "snapshot").read_bytes()
+
+
+def test_files_of_format_1_are_migrated_by_their_first_deletion(tmp_path):
+    shutil.copytree(ROOT / "tests/data/compat/event-log-1/files", tmp_path, dirs_exist_ok=True)
+    with closing(EventLogService()) as service:
+        service.open(str(tmp_path))
+        service.checkpoint(Checkpoint(1))()
+    driver = Driver(tmp_path, 14)
+    before = driver.read()
+
+    driver.apply(protocol.DeleteStream(before[0].stream, None, None))
+    erasure = driver.apply(protocol.Erase())
+    driver.checkpoint()()
+    driver.restart()
+
+    with closing(driver.service):
+        assert driver.read() == [each for each in before if each.stream != before[0].stream] != []
+        assert driver.ask(protocol.GetErasure(erasure)) == [driver.index, ""]
 
 
 def test_a_cursor_keeps_its_text():
@@ -53,6 +73,7 @@ def test_a_cursor_keeps_its_text():
 
 def test_the_numbers_that_shape_the_state_and_the_index_stay():
     assert (head.BLOCK_BYTES, head.BLOCK_MS, index.BUCKET_RECORDS) == (4096, 1000, 524_288)
+    assert (ids.WINDOW, ledger.STREAMS_PER_MARK, pool.WAITING_MAX) == (1_000_000, 1000, 65_536)
 
 
 def test_the_commands_that_the_fixture_lacks_keep_their_bytes():

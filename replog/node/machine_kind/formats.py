@@ -51,7 +51,7 @@ def kinds_of_snapshot(body: BinaryIO) -> set[MachineKind]:
     start, head = body.tell(), body.read(32)
     if head.startswith(_SQLITE_MAGIC):
         return _kinds_of_database(body, start)
-    if head.startswith((b"REVL\x01", b"REVF\x01")):
+    if head.startswith((b"REVL\x01", b"REVF\x01", b"REVL\x02", b"REVF\x02")):
         return {MachineKind.EVENT_LOG}
     if head.startswith(b"RKV"):
         return {MachineKind.KEY_VALUE}

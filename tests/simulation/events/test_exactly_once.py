@@ -12,6 +12,8 @@ import pytest
 
 from replog.errors import LeaseLost, OutcomeUnknown, TryLater
 from replog.events import EventLog, EventLogService, VersionConflict, segments
+from replog.events.holds import Holds
+from replog.events.pool import Pool
 from replog.events.reader import Reader
 from replog.filesystem import OsFile
 from replog.testing.shell import VirtualCluster, run
@@ -26,7 +28,8 @@ FAULTS = (
     "cut a processor",
     "kill a processor",
 )
-RETAINED_BYTES = 40_000
+RETAINED_BYTES = 60_000
+POISON = b"b 3 "
 
 
 class Scene:
@@ -76,6 +79,15 @@ class Scene:
                         await asyncio.sleep(0.02)
                         await consumer.commit(record, append=[("out", record.data)])
 
+    async def work(self, log):
+        """One of a pool. Some attempts outlast their hold, and one record always fails."""
+        async with log.consumer("pool", prefix="in-", shared=True, ttl=0.5, max_attempts=8) as consumer:
+            async for record in consumer:
+                await asyncio.sleep(0.8 if self.random.random() < 0.03 else 0.02)
+                if not record.data.startswith(POISON):
+                    with suppress(LeaseLost):
+                        await consumer.commit(record, append=[(f"done-{record.stream}", record.data[:8])])
+
     async def watch(self, log):
         async for record in log.subscribe(start=1):
             self.seen.append(record)
@@ -104,7 +116,7 @@ class Scene:
             shutil.rmtree(cluster.state_directory(victim))
         elif fault == "cut a processor":
             for host in ("p1", "p2"):
-                cluster.cut(host)
+                cluster.cut(host, host.replace("p", "w"))
                 await asyncio.sleep(2)
                 cluster.heal()
         else:
@@ -127,7 +139,7 @@ class Scene:
 
     async def play(self):
         async with self.cluster as cluster, AsyncExitStack() as stack:
-            hosts = ("a", "b", "p1", "p2", "watcher", "test")
+            hosts = ("a", "b", "p1", "p2", "w1", "w2", "w3", "watcher", "test")
             self.logs = logs = {host: EventLog(await stack.enter_async_context(cluster.client())) for host in hosts}
             self.tasks, log = {}, logs["test"]
             await log.set_retention(max_bytes=RETAINED_BYTES)
@@ -135,6 +147,8 @@ class Scene:
                 self.start(host, self.produce(logs[host], host))
             for host in ("p1", "p2"):
                 self.start(host, self.process(logs[host]))
+            for host in ("w1", "w2", "w3"):
+                self.start(host, self.work(logs[host]))
             self.start("watcher", self.watch(logs["watcher"]))
             try:
                 await asyncio.sleep(4)
@@ -159,6 +173,10 @@ class Scene:
         assert set(Counter((each.stream, each.data) for each in seen).values()) == {1}, "a record was stored twice"
         inputs, outputs = ([each.data for each in seen if each.stream == name] for name in ("in-a", "out"))
         assert outputs == inputs, "the processor's output"
+        for name in ("in-a", "in-b"):
+            inputs, outputs = ([each.data[:8] for each in seen if each.stream == at] for at in (name, f"done-{name}"))
+            assert outputs == [each for each in inputs if not each.startswith(POISON)], "the pool's output"
+        assert [each.data[:4] for each in seen if each.stream.startswith("dead/")] == [POISON]
         assert info.first_position > 50, "retention has removed too little to be tested"
         for node in self.cluster.nodes.values():
             assert [each async for each in EventLog(node).read()] == seen[info.first_position - 1 :]
@@ -182,28 +200,40 @@ def test_nothing_is_lost_or_repeated(seed, monkeypatch):
 def records_are_not_synced(monkeypatch):
     append = segments.Segments.append
 
-    def without_sync(self, entries):
+    def without_sync(self, entries, **options):
         with monkeypatch.context() as patch:
             patch.setattr(OsFile, "sync", lambda file: None)
-            return append(self, entries)
+            return append(self, entries, **options)
 
     monkeypatch.setattr(segments.Segments, "append", without_sync)
 
 
 def the_last_commit_is_lost_with_its_holder(monkeypatch):
-    claim = EventLogService._claim
+    claim = Holds.claim
 
     def forgetful(self, command, time):
         if (consumer := self._head.consumers.get(command.consumer)) and consumer.holder is None:
             consumer.progress = max(0, consumer.committed - 1)
         return claim(self, command, time)
 
-    monkeypatch.setattr(EventLogService, "_claim", forgetful)
+    monkeypatch.setattr(Holds, "claim", forgetful)
+
+
+def a_worker_commits_without_its_hold(monkeypatch):
+    check = Holds.check_commit
+    monkeypatch.setattr(
+        Holds, "check_commit", lambda self, commit, **more: commit.consumer == "pool" or check(self, commit, **more)
+    )
+
+
+def a_stream_has_several_lanes(monkeypatch):
+    add = Pool.add
+    monkeypatch.setattr(Pool, "add", lambda self, key, number: add(self, key + bytes([number % 2]), number))
 
 
 def a_reader_resumes_one_record_early(monkeypatch):
     move = Reader._move
-    monkeypatch.setattr(Reader, "_move", lambda self, page, to, limit: move(self, page, to - (len(page) > 3), limit))
+    monkeypatch.setattr(Reader, "_move", lambda self, page, to, *rest: move(self, page, to - (len(page) > 3), *rest))
 
 
 @pytest.mark.long
@@ -212,6 +242,8 @@ def a_reader_resumes_one_record_early(monkeypatch):
     [
         (records_are_not_synced, "lost its files|TimeoutError"),
         (the_last_commit_is_lost_with_its_holder, "stored twice"),
+        (a_worker_commits_without_its_hold, "stored twice"),
+        (a_stream_has_several_lanes, "pool's output"),
         (a_reader_resumes_one_record_early, "subscriber's sequence|AlreadyCommitted"),
     ],
 )

@@ -12,8 +12,8 @@ def small_sizes(monkeypatch):
 def make_driver(tmp_path):
     drivers = []
 
-    def make(name=""):
-        drivers.append(Driver(tmp_path / (name or str(len(drivers)))))
+    def make(name="", version=0):
+        drivers.append(Driver(tmp_path / (name or str(len(drivers))), version))
         return drivers[-1]
 
     yield make

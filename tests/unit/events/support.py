@@ -1,5 +1,6 @@
 """An event log without a cluster, and small sizes with which a few records reach every path."""
 
+import subprocess
 from dataclasses import dataclass
 
 from replog import ClusterConfig, NodeConfig, blocking
@@ -27,13 +28,15 @@ class Checkpoint:
 class Driver:
     """Calls a service as a node would."""
 
-    def __init__(self, directory):
+    def __init__(self, directory, version=0):
+        self.version = version
         directory.mkdir(exist_ok=True)
         self.directory, self.time, self.term = directory, 0, 1
         self.open()
 
     def open(self):
         self.service = EventLogService()
+        self.service.set_cluster_version(self.version)
         self.index = int(self.service.open(str(self.directory)) or 0)
 
     def restart(self):
@@ -69,6 +72,12 @@ class Driver:
             limit = abs(last - start) + 1
             records, start, _ = self.ask(protocol.Read(stream, start, None, backwards, limit, anchor), _PAGE)
         return found
+
+
+def holders_of(text, *directories):
+    """The files that contain `text`. Another process reads them, or SQLite would lose its locks."""
+    found = subprocess.run(["grep", "-rlaF", text, *map(str, directories)], capture_output=True, text=True)
+    return found.stdout.splitlines()
 
 
 def embedded_node(directory, machine=EventLogService, node=blocking.Node, **options):

@@ -11,7 +11,7 @@ import pytest
 
 from replog import StateMachine, wal
 from replog.errors import DiskFull, FormatUnknown, LocalFailure, RecordsRemoved, StateCorrupt
-from replog.events import EventLogService, protocol, segments, service
+from replog.events import EventLogService, ledger, protocol, segments
 from replog.events.protocol import pack
 from replog.testing import check_state_machine
 from replog.testing.machines import crashes
@@ -38,7 +38,7 @@ def segment_files(driver):
 
 @pytest.mark.parametrize("seed", [1, *(pytest.param(each, marks=pytest.mark.long) for each in range(2, 12))])
 def test_reads_match_a_list_wherever_checkpoints_restarts_and_restores_fall(make_driver, monkeypatch, seed):
-    monkeypatch.setattr(service, "_VERSIONS_CACHED_MAX", 2)
+    monkeypatch.setattr(ledger, "_VERSIONS_CACHED_MAX", 2)
     random, driver, unflushed = Random(seed), make_driver(), make_driver()
     model, versions, flush = [], Counter(), None
     for _ in range(150):
@@ -267,12 +267,12 @@ def test_a_lost_file_is_found_at_the_start_and_the_others_are_kept(driver, patte
 def test_newer_formats_are_refused(driver):
     fill(driver)
     with pytest.raises(FormatUnknown):
-        driver.service.restore(io.BytesIO(b"REVL\x02"))
+        driver.service.restore(io.BytesIO(b"REVL\x03"))
     with pytest.raises(ValueError, match="format 1"):
         driver.service.query(b"EV\x02\x91\x13")
     driver.service.close()
     with closing(sqlite3.connect(next(driver.directory.glob("*/index.sqlite3")))) as db:
-        db.execute("PRAGMA user_version = 2")
+        db.execute("PRAGMA user_version = 3")
 
     with pytest.raises(FormatUnknown):
         driver.open()

@@ -1,0 +1,146 @@
+"""Consumers that several workers share, on clusters in virtual time."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from replog import blocking
+from replog.errors import ConfigError, LeaseLost, RecordsRemoved
+from tests.unit.events.support import embedded_node
+from tests.unit.events.test_client import data_of, event_log, now, virtual
+
+
+def worker(log, stream=None, **options):
+    return log.consumer("c", stream, shared=True, **{"ttl": 2, "idle_timeout": 3} | options)
+
+
+@virtual
+async def test_streams_run_in_parallel_and_each_stays_in_order():
+    async def work():
+        async with worker(log, prefix="in", idle_timeout=0.5) as consumer:
+            async for record in consumer:
+                await asyncio.sleep(1)
+                await consumer.commit(record, append=[(f"out-{record.stream}", record.data)])
+
+    async with event_log() as (_, log):
+        await log.append_batch([(f"in{stream}", b"%d" % each) for stream in range(4) for each in range(3)])
+        began = now()
+
+        await asyncio.gather(*(work() for _ in range(4)))
+
+        assert now() - began < 4.5
+        assert [await data_of(log.read(f"out-in{each}")) for each in range(4)] == [[b"0", b"1", b"2"]] * 4
+
+
+@pytest.mark.parametrize("stream", [None, "a"])
+@virtual
+async def test_a_hung_handler_loses_its_record_but_not_the_consumer(stream):
+    async with event_log() as (_, log), worker(log, stream) as slow, worker(log, stream) as other:
+        await log.append_batch([("a", b"1"), ("a", b"2")])
+        record, began = await anext(slow), now()
+
+        assert await anext(other) == record
+        assert now() - began > 1.9
+        for _ in range(2):
+            with pytest.raises(LeaseLost, match="position 1"):
+                await slow.commit(record, append=[("out", b"twice")])
+            with suppress(LeaseLost):
+                await other.commit(record)
+        second = await anext(slow)
+        await asyncio.sleep(5)
+        await slow.commit(second)  # late, but nobody else has taken it
+        assert (await log.version("out"), (await log.consumers())[0].lag) == (0, 0)
+
+
+@virtual
+async def test_a_poisoned_record_becomes_a_dead_letter_that_is_deleted_with_its_stream():
+    async with event_log() as (_, log):
+        await log.append("a", b"poison", id="7", headers={"type": "x"})
+        await log.append_batch([("a", b"after"), ("b", b"beside")])
+        seen = []
+        for _ in range(3):
+            with suppress(ValueError):
+                async with worker(log, max_attempts=2) as consumer:
+                    async for record in consumer:
+                        seen.append(record.data)
+                        if record.data == b"poison":
+                            raise ValueError
+                        await consumer.commit(record)
+
+        assert seen == [b"poison", b"beside", b"poison", b"after"]
+        (letter,) = [each async for each in log.read("dead/c/a")]
+        origin = {"consumer": "c", "stream": "a", "position": "1", "attempts": "2", "id": "7"}
+        assert (letter.data, letter.headers) == (
+            b"poison",
+            {"type": "x"} | {f"replog-{k}": v for k, v in origin.items()},
+        )
+        await log.delete_consumer("c")
+        await log.delete_stream("a")
+        assert await data_of(log.read()) == [b"beside"]
+
+
+@virtual
+async def test_a_record_that_fills_a_command_is_given_up_too():
+    async with event_log() as (cluster, log), worker(log, "a", max_attempts=1, dead_letter_stream="dead") as consumer:
+        await log.append("a", bytes(cluster.nodes["n1"].cluster.entry_bytes_max - 40))
+
+        assert len(await data_of(consumer)) == 1
+        assert [each.headers["replog-omitted"] async for each in log.read("dead")] == ["data"]
+
+
+@virtual
+async def test_cancelled_waits_cost_no_attempt():
+    async with event_log() as (_, log):
+        await log.append("a", b"1")
+        record, seconds = None, 0.0
+        while record is None:
+            async with worker(log, max_attempts=1) as consumer:
+                with suppress(TimeoutError):
+                    record = await asyncio.wait_for(anext(consumer), seconds := seconds + 0.0003)
+
+        assert (record.stream, seconds > 0.0003) == ("a", True)
+
+
+@virtual
+async def test_a_deleted_stream_leaves_the_pool_and_gets_no_output():
+    async with event_log() as (_, log), worker(log) as consumer:
+        await log.append_batch([("a", b"1"), ("a", b"2"), ("b", b"3")])
+        record = await anext(consumer)
+
+        await log.delete_stream("a")
+
+        with pytest.raises(LeaseLost):
+            await consumer.commit(record, append=[("out", record.data)])
+        assert (await anext(consumer)).data == b"3"
+
+
+@virtual
+async def test_a_pool_behind_retention_says_so_until_it_is_reset():
+    async with event_log() as (_, log), worker(log) as consumer:
+        await log.append_batch([("a", bytes(5000))] * 9)
+        await consumer.commit(await anext(consumer))
+        await log.set_retention(max_bytes=11_000)
+        with pytest.raises(RecordsRemoved):
+            await anext(consumer)
+
+        await log.reset_consumer("c")
+        await log.append_batch([("a", bytes(5000))] * 9)
+
+        assert (await anext(consumer)).position == 17
+
+
+def test_a_consumer_becomes_shared_at_its_position_also_for_threads(tmp_path):
+    with embedded_node(tmp_path) as node:
+        log = blocking.EventLog(node)
+        log.append("a", b"1", id="the first call of a new cluster")
+        log.append("a", b"2")
+        with log.consumer("c", "a") as consumer:
+            consumer.commit(next(consumer))
+
+        with worker(log, "a") as consumer:
+            consumer.commit(record := next(consumer))
+
+        assert (record.data, log.consumers()[0].committed) == (b"2", 2)
+        with pytest.raises(ConfigError, match="shared"):
+            log.consumer("c", "a").__enter__()
