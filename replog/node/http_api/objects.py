@@ -11,16 +11,15 @@ deployment, in the same way.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
-from typing import Any, Final, TypeVar, cast, get_args
+from typing import Any, Final, cast, get_args
 
-from replog.config import KIB
 from replog.errors import CommandFailed, QueryFailed, ReplogError, Unavailable, UnknownCall
 from replog.net.http1 import HttpRequest
 from replog.node.group import Group
 from replog.node.http_api.idempotency import numbers_for, propose_once
-from replog.node.http_api.rules import HttpError, Route, seconds_in, wrong_argument
+from replog.node.http_api.rules import HttpError, Route, converted, seconds_in, wrong_argument
 from replog.node.services.session import Shared
 from replog.object_requests import Requests
 from replog.objects.access import Caller
@@ -32,10 +31,7 @@ from replog.security.identity import ClientRole
 from replog.text.escaping import readable
 from replog.types import Consistency, Index, Numbers
 
-_T = TypeVar("_T")
 _DUMP: Final = ":dump"
-_INLINE_BYTES_MAX: Final = 32 * KIB
-"""Larger values are converted in a thread, so that they do not delay heartbeats."""
 _STATUSES: Final[tuple[tuple[Any, int], ...]] = (
     (BUGS, 500),
     (LookupError, 404),
@@ -94,7 +90,7 @@ class ObjectRoutes:
         if consistency not in get_args(Consistency):
             raise wrong_argument("consistency", f"expected one of {', '.join(get_args(Consistency))}")
         max_age = seconds_in(parameters, "max_age")
-        args, kwargs, numbers = await _converted(len(request.body), partial(_read, request, method))
+        args, kwargs, numbers = await converted(len(request.body), partial(_read, request, method))
         sender = _Sender(self._node, self._group, numbers)
         caller = Caller(sender, timeout=seconds, consistency=consistency, max_age=max_age)
         if not method.is_command:
@@ -111,7 +107,7 @@ class ObjectRoutes:
             if sender.result is None:
                 raise _of_application(error) from None
             result = untyped_result(sender.result)  # it has run, under code with another return type
-        return await _converted(len(sender.result or b""), partial(render, {"result": result}))
+        return await converted(len(sender.result or b""), partial(render, {"result": result}))
 
 
 def _read(request: HttpRequest, method: JsonMethod) -> tuple[list[Any], dict[str, Any], Numbers | None]:
@@ -124,10 +120,6 @@ def _read(request: HttpRequest, method: JsonMethod) -> tuple[list[Any], dict[str
     except NotJson as error:
         raise wrong_argument(error.path.lstrip(".") or "body", error.problem) from None
     return args, kwargs, numbers_for(request, content) if method.is_command else None
-
-
-async def _converted(size_bytes: int, convert: Callable[[], _T]) -> _T:
-    return convert() if size_bytes <= _INLINE_BYTES_MAX else await asyncio.to_thread(convert)
 
 
 def _of_application(error: Exception) -> HttpError:

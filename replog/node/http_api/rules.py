@@ -7,23 +7,28 @@ runs it.
 
 from __future__ import annotations
 
+import asyncio
 import json
 import math
+import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from contextlib import aclosing
 from dataclasses import dataclass
 from time import perf_counter
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 from urllib.parse import parse_qsl, unquote
 
 from replog import errors
 from replog.config import KIB
 from replog.net.http1 import ANSWER_SECONDS_MAX, Handle, HttpRequest, Response
+from replog.net.http1.messages import FROM_WEB_PAGE
 from replog.node.deadlines import within
 from replog.node.services.request_metrics import RequestCounts
 from replog.node.services.session import Shared
 from replog.security.identity import ClientRole
 from replog.text.escaping import readable
 
+_T = TypeVar("_T")
 PREFIX: Final = "/v1/"
 SECONDS_MAX: Final = ANSWER_SECONDS_MAX - 5
 """The default and the longest timeout. The listener gives up shortly afterwards."""
@@ -31,7 +36,11 @@ _REQUEST_BYTES: Final = 8 * KIB
 """The memory charged for a request besides its body."""
 _PART_BYTES: Final = 256 * KIB
 """A larger response is sent in parts, and charged to its client until it is read."""
+_INLINE_BYTES_MAX: Final = 32 * KIB
+"""Larger values are converted in a thread, so that they do not delay heartbeats."""
 _JSON: Final = "application/json"
+_LOCAL_HOST: Final = re.compile(r"(\[.*\]|[0-9.]+|[^.:]+)(:[0-9]+)?")
+"""An address, or a name without a dot. No site can have such a host rebound to this node."""
 _NO_SNIFFING: Final = ("x-content-type-options", "nosniff")
 _STATUSES: Final[tuple[tuple[type[Exception], int], ...]] = (
     (errors.PermissionDenied, 403),
@@ -46,6 +55,9 @@ _STATUSES: Final[tuple[tuple[type[Exception], int], ...]] = (
     (errors.NodeStopped, 503),
 )
 """The first match applies. Any other error of replog has the status 500."""
+
+
+Body = bytes | AsyncGenerator[bytes, None]
 
 
 class HttpError(Exception):
@@ -68,14 +80,16 @@ class Route:
     """The label in metrics. It never comes from the request."""
     role: ClientRole
     """The writer role marks a route that proposes. A route for admins is audited."""
-    run: Callable[[Mapping[str, str], float], Awaitable[bytes]]
-    """Takes the URL's parameters and the timeout, and returns JSON."""
+    run: Callable[[Mapping[str, str], float], Awaitable[Body]]
+    """Takes the URL's parameters and the timeout, and returns JSON or server-sent events."""
     method: str = "POST"
     """Whatever reveals or changes the state must be a POST.
 
     Only then does a browser always send `Origin`. A page whose host name was rebound to this node
     could read the response to a GET.
     """
+    allows_get: bool = False
+    """The route also answers a GET that no such page can have sent."""
     target: str = ""
     """What the route acts on, for the audit log."""
     parameters: tuple[str, ...] = ()
@@ -102,7 +116,10 @@ class HttpApi:
         try:
             self._authorize(request, ClientRole.READER)  # before an error can reveal which routes exist
             route = self._resources[name](request, segments)
-            if request.method.replace("HEAD", "GET") != route.method:
+            method = request.method.replace("HEAD", "GET")
+            if method == "GET" and route.allows_get:
+                _check_get(request)
+            elif method != route.method:
                 code, wrong = "405", HttpError(405, "MethodNotAllowed", f"use {route.method} for this path")
                 return _failure(wrong, ("allow", route.method))
             self._authorize(request, route.role)
@@ -114,6 +131,9 @@ class HttpApi:
             return _failure(failure)
         finally:
             self.requests[route.operation if route is not None else "unknown"].record(began, 1, code)
+        if not isinstance(body, bytes):
+            headers = _NO_SNIFFING, ("x-accel-buffering", "no")  # nginx would hold the events back
+            return Response(200, b"", "text/event-stream", headers, self._as_events(request, route, body))
         if len(body) <= _PART_BYTES:
             return Response(200, body + b"\n", _JSON, (_NO_SNIFFING,))
         return Response(200, b"", _JSON, (_NO_SNIFFING,), self._in_parts(request, body + b"\n"))
@@ -122,7 +142,7 @@ class HttpApi:
         if refusal := self._shared.roles.api_refusal(request, role):
             raise errors.PermissionDenied(refusal)
 
-    async def _run(self, request: HttpRequest, route: Route) -> bytes:
+    async def _run(self, request: HttpRequest, route: Route) -> Body:
         shared, client = self._shared, request.caller.quota_key(request.peer)
         parameters = dict(parse_qsl(request.query, keep_blank_values=True))
         allowed = ("timeout", *route.parameters)
@@ -144,6 +164,26 @@ class HttpApi:
                 shared.roles.audit.called(request.peer, request.caller, request.path, outcome, route.target)
         return body
 
+    async def _as_events(
+        self, request: HttpRequest, route: Route, events: AsyncGenerator[bytes, None]
+    ) -> AsyncGenerator[bytes, None]:
+        """Charge the stream as a request in flight. An error becomes its last event."""
+        shared, client = self._shared, request.caller.quota_key(request.peer)
+        shared.charge_read(client, _REQUEST_BYTES)
+        try:
+            async with aclosing(events):
+                async for some in events:
+                    self._authorize(request, route.role)  # the certificate's member may have been removed
+                    shared.answers.check(client)
+                    async with aclosing(self._in_parts(request, some)) as parts:
+                        async for part in parts:
+                            yield part
+        except (HttpError, errors.ReplogError) as error:
+            failure = error if isinstance(error, HttpError) else _translated(error)
+            yield b"event: error\ndata: %s\n" % _failure(failure).body
+        finally:
+            shared.charge_read(client, -_REQUEST_BYTES)
+
     async def _in_parts(self, request: HttpRequest, body: bytes) -> AsyncGenerator[bytes, None]:
         answers, client = self._shared.answers, request.caller.quota_key(request.peer)
         answers.add(client, len(body))
@@ -152,6 +192,10 @@ class HttpApi:
                 yield body[start : start + _PART_BYTES]
         finally:
             answers.add(client, -len(body))
+
+
+async def converted(size_bytes: int, convert: Callable[[], _T]) -> _T:
+    return convert() if size_bytes <= _INLINE_BYTES_MAX else await asyncio.to_thread(convert)
 
 
 def seconds_in(parameters: Mapping[str, str], name: str) -> float | None:
@@ -165,6 +209,16 @@ def seconds_in(parameters: Mapping[str, str], name: str) -> float | None:
     if not 0 < seconds <= 86_400:
         raise wrong_argument(name, f"expected seconds above 0 and up to a day, got {parameters[name]!r:.40}")
     return seconds
+
+
+def _check_get(request: HttpRequest) -> None:
+    """With a client certificate there is TLS, whose check of the host name rules out rebinding."""
+    if "origin" in request.headers:
+        raise errors.PermissionDenied(FROM_WEB_PAGE)
+    if request.caller.identity is None and not _LOCAL_HOST.fullmatch(request.headers.get("host", "")):
+        raise errors.PermissionDenied(
+            "without TLS, a GET must name the node by its address or a name without a dot; use POST"
+        )
 
 
 def _translated(error: errors.ReplogError) -> HttpError:

@@ -1,0 +1,235 @@
+"""The routes for the event log. Only a node that hosts it loads this module.
+
+POST         /v1/events/append     one record, or an atomic batch
+GET or POST  /v1/events/read       one page
+GET or POST  /v1/events/subscribe  server-sent events
+
+They use the Python client's `Reader` on this node, so a node keeps nothing that a client would need
+to continue at another one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from codecs import BOM_UTF8
+from collections.abc import AsyncGenerator, Iterator, Mapping
+from contextlib import contextmanager
+from datetime import datetime
+from functools import partial
+from typing import Annotated, Any, Final
+
+import msgspec
+from msgspec import Meta, Raw, Struct
+from msgspec.structs import replace
+
+from replog import errors
+from replog.events import protocol
+from replog.events.json_form import as_json
+from replog.events.reader import Reader, Subscriber, first_read
+from replog.events.requests import PAUSE_SECONDS_MIN, Access, checked_append, outcome_of
+from replog.events.values import NewRecord, Record
+from replog.net.http1 import HttpRequest
+from replog.node.deadlines import within
+from replog.node.http_api.idempotency import numbers_for, propose_once
+from replog.node.http_api.rules import HttpError, Route, converted, wrong_argument
+from replog.node.services.session import Shared
+from replog.security.identity import ClientRole
+from replog.types import Consistency, Numbers
+
+_PAGE_RECORDS: Final = 1000
+"""The event loop converts a page to JSON, which takes a few milliseconds at this size."""
+_SEARCH_SECONDS: Final = 1.0
+"""A read that has found no record by then returns how far it has come."""
+_KEEPALIVE_SECONDS: Final = 5.0
+_POLL_SECONDS_MAX: Final = 10.0
+"""A subscription ends if this node cannot read for so long, and the client can try another one."""
+_STATUSES: Final = {
+    errors.VersionConflict: 409,
+    errors.PositionUnknown: 409,
+    errors.RecordsRemoved: 410,
+    errors.IdConflict: 422,
+}
+
+
+class _Record(Struct, forbid_unknown_fields=True):
+    stream: protocol.Name | None = None
+    data: Raw = Raw()
+    data_base64: bytes | None = None
+    id: protocol.Name | int | None = None
+    headers: dict[protocol.Name, str] | None = None
+
+
+class _Append(_Record):
+    expected_version: protocol.Number | None = None
+    records: list[_Record] | None = None
+    expected_versions: dict[protocol.Name, protocol.Number] = {}
+
+
+class _Subscribe(Struct, forbid_unknown_fields=True):
+    stream: protocol.Name | None = None
+    prefix: str = ""
+    start: protocol.Number | None = None
+    after: str | None = None
+    since: Annotated[datetime, Meta(tz=True)] | None = None
+
+
+class _Read(_Subscribe):
+    backwards: bool = False
+    limit: Annotated[int, Meta(ge=1)] = _PAGE_RECORDS
+    consistency: Consistency = "linearizable"
+
+
+class EventRoutes:
+    def __init__(self, node: Access, shared: Shared) -> None:
+        self._node, self._shared, self._group = node, shared, shared.group
+
+    def __call__(self, request: HttpRequest, segments: list[str]) -> Route:
+        reading = partial(Route, role=ClientRole.READER, allows_get=True)
+        match segments:
+            case ["append"]:
+                return Route(operation="append", role=ClientRole.WRITER, run=partial(self._append, request))
+            case ["read"]:
+                return reading(operation="read", run=partial(self._read, request), parameters=_Read.__struct_fields__)
+            case ["subscribe"]:
+                run = partial(self._subscribe, request)
+                return reading(operation="subscribe", run=run, parameters=_Subscribe.__struct_fields__)
+        raise errors.UnknownCall("no such path; use /v1/events/append, /v1/events/read or /v1/events/subscribe")
+
+    async def _append(self, request: HttpRequest, _parameters: Mapping[str, str], _seconds: float) -> bytes:
+        with _as_http_errors():
+            command, count, numbers = await converted(len(request.body), partial(_command_of, request))
+            sent = self._node.propose(command) if numbers is None else propose_once(self._group, command, numbers)
+            result = await outcome_of(sent)
+        return msgspec.json.encode(
+            {"positions": result if isinstance(result, list) else [*range(result, result + count)]}
+        )
+
+    async def _read(self, request: HttpRequest, parameters: Mapping[str, str], _seconds: float) -> bytes:
+        clock = asyncio.get_running_loop().time
+        ends = clock() + _SEARCH_SECONDS
+        with _as_http_errors():
+            given: _Read = _arguments(_Read, request, parameters)
+            limit = min(given.limit, _PAGE_RECORDS)
+            begin = partial(first_read, given.stream, backwards=given.backwards, limit=limit, prefix=given.prefix)
+            scan = begin(given.start, None, given.since)
+            if given.after is not None:  # a client gets the next page by adding it to its first request
+                scan = replace(begin(None, given.after, None), since_ms=scan.since_ms)
+            reader = Reader(self._node, scan, given.consistency)
+            while True:
+                await self._before_reading()
+                if (records := await reader.search_page()) or reader.has_caught_up or clock() >= ends:
+                    break
+        cursor = _cursor(reader, scan, records) or given.after
+        return msgspec.json.encode(
+            {"records": [*map(as_json, records)], "cursor": cursor, "has_more": not reader.has_caught_up}
+        )
+
+    async def _subscribe(
+        self, request: HttpRequest, parameters: Mapping[str, str], _seconds: float
+    ) -> AsyncGenerator[bytes, None]:
+        with _as_http_errors():
+            given: _Subscribe = _arguments(_Subscribe, request, parameters)
+            if after := request.headers.get("last-event-id", "").strip():  # a reconnect repeats the first URL
+                given.start, given.after, given.since = None, after, None
+            scan = first_read(
+                given.stream, given.start, given.after, given.since, limit=_PAGE_RECORDS, prefix=given.prefix
+            )
+            subscriber = Subscriber(self._node, scan, None)
+            await self._before_reading()
+            # The first page precedes the headers, so that a refusal has its status.
+            return self._events(subscriber, scan, await subscriber.fetch(waits=False))
+
+    async def _events(
+        self, subscriber: Subscriber, scan: protocol.Scan, records: list[Record]
+    ) -> AsyncGenerator[bytes, None]:
+        clock, keepalive_at = asyncio.get_running_loop().time, 0.0
+        yield b"retry: 1000\n\n"
+        while True:
+            if records:
+                yield b"".join(
+                    [
+                        b"id: %s\ndata: %s\n\n" % (each.cursor.encode(), msgspec.json.encode(as_json(each)))
+                        for each in records
+                    ]
+                )
+            elif clock() >= keepalive_at:
+                # An id without data is no event, but moves the client past the other streams.
+                cursor, keepalive_at = _cursor(subscriber, scan, []), clock() + _KEEPALIVE_SECONDS
+                yield b"id: %s\n\n" % cursor.encode() if cursor else b":\n\n"
+            elif subscriber.has_caught_up:
+                await asyncio.sleep(PAUSE_SECONDS_MIN)  # a node that forwards its reads does not wait
+            with _as_http_errors():
+                await self._before_reading()
+                records = await within(_POLL_SECONDS_MAX, subscriber.fetch(waits=subscriber.has_caught_up), reads=True)
+
+    async def _before_reading(self) -> None:
+        if not self._group.forwarded_reads.are_needed():
+            self._group.gate.admit()  # the client would rather try another node than wait
+        await self._shared.query_time.wait()
+
+
+def _cursor(reader: Reader, scan: protocol.Scan, records: list[Record]) -> str | None:
+    """Return the cursor of the last record that was searched, which may be of another stream."""
+    anchor = reader.anchor
+    if records and (anchor is None or anchor.position == records[-1].position):
+        return records[-1].cursor
+    return Record(anchor.position, "", 0, 0, anchor.history, b"").cursor if anchor and not scan.stream else None
+
+
+def _arguments(kind: type[_Subscribe], request: HttpRequest, parameters: Mapping[str, str]) -> Any:
+    """The arguments may be in the URL or in a JSON body."""
+    given = msgspec.json.decode(request.body, type=dict[str, Any]) if request.body.strip() else {}
+    given |= {name: value for name, value in parameters.items() if name != "timeout"}
+    if isinstance(since := given.get("since"), str):
+        given["since"] = since[:11] + since[11:].replace(" ", "+")  # a URL turns an offset's plus into a space
+    if given.get("after") == "":  # a shell loop's first request
+        del given["after"]
+    return msgspec.convert(given, kind, strict=False)
+
+
+def _command_of(request: HttpRequest) -> tuple[bytes, int, Numbers | None]:
+    """Return the append, the number of its records, and its place in a session if it has a key."""
+    body = request.body.removeprefix(BOM_UTF8)
+    given = msgspec.json.decode(body, type=_Append)
+    if given.records is None:
+        records = [_record_of(given, "", None)]
+    elif len(given.data) or (given.data_base64, given.id, given.headers) != (None, None, None):
+        raise wrong_argument("records", "with a batch, data, id and headers belong in each record")
+    else:
+        records = [_record_of(each, f"records[{at}].", given.stream) for at, each in enumerate(given.records)]
+    if given.expected_version is not None:
+        if given.stream is None:
+            raise wrong_argument("expected_version", "it needs a stream beside it; or use expected_versions")
+        given.expected_versions[given.stream] = given.expected_version
+    command = protocol.pack(checked_append(records, given.expected_versions))
+    has_key = "idempotency-key" in request.headers
+    content = json.dumps(json.loads(body, parse_float=str), sort_keys=True).encode() if has_key else b""
+    return command, len(records), numbers_for(request, content)
+
+
+def _record_of(given: _Record, path: str, default_stream: str | None) -> NewRecord:
+    if (stream := given.stream or default_stream) is None:
+        raise wrong_argument(f"{path}stream", "it is missing")
+    if bool(data := bytes(given.data)) == (given.data_base64 is not None):
+        raise wrong_argument(f"{path}data", "expected either data or data_base64")
+    if data.startswith(b'"'):  # any other JSON value is stored as it is written
+        data = msgspec.json.decode(data, type=str).encode()
+    return NewRecord(stream, given.data_base64 or data, None if given.id is None else str(given.id), given.headers)
+
+
+@contextmanager
+def _as_http_errors() -> Iterator[None]:
+    try:
+        yield
+    except msgspec.ValidationError as error:
+        problem, _, path = str(error).partition(" - at `")
+        raise wrong_argument(path.rpartition("$.")[2].rstrip("`") or "body", problem) from None
+    except errors.ConfigError as error:
+        raise HttpError(400, "WrongArgument", str(error), argument=error.field) from None
+    except errors.ReplogError as error:
+        if (status := _STATUSES.get(type(error))) is None:
+            raise
+        raise HttpError(status, type(error).__name__, str(error), attributes=vars(error)) from None
+    except (msgspec.DecodeError, ValueError, RecursionError) as error:
+        raise wrong_argument("body", f"invalid JSON: {error}") from None
