@@ -173,6 +173,14 @@ class AdminClient:
         """
         return await self._do(methods.SCRUB, pb.ScrubRequest())
 
+    async def erase_deleted(self) -> str:
+        """Erase the event log's deleted records from the files of all members. Any member will do.
+
+        It reads the whole log, so give the client a long `timeout`. Returns a summary, which names
+        the backups that still hold the records. Raises `Unavailable` if a member has not finished.
+        """
+        return await self._do(methods.ERASE, pb.EraseRequest())
+
     async def create_backup(
         self,
         destination: StrPath,

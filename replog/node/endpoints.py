@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator, Mapping
-from typing import Final
+from typing import Any, Final, cast
 
 from prometheus_client import CollectorRegistry
 from prometheus_client.metrics_core import Metric
@@ -18,6 +18,7 @@ from replog.net.scheduling import cancel_and_wait
 from replog.net.slots import slots_allowed
 from replog.net.streams import UNIMPLEMENTED, Refused, Stream
 from replog.node.backup.exporter import Exporter
+from replog.node.backup.shipper import Shipper
 from replog.node.driver.owner import Owner
 from replog.node.event_log import RepairLog
 from replog.node.group import Group
@@ -45,8 +46,10 @@ from replog.raft.events import LeaderChanged, MembershipChanged
 from replog.replica.effects import MessageRejected, Observe
 from replog.replica.memory import Memory
 from replog.replica.replica import Replica
+from replog.rpc import admin_pb2 as pb
 from replog.rpc.methods import CLIENT_PROTOCOL, PEER_PROTOCOL, SESSION
 from replog.security.callers import ANONYMOUS
+from replog.statemachine import MachineKind
 from replog.system.memory_budget import fitted_bytes
 from replog.text.loggers import named_logger, report_suppressed
 from replog.transport import WireLimits
@@ -108,10 +111,12 @@ class Endpoints:
         registry: CollectorRegistry,
         services: MoreServices | None,
         for_nodes: Mapping[str, Answer],
+        shipper: Shipper | None,
     ) -> None:
         """`for_nodes`: gRPC methods that are also served at `peer_bind_address`."""
         self.services = services
         self._host = host
+        self._shipper = shipper
         self._node = node
         self._group = group
         self._exporter = exporter
@@ -139,7 +144,7 @@ class Endpoints:
         )
         self._client_service = ClientService(group, roles)
         self._admin_service = AdminService(
-            node, exporter.export, audit, lambda: statuses_of(group.peer_addresses(), certificates)
+            node, exporter.export, audit, lambda: statuses_of(group.peer_addresses(), certificates), self._erase
         )
         admin_methods = self._admin_service.methods
         self._for_nodes = {**for_nodes, **{path: admin_methods[path] for path in FORWARDED}}
@@ -185,7 +190,16 @@ class Endpoints:
         self.bound_address = ""
         """`host:port` after `start`, with the actual port if port 0 was requested."""
 
+    async def _erase(self, request: pb.EraseRequest, timeout: float | None) -> pb.AdminReply:
+        from replog.node.erasure import Erasure  # other state machines do not load the event log
+
+        return await Erasure(cast("Any", self._node), self._group, self._shipper, timeout).answer(request)
+
     def _http_resources(self) -> dict[str, Resource]:
+        if self._group.state_machine._replog_kind is MachineKind.EVENT_LOG:
+            from replog.node.http_api.events import EventRoutes
+
+            return {"events": EventRoutes(cast("Any", self._node), self._client_service.shared)}
         if self._group.objects is None:
             return {}
         from replog.node.http_api.objects import ObjectRoutes  # a plain state machine does not load them

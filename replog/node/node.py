@@ -200,7 +200,16 @@ class Node(ObjectAccess):
         services = self._services(self) if self._services is not None else None
         self._join_service = joins = JoinService(self._group, self._joiner, host.audit)
         self._endpoints = endpoints = Endpoints(
-            self, host, self._group, replica, repair_log, self._exporter, self.registry, services, joins.methods
+            self,
+            host,
+            self._group,
+            replica,
+            repair_log,
+            self._exporter,
+            self.registry,
+            services,
+            joins.methods,
+            self._shipper,
         )
         self._joiner.open(replica.storage, lambda: endpoints.identity.address)
         owner = self._group.connect(

@@ -29,6 +29,7 @@ from replog.config import ClusterConfig, NodeConfig
 from replog.errors import LocalFailure, NodeStopped, NotLeader, ProposalTooLarge, ReplogError, Unavailable
 from replog.raft.events import Event
 from replog.raft.messages import AppendEntries, CoreMessage
+from replog.replica.agenda import Job
 from replog.replica.application import Application
 from replog.replica.audit.trust import Use
 from replog.replica.clock import grace_ms
@@ -148,6 +149,10 @@ class Replica:
         """Adopt the settings that can change while the node runs."""
         self.state.snapshots.reconfigure(config)
         self._preferred_leader.reconfigure(config)
+
+    def after_writes(self, job: Job) -> None:
+        """Run `job` once, when the log on the disk is that of the core."""
+        self._agenda.after_writes.add(job)
 
     # -- a turn -----------------------------------------------------------------------------------
 

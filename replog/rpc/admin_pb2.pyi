@@ -113,6 +113,14 @@ class ScrubRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
+class EraseRequest(_message.Message):
+    __slots__ = ("node", "erasure")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    ERASURE_FIELD_NUMBER: _ClassVar[int]
+    node: str
+    erasure: int
+    def __init__(self, node: _Optional[str] = ..., erasure: _Optional[int] = ...) -> None: ...
+
 class BackupBeginRequest(_message.Message):
     __slots__ = ("fresh", "copies_manifest")
     FRESH_FIELD_NUMBER: _ClassVar[int]

@@ -71,6 +71,7 @@ from replog.storage.files import storage_errors
 from replog.storage.hard_state import HardStateFile, StoredHardState, changed, renumbered, resumed
 from replog.storage.interface import Recovered, Storage, Write
 from replog.storage.join_record import JoinRecordFile
+from replog.storage.leftovers import find_leftovers
 from replog.storage.machine_kind import MachineKindFile
 from replog.storage.old_interface import as_write, changes_in
 from replog.storage.opening import Opened, adapt_log, lock_directory, wal_options
@@ -458,6 +459,19 @@ class DiskStorage:
                 raise
             self._segment_count = self._log.segment_count
         return self.first_index
+
+    def _replog_sealed_end(self, index: Index) -> Index | None:
+        """The last index of the segment that has `index`; None if it is the last segment."""
+        return next((each.first_sequence - 1 for each in self._log.segments() if each.first_sequence > index), None)
+
+    def _replog_seal_segment(self) -> None:
+        """Call it as a `RepairStep`, after which `persist` records the new extent."""
+        self._log._roll_now()
+        self._kept.note_durable(self.last_index)
+        self._segment_count, self._extent.is_due = self._log.segment_count, True
+
+    def _replog_leftovers(self) -> list[str]:
+        return find_leftovers(self._fs, self.directory)
 
     # -- snapshots --
 

@@ -517,6 +517,14 @@ class Log:
 
     # -- rollover --
 
+    def _roll_now(self) -> None:
+        """Start the next segment early, so that `truncate_before` can remove every entry."""
+        with self._append_lock:
+            if self._interrupted:
+                self._clear_interrupted()
+            self._roll()
+        self._announce()
+
     def _roll(self) -> None:
         """Seal the active segment and start the next one. The append lock is held.
 

@@ -23,6 +23,7 @@ import msgspec
 
 from replog.backup import claims, layout, retention
 from replog.backup.create import BackupExport, write_archive
+from replog.backup.holders import describe_holders
 from replog.backup.keys import parse_recipients
 from replog.backup.layout import BackupPart
 from replog.backup.location import parse_location
@@ -155,6 +156,36 @@ class Shipper:
             verified_age_seconds=tenure.verifier.age_seconds,
             unverified=tenure.verifier.is_failing,
         )
+
+    def needs_log_up_to(self, index: Index) -> bool:
+        """Whether compaction up to `index` would leave a gap. If so, the upload begins now."""
+        if self._tenure is None:
+            return self._group.started().replica.core.is_leader
+        return self._tenure.hurry(index) or self._tenure.index < index
+
+    def lacks_snapshot_after(self, index: Index) -> bool:
+        """Whether this node uploads, and retention cannot delete the points up to `index`."""
+        return self._tenure is not None and self._tenure.lacks_snapshot_after(index)
+
+    def request_snapshot(self) -> None:
+        if self._tenure is not None:
+            self._tenure._request_snapshot()
+
+    async def describe_up_to(self, index: Index) -> list[str]:
+        """Say which of the cluster's backups in the store may hold data from up to `index`."""
+        target, group = self._target, self._group
+        try:
+            with Worker() as worker:
+                return await worker.run(
+                    describe_holders,
+                    target.store,
+                    group.cluster.cluster_id,
+                    target.losses.folder,
+                    index,
+                    group.config.backup_retention_seconds,
+                )
+        except BackupStoreFailed as error:
+            return [f"The backups in {target.status.destination} may still hold them, but could not be listed: {error}"]
 
     async def _run(self) -> None:
         while self._group.is_running:
@@ -314,6 +345,9 @@ class _Tenure:
             return False
         self._is_due.set()
         return True
+
+    def lacks_snapshot_after(self, index: Index) -> bool:
+        return self._snapshot < layout.snapshot_name(self._folder, index + 1, 0)
 
     def follow_code(self) -> None:
         """Upload a snapshot after a change of code, so that the new code alone can restore."""

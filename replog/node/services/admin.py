@@ -40,9 +40,13 @@ _LeaderRequest = TypeVar(
     "_LeaderRequest", pb.ChangeMembershipRequest, pb.ReplaceMemberRequest, pb.TransferLeadershipRequest
 )
 FORWARDED: Final = tuple(
-    map(methods.admin_method, (methods.CHANGE_MEMBERSHIP, methods.REPLACE_MEMBER, methods.TRANSFER_LEADERSHIP))
+    map(
+        methods.admin_method,
+        (methods.CHANGE_MEMBERSHIP, methods.REPLACE_MEMBER, methods.TRANSFER_LEADERSHIP, methods.ERASE),
+    )
 )
-"""The calls that members pass on to the leader, which serves them at its peer address too."""
+"""The calls that members pass on to each other, which are served at the peer address too."""
+Erase = Callable[[pb.EraseRequest, float | None], Awaitable[pb.AdminReply]]
 CHANGES_MAX: Final = 32
 _ANSWER_SHARE: Final = 0.95
 """The share of the caller's deadline that the work may take. The rest is for the reply."""
@@ -57,10 +61,12 @@ class AdminService:
         export: OpenExport,
         audit: AuditLog | None = None,
         others: Callable[[], Awaitable[Mapping[str, Any]]] | None = None,
+        erase: Erase | None = None,
     ) -> None:
         """`others` fetches the statuses of the other members, by address."""
         self._node = node
         self._others = others
+        self._erase = erase
         self._audit = audit if audit is not None else AuditLog(node.config.node_id)
         self._backups = BackupDownloads(export)
         self.calls = UnaryCalls(node.config.node_id)
@@ -79,6 +85,8 @@ class AdminService:
             methods.BACKUP_READ: self._unary(pb.BackupReadRequest, self._backups.read, pb.BackupReadReply),
             methods.BACKUP_END: self._unary(pb.BackupEndRequest, self._backups.end, pb.AdminReply),
         }
+        if self._erase is not None:
+            found[methods.ERASE] = self._unary(pb.EraseRequest, self._erase, pb.AdminReply)
         return {methods.admin_method(name): answer for name, answer in found.items()}
 
     def _for_leader(

@@ -29,7 +29,9 @@ _NOT_SERVED: Final = (streams.UNIMPLEMENTED, streams.PERMISSION_DENIED, streams.
 """The leader runs an earlier release with a separate peer address, or has removed this node."""
 
 
-class _Leader(AdminClient):
+class MemberClient(AdminClient):
+    """Passes a call on to another member, in the name of its caller."""
+
     async def call(self, method: str, request: Message) -> pb.AdminReply:
         reply, self._channel.connect_seconds_max = pb.AdminReply(), _CONNECT_SECONDS_MAX
         self._replog_metadata = ((CALLER_HEADER, claim),) if (claim := on_behalf_of.get()) else ()
@@ -62,7 +64,7 @@ async def at_leader(
                 return await here(seconds if timeout is not None else None)
             if redirect.address is None:
                 break
-            async with _Leader(redirect.address, tls=config.certificate_files or "", timeout=seconds) as leader:
+            async with MemberClient(redirect.address, tls=config.certificate_files or "", timeout=seconds) as leader:
                 return await leader.call(method, request)
         except NotLeader as elsewhere:
             redirect = elsewhere

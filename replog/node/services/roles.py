@@ -59,6 +59,7 @@ NEEDS: Final[Mapping[str, Need]] = {
     admin_method(methods.REPLACE_MEMBER): ClientRole.ADMIN,
     admin_method(methods.TRANSFER_LEADERSHIP): ClientRole.ADMIN,
     admin_method(methods.SNAPSHOT_TAKE): ClientRole.ADMIN,
+    admin_method(methods.ERASE): ClientRole.ADMIN,
     admin_method(methods.SCRUB): ClientRole.ADMIN,
     admin_method(methods.BACKUP_BEGIN): ClientRole.ADMIN,
     admin_method(methods.BACKUP_READ): ClientRole.ADMIN,

@@ -456,6 +456,12 @@ class Snapshots:
             yield from self._compact(self.meta, self.meta.index)
         return self._storage.first_index != first_index
 
+    def compact_up_to(self, index: Index) -> Iterator[Effect]:
+        """As `compact_fully`, but keep the entries after `index`."""
+        if self.meta is not None:
+            self.streams.stop_waiting()
+            yield from self._compact(self.meta, index)
+
     def _compact(self, meta: SnapshotMeta, upto: Index) -> Iterator[Effect]:
         """Remove the entries up to `upto` that `meta` covers and no transfer needs."""
         core = self._core

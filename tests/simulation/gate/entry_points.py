@@ -339,7 +339,7 @@ EXEMPT = {
         Cluster/MemberAdd Cluster/MemberRemove Cluster/MemberUpdate Cluster/MemberPromote Maintenance/Defragment
         Maintenance/MoveLeader Maintenance/Downgrade Admin/ChangeMembership Admin/ReplaceMember
         Admin/TransferLeadership Admin/SnapshotTake Node.change_membership Node.readmit_member Node.replace_member
-        Admin/Scrub Node.scrub Admin/Discover Admin/Pledge Admin/Join
+        Admin/Erase Admin/Scrub Node.scrub Admin/Discover Admin/Pledge Admin/Join
         Node.take_snapshot Node.transfer_leadership Node.start Node.stop Node.wait_stopped
     """,
     "it describes the node, and has none of the application's state": """

@@ -50,6 +50,7 @@ replog-client                               trusted          reader writer admin
 /replog.admin.v1.Admin/TransferLeadership   trusted                        admin member
 /replog.admin.v1.Admin/SnapshotTake         trusted                        admin member
 /replog.admin.v1.Admin/Scrub                trusted                        admin member
+/replog.admin.v1.Admin/Erase                trusted                        admin member
 /replog.admin.v1.Admin/BackupBegin          trusted                        admin member
 /replog.admin.v1.Admin/BackupRead           trusted                        admin member
 /replog.admin.v1.Admin/BackupEnd            trusted                        admin member

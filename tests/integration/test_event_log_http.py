@@ -1,0 +1,125 @@
+"""The event log's HTTP API, against a node in this process."""
+
+import json
+import ssl
+from contextlib import closing, contextmanager
+from http.client import HTTPConnection, HTTPSConnection
+from pathlib import Path
+
+import pytest
+
+from replog import blocking
+from replog.security.identity import ClientRole
+from tests.certificates import Authority
+from tests.unit.events.support import embedded_node
+
+
+@pytest.fixture
+def node(tmp_path):
+    with embedded_node(tmp_path) as node:
+        blocking.EventLog(node).info()
+        yield node
+
+
+@contextmanager
+def request(node, path, body=None, context=None, **headers):
+    address = node.bound_address
+    with closing(HTTPSConnection(address, context=context) if context else HTTPConnection(address)) as connection:
+        content = body if body is None or isinstance(body, bytes) else json.dumps(body)
+        named = {name.replace("_", "-"): value for name, value in headers.items()}
+        connection.request("GET" if body is None else "POST", f"/v1/events/{path}", content, named)
+        with connection.getresponse() as response:
+            yield response
+
+
+def call(*arguments, **options):
+    with request(*arguments, **options) as response:
+        return response.status, json.load(response)
+
+
+def events(response):
+    fields = {}
+    for line in response:
+        if line.strip():
+            name, _, value = line.decode().strip().partition(": ")
+            fields[name] = value
+        elif "data" in fields:
+            yield fields["id"], json.loads(fields.pop("data"))
+
+
+def test_records_go_in_and_come_out_in_pages(node):
+    first = {"stream": "a/ü", "data": "one\n", "id": 1, "headers": {"h": "v"}, "expected_version": 0}
+    batch = {"stream": "a2", "records": [{"data": {"n": 1.50}}, {"stream": "b", "data": ""}, {"data_base64": "/w=="}]}
+    for _ in range(2):
+        assert call(node, "append", first) == (200, {"positions": [1]})
+        assert call(node, "append", batch, idempotency_key="k") == (200, {"positions": [2, 3, 4]})
+
+    for backwards in (False, True):
+        found, page = [], {"has_more": True, "cursor": ""}
+        while page["has_more"]:
+            _, page = call(
+                node,
+                f"read?prefix=a&limit=2&backwards={backwards}&since=2020-01-01T00:00:00+01:00&after={page['cursor']}",
+            )
+            found += [each.get("data") or each["data_base64"] for each in page["records"]]
+        assert found[:: -1 if backwards else 1] == ["one\n", '{"n": 1.5}', "/w=="]
+    (record,) = call(node, "read", {"stream": "a/ü"})[1]["records"]
+    assert (record["id"], record["headers"]) == ("1", {"h": "v"})
+
+
+def test_a_refusal_names_its_cause_and_stores_nothing(node):
+    call(node, "append", {"stream": "a", "data": "x", "id": "1"})
+    for path, body, status, words in [
+        ("append", {"stream": "a"}, 400, "data"),
+        ("append", {"records": [{"stream": "a", "data": ""}, {"stream": 5}]}, 400, "records[1].stream"),
+        ("append", {"stream": "a", "data": "", "expected": 1}, 400, "expected"),
+        ("append", b'{"stream": "a", "data": "\xff"}', 400, "invalid JSON"),
+        ("append", b"", 400, "invalid JSON"),
+        ("append", {"stream": "a", "data": "", "expected_version": 0}, 409, "at version 1"),
+        ("append", {"stream": "a", "data": "y", "id": "1"}, 422, "other data"),
+        ("append", None, 405, "POST"),
+        ("read?start=x", None, 400, "start"),
+        ("read?after=5", None, 400, "after"),
+        ("subscribe?stream=a&prefix=a", None, 400, "only one"),
+        ("subscribe?after=1-1-0000000000000000", None, 409, "not in this log"),
+        ("tail", None, 404, "subscribe"),
+    ]:
+        found, content = call(node, path, body)
+        assert (found, words in content["error"]["message"]) == (status, True), content
+    assert blocking.EventLog(node).info().last_position == 1
+
+
+def test_a_subscription_resumes_from_the_last_event_id(node):
+    log = blocking.EventLog(node)
+    log.append_batch([("a", b"1\n\ndata: 2"), ("b", b""), ("a", b"2")])
+    with request(node, "subscribe?prefix=a&start=1") as response:
+        assert response.headers["content-type"] == "text/event-stream"
+        last_id, record = next(events(response))
+        assert record["data"] == "1\n\ndata: 2"
+
+    with request(node, "subscribe?prefix=a&start=1", last_event_id=last_id) as response:
+        received = events(response)
+        assert next(received)[1]["data"] == "2"
+        log.append("a", b"live")
+        assert next(received)[1]["data"] == "live"
+
+
+def test_a_page_of_another_site_can_neither_write_nor_read(node):
+    assert call(node, "append", {"stream": "a", "data": ""}, origin="http://site.example")[0] == 403
+    for path in ("read", "subscribe"):
+        assert call(node, path, origin="http://site.example")[0] == call(node, path, host="site.example:7000")[0] == 403
+    assert call(node, "read", {}, host="replog.example")[0] == call(node, "read", host="n1:7000")[0] == 200
+
+
+def test_a_reader_cannot_append(tmp_path):
+    authority = Authority(tmp_path)
+    with embedded_node(tmp_path / "data", certificates=str(Path(authority.node("n1").certificate).parent)) as node:
+        blocking.EventLog(node).info()
+        files = authority.client("ann", ClientRole.READER)
+        context = ssl.create_default_context(cafile=files.authority)
+        context.check_hostname = False
+        assert call(node, "read", context=context)[0] == 403
+        context.load_cert_chain(files.certificate, files.key)
+
+        assert call(node, "read", context=context, host="replog.example")[0] == 200
+        assert call(node, "append", {"stream": "a", "data": ""}, context)[0] == 403
