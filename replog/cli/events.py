@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import base64
 import os
 import sys
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from dataclasses import replace
 from datetime import datetime
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -14,17 +14,20 @@ import typer
 from msgspec.structs import asdict
 
 from replog.cli import values
+from replog.cli.cluster.calls import ask
 from replog.cli.exit_codes import NegativeAnswer
 from replog.cli.groups import Commands
 from replog.cli.options import Request
 from replog.cli.output import Form, emit, format_size, print_result, write_data
-from replog.errors import CommandFailed, QueryFailed
+from replog.client.admin import AdminClient
+from replog.errors import CommandFailed, QueryFailed, RecordsRemoved
 
 if TYPE_CHECKING:
     from replog.blocking import EventLog
     from replog.events import LogInfo, Record
 
 _LINES_BYTES: Final = 256 << 10
+_ANSWER_SECONDS: Final = 30.0
 _LINES_MAX: Final = 4096
 
 app = Commands()
@@ -40,6 +43,7 @@ Since = Annotated[
     str | None,
     typer.Option("--since", metavar="TIME", help="Begin at a time, such as 2030-01-31T12:00Z or '15m ago'."),
 ]
+Prefix = Annotated[str, typer.Option("--prefix", help="Print only the streams whose names begin with this.")]
 DataOnly = Annotated[bool, typer.Option("--data-only", help="Print only the data of each record.")]
 
 
@@ -65,18 +69,31 @@ def append(
         int | None, typer.Option("--expected-version", min=0, help="Fail unless the stream is at this version.")
     ] = None,
     whole: Annotated[bool, typer.Option("--whole", help="Append all of standard input as one record.")] = False,
+    id: Annotated[str | None, typer.Option("--id", help="Store nothing if the stream has had this id.")] = None,
+    header: Annotated[
+        list[str] | None, typer.Option("--header", metavar="NAME=VALUE", help="Add this header. Repeatable.")
+    ] = None,
     request: Request = Request(),
 ) -> None:
     """Append records to a stream, and print their positions.
 
     Without DATA, each line of standard input is a record, and is appended as it arrives.
     """
+    from replog.events import NewRecord
+
+    if id is not None and not whole and len(data or ()) != 1:
+        raise typer.BadParameter("--id needs exactly one record: give one DATA, or --whole")
+    if any("=" not in each for each in header or ()):
+        raise typer.BadParameter("--header needs the form NAME=VALUE")
+    headers = dict(each.split("=", 1) for each in header or ())
     if data and whole:
         raise typer.BadParameter("give either DATA or --whole")
     with _connected(request) as log:
         for batch in [list(map(os.fsencode, data))] if data else [[sys.stdin.buffer.read()]] if whole else _lines():
             expected = {} if expected_version is None else {stream: expected_version}
-            positions = log.append_batch([(stream, each) for each in batch], expected_versions=expected)
+            positions = log.append_batch(
+                [NewRecord(stream, each, id, headers) for each in batch], expected_versions=expected
+            )
             if expected_version is not None:
                 expected_version += len(batch)
             _print(request, (({"position": each}, [str(each).encode()]) for each in positions))
@@ -96,27 +113,36 @@ def _lines() -> Iterator[list[bytes]]:
 @events.command()
 def read(
     stream: Stream = None,
+    prefix: Prefix = "",
     start: Start = None,
     after: After = None,
     since: Since = None,
     backwards: Annotated[bool, typer.Option("--backwards", help="Print the newest record first.")] = False,
     limit: Annotated[int | None, typer.Option("--limit", "-n", min=0, help="Print at most this many records.")] = None,
     data_only: DataOnly = False,
+    whole: Annotated[bool, typer.Option("--whole", help="As --data-only, but add no line breaks in a pipe.")] = False,
     request: Request = Request(),
 ) -> None:
     """Print records: position, time, stream, version and data, separated by tabs.
 
     Tabs and line breaks within a field are escaped. --json gives the exact data, and so does
-    --data-only in a pipe.
+    --whole in a pipe.
     """
     with _connected(request) as log:
-        records = log.read(stream, start=start, after=after, since=_time(since), backwards=backwards, limit=limit)
-        _print(request, (_shown(each, data_only) for each in records))
+        records = log.read(
+            stream, prefix=prefix, start=start, after=after, since=_time(since), backwards=backwards, limit=limit
+        )
+        if whole and not (request.as_json or sys.stdout.isatty()):
+            sys.stdout.buffer.writelines(each.data for each in records)
+            sys.stdout.flush()
+        else:
+            _print(request, (_shown(each, data_only or whole) for each in records))
 
 
 @events.command()
 def tail(
     stream: Stream = None,
+    prefix: Prefix = "",
     last: Annotated[int, typer.Option("--last", "-n", min=0, help="Begin with this many existing records.")] = 10,
     start: Start = None,
     after: After = None,
@@ -128,10 +154,11 @@ def tail(
     with _connected(request) as log:
         newest = log.info().last_position if stream is None else log.version(stream)  # fails if no node answers
         if start is None and after is None and since is None:
-            oldest = next(log.read(stream, limit=1), None)
-            first = newest + 1 if oldest is None else oldest.position if stream is None else oldest.version
-            start = max(first, newest + 1 - last)
-        for record in log.subscribe(stream, start=start, after=after, since=_time(since)):
+            start = newest + 1
+            with suppress(RecordsRemoved):  # the search has reached what retention is removing
+                for record in log.read(stream, prefix=prefix, backwards=True, limit=last):
+                    start = min(start, record.position if stream is None else record.version)
+        for record in log.subscribe(stream, prefix=prefix, start=start, after=after, since=_time(since)):
             _print(request, [_shown(record, data_only)])
 
 
@@ -147,12 +174,49 @@ def list_streams(
 
 
 @events.command()
+def delete(
+    stream: Annotated[str, typer.Argument(help="The stream's exact name.")],
+    before_version: Annotated[
+        int | None, typer.Option("--before-version", min=0, help="Delete only the records before this version.")
+    ] = None,
+    request: Request = Request(),
+) -> None:
+    """Delete a stream, or truncate it. Its bytes stay on disk until `replog events erase`."""
+    with _connected(request) as log:
+        if not log.delete_stream(stream, before_version=before_version) and not log.version(stream):
+            raise NegativeAnswer(f"there is no stream {stream!r}")
+    what = "the stream" if before_version is None else f"the versions before {before_version} of"
+    print_result(request.as_json, {"deleted": stream}, f"deleted {what} {stream}")
+
+
+@events.command()
+def erase(
+    streams: Annotated[list[str] | None, typer.Argument(help="Delete these streams first.", show_default=False)] = None,
+    request: Request = Request(timeout=3600.0),
+) -> None:
+    """Erase all deleted records from the files of every member, including the Raft log.
+
+    It names the backups that still hold them. Exits with 1 if a member has not finished, as when it
+    is down. Then repeat the command.
+    """
+    with _connected(replace(request, timeout=min(request.timeout, _ANSWER_SECONDS))) as log:
+        log.info()  # fails early if no node answers
+        if unknown := [each for each in streams or () if not log.version(each)]:
+            raise NegativeAnswer(f"there is no stream {unknown[0]!r}; nothing was deleted")
+        for stream in streams or ():
+            log.delete_stream(stream)
+    report = ask(request, lambda calls: calls.at_leader(AdminClient.erase_deleted, repeatable=True))
+    print_result(request.as_json, {"done": report}, *report.splitlines())
+
+
+@events.command()
 def consumers(request: Request = Request()) -> None:
     """List the named consumers, each with its stream, progress and lag."""
     with _connected(request) as log:
         for each in log.consumers():
-            state = "held" if each.is_held else "free"
-            fields = each.name, each.stream or "(whole log)", f"committed {each.committed}", f"lag {each.lag}", state
+            state = "shared" if each.is_shared else "held" if each.is_held else "free"
+            source = each.stream or (f"(prefix {each.prefix})" if each.prefix else "(whole log)")
+            fields = each.name, source, f"committed {each.committed}", f"lag {each.lag}", state
             _print(request, [(asdict(each), [field.encode() for field in fields])])
 
 
@@ -194,6 +258,14 @@ def retention(
         str | None,
         typer.Option("--max-size", metavar="SIZE", help="Remove the oldest records beyond it: 10GiB, or unlimited."),
     ] = None,
+    max_expired_streams: Annotated[
+        str | None,
+        typer.Option(
+            "--max-expired-streams",
+            metavar="COUNT",
+            help="Keep the versions of this many expired streams, or unlimited.",
+        ),
+    ] = None,
     request: Request = Request(),
 ) -> None:
     """Limit the log by age or size. A limit that is not given stays as it is."""
@@ -203,6 +275,11 @@ def retention(
             raise typer.BadParameter(f"{text} needs a unit, as in 7d or 10GiB")
         if text is not None:
             limits[name] = None if text.strip().lower() == "unlimited" else parse(text)
+    if max_expired_streams is not None:
+        count = max_expired_streams.strip().lower().replace(",", "").replace("_", "")
+        if count != "unlimited" and not count.isdecimal():
+            raise typer.BadParameter("--max-expired-streams needs a number, or unlimited")
+        limits["max_expired_streams"] = None if count == "unlimited" else int(count)
     with _connected(request) as log:
         if limits:
             log.set_retention(**limits)
@@ -219,6 +296,8 @@ def _print_info(request: Request, found: LogInfo) -> None:
         f"last position: {found.last_position}",
         f"max age: {'unlimited' if found.max_age is None else f'{found.max_age:.15g} s'}",
         f"max size: {'unlimited' if found.max_bytes is None else format_size(found.max_bytes)}",
+        f"max expired streams: {found.max_expired_streams or 'unlimited'}",
+        f"size on disk, with the index: {format_size(found.disk_bytes) if found.disk_bytes else 'unknown'}",
     )
 
 
@@ -230,19 +309,10 @@ def _time(text: str | None) -> datetime | None:
 
 def _shown(record: Record, data_only: bool) -> tuple[dict[str, Any], list[bytes]]:
     """A record for --json, and its fields for a line of text."""
-    time = record.time.isoformat(timespec="milliseconds").replace("+00:00", "Z")
-    row: dict[str, Any] = {
-        "position": record.position,
-        "time": time,
-        "stream": record.stream,
-        "version": record.version,
-    }
-    fields = [] if data_only else [str(each).encode() for each in row.values()]
-    row["cursor"] = record.cursor
-    try:
-        row["data"] = record.data.decode()
-    except UnicodeDecodeError:
-        row["data_base64"] = base64.b64encode(record.data).decode()
+    from replog.events.json_form import as_json
+
+    row = as_json(record)
+    fields = [] if data_only else [str(row[name]).encode() for name in ("position", "time", "stream", "version")]
     return row, [*fields, record.data]
 
 

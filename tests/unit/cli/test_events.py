@@ -8,7 +8,7 @@ import pytest
 
 from replog import blocking
 from replog.kv import KeyValueStore
-from tests.unit.events.support import embedded_node
+from tests.unit.events.support import embedded_node, holders_of
 
 pytestmark = pytest.mark.slow
 
@@ -88,3 +88,25 @@ def test_a_cluster_with_another_service_is_named_as_the_cause(replog, tmp_path):
         for arguments in (["append", "a", "x"], ["read"]):
             outcome = replog("events", *arguments, "-e", node.bound_address, "--certificates", "")
             assert (outcome.code, "does not host the event log" in outcome.err) == (1, True)
+
+
+def test_a_file_comes_back_as_it_went_in(replog, node):
+    blocking.EventLog(node).append("files", b"two\tfields\nno break at the end")
+
+    assert replog("events", "read", "files", "--whole").out == "two\tfields\nno break at the end"
+
+
+def test_ids_prefixes_deletion_and_erasure(replog, node, tmp_path):
+    for _ in range(2):
+        assert replog("events", "append", "user-secret", "secret", "--id", 7, "--header", "a=b=c").out == "1\n"
+    replog("events", "append", "other", "one", "two")
+    row = json.loads(replog("events", "read", "--prefix", "user-", "--json").out)
+    assert (row["id"], row["headers"]) == ("7", {"a": "b=c"})
+    assert "exactly one record" in replog("events", "append", "a", "1", "2", "--id", 7).err
+    assert "no stream 'user-*'" in replog("events", "erase", "other", "user-*").err
+
+    assert replog("events", "delete", "other", "--before-version", 2).code == 0
+    assert "erased on n1" in replog("events", "erase", "user-secret").out
+
+    assert replog("events", "read", "--data-only").out == "two\n"
+    assert holders_of("secret", tmp_path) == []
