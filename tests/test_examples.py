@@ -11,6 +11,7 @@ from tests.sweeps import sweep
 EXAMPLES = ROOT / "examples"
 
 SAYS = {
+    "billing/demo.py": ["299 orders have exactly one invoice", "no file of any node mentions customer3"],
     "check_your_machine.py": [
         "Tickets: all rules hold",
         "1 simulated cluster",
@@ -28,7 +29,7 @@ SERVERS = {"flags_fastapi.py", "jobs_flask.py", "scheduler.py", "shop_gunicorn.p
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", sweep(SAYS, always=set(SAYS) - {"check_your_machine.py"}))
+@pytest.mark.parametrize("name", sweep(SAYS, always=set(SAYS) - {"billing/demo.py", "check_your_machine.py"}))
 def test_an_example_runs_and_says_what_it_should(name: str) -> None:
     done = subprocess.run([sys.executable, str(EXAMPLES / name)], capture_output=True, text=True, timeout=250)
 
