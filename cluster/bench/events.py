@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import secrets
 import subprocess
 import tempfile
 import time
@@ -21,7 +22,7 @@ from typing import Final, NamedTuple
 from cluster.bench import slow_syncs
 from cluster.bench.processes import cpu_seconds, rss_bytes
 from cluster.bench.tables import Lines, alternating, header, row, with_range
-from replog.events import EventLog
+from replog.events import EventLog, NewRecord
 from replog.net.scheduling import loop_factory
 from replog.server.local import LocalCluster
 from replog.server.local_files import free_ports
@@ -29,6 +30,7 @@ from replog.server.local_files import free_ports
 SIZES: Final = (1_000_000, 10_000_000)
 _DATA: Final = bytes(100)
 _IN_FLIGHT: Final = (1, 64, 1024)
+_HANDLER_SECONDS: Final = 0.01
 _STREAMS: Final = 100_000
 
 
@@ -108,33 +110,47 @@ async def _jetstream(directory: Path, prefix: tuple[str, ...], program: str) -> 
         yield _System(lambda: stream.publish("bench", _DATA), replay, pids)
 
 
-async def _rates(system: _System, seconds: float) -> list[float]:
-    async def repeat(end: float) -> int:
+async def _count_appends(append: Callable[[], Awaitable[object]], tasks: int, seconds: float) -> tuple[int, float]:
+    """Return the number of appends, and their rate."""
+
+    async def repeat() -> int:
         count = 0
-        while not count or time.monotonic() < end:
-            await system.append()
+        while not count or time.monotonic() < began + seconds:
+            await append()
             count += 1
         return count
 
-    found, total = [], await repeat(time.monotonic() + seconds / 4)
+    began = time.monotonic()
+    count = sum(await asyncio.gather(*(repeat() for _ in range(tasks))))
+    return count, count / (time.monotonic() - began)
+
+
+async def _append_rate(append: Callable[[], Awaitable[object]], tasks: int, seconds: float) -> float:
+    return (await _count_appends(append, tasks, seconds))[1]
+
+
+async def _rates(system: _System, seconds: float) -> list[float]:
+    found, (total, _) = [], await _count_appends(system.append, 1, seconds / 4)
     for tasks in _IN_FLIGHT:
-        began = time.monotonic()
-        count = sum(await asyncio.gather(*(repeat(began + seconds) for _ in range(tasks))))
-        found.append(count / (time.monotonic() - began))
+        count, rate = await _count_appends(system.append, tasks, seconds)
+        found.append(rate)
         total += count
     began = time.monotonic()
     await system.replay(total)
     return [*found, total / (time.monotonic() - began)]
 
 
-async def growth(directory: Path, sizes: Sequence[int]) -> Lines:
+async def growth(directory: Path, sizes: Sequence[int], *, has_ids: bool = False) -> Lines:
     """One node, filled round-robin. A start after a kill also replays the unflushed records."""
     yield header("Records", "Peak memory", "Start after a clean stop", "Start after a kill", labels=0)
     async with _cluster(directory / "growth", 1) as (cluster, log):
         (name,), count = cluster.nodes, 0
         for size in sizes:
             for first in range(count, size, 5000):
-                await log.append_batch((f"stream-{each % _STREAMS}", _DATA) for each in range(first, first + 5000))
+                await log.append_batch(
+                    NewRecord(f"stream-{each % _STREAMS}", _DATA, str(each) if has_ids else None)
+                    for each in range(first, first + 5000)
+                )
             count, peak_bytes = size, rss_bytes(cluster.process(name).pid, "VmHWM")
             restarts = []
             for end in (cluster.kill, cluster.stop, cluster.stop, cluster.stop):
@@ -165,6 +181,54 @@ async def rates(directory: Path, *, seconds: float, rounds: int, nats_server: st
         yield row(workload, *map(with_range, figures), *ratios)
 
 
+async def _append_with_id(log: EventLog) -> int:
+    return await log.append("bench", _DATA, id=secrets.token_hex(16))
+
+
+async def _pool_rate(cluster: LocalCluster, log: EventLog, workers: int, seconds: float) -> float:
+    """Each worker has its own client, and commits each record with an output."""
+    name = secrets.token_hex(4)
+    count = round(workers * seconds / _HANDLER_SECONDS) + 100
+    positions = await log.append_batch((f"{name}-{each // 3}", _DATA) for each in range(count))
+
+    async def work() -> float:
+        async with (
+            cluster.client() as client,
+            EventLog(client).consumer(name, prefix=name, start=positions[0], shared=True, idle_timeout=1) as consumer,
+        ):
+            began, done = time.monotonic(), 0
+            async for record in consumer:
+                await asyncio.sleep(_HANDLER_SECONDS)
+                await consumer.commit(record, append=[("output", record.data)])
+                done += 1
+                if time.monotonic() - began >= seconds:
+                    break
+            return done / (time.monotonic() - began)
+
+    return sum(await asyncio.gather(*(work() for _ in range(workers))))
+
+
+async def features(directory: Path, *, seconds: float, rounds: int, sync_ms: float = 0) -> Lines:
+    """The table of what ids cost, and of what more workers gain."""
+    yield header("Comparison", "First, records/s", "Second, records/s", "Ratio")
+    async with _cluster(directory / "features", prefix=slow_syncs.command_prefix(directory, sync_ms)) as (cluster, log):
+        appends = partial(log.append, "bench", _DATA), partial(_append_with_id, log)
+        pairs = {
+            f"Appends without and with ids, {tasks:,} in flight": [
+                partial(_append_rate, each, tasks, seconds) for each in appends
+            ]
+            for tasks in _IN_FLIGHT
+        }
+        pairs["One worker and eight, with a 10 ms handler"] = [
+            partial(_pool_rate, cluster, log, workers, seconds) for workers in (1, 8)
+        ]
+        for label, pair in pairs.items():
+            figures: list[list[float]] = [[], []]
+            for side in alternating(["0", "1"], rounds):
+                figures[int(side)].append(await pair[int(side)]())
+            yield row(label, *map(with_range, figures), f"{median(figures[1]) / median(figures[0]):.2f}")
+
+
 async def _main(directory: Path, arguments: argparse.Namespace) -> None:
     if arguments.seconds:
         async for line in rates(
@@ -175,9 +239,14 @@ async def _main(directory: Path, arguments: argparse.Namespace) -> None:
             sync_ms=arguments.sync_ms,
         ):
             print(line, flush=True)
+        print()
+        async for line in features(
+            directory, seconds=arguments.seconds, rounds=arguments.rounds, sync_ms=arguments.sync_ms
+        ):
+            print(line, flush=True)
     if arguments.sizes:
         print()
-        async for line in growth(directory, arguments.sizes):
+        async for line in growth(directory, arguments.sizes, has_ids=arguments.ids):
             print(line, flush=True)
 
 
@@ -188,6 +257,7 @@ if __name__ == "__main__":
     parser.add_argument("--nats-server", default="", help="the path of the program, version 2.10 or later")
     parser.add_argument("--sync-ms", type=float, default=0, help="added to every sync during the rates")
     parser.add_argument("--sizes", type=int, nargs="*", default=SIZES, help="none skips them")
+    parser.add_argument("--ids", action="store_true", help="give each record of those sizes an id")
     parser.add_argument("--dir", help="for the data; default: the temporary directory")
     arguments = parser.parse_args()
     with (

@@ -185,6 +185,10 @@ async def _sql(run: Run) -> Lines:
     yield await sql.tables(Path(run.directory), seconds=2 * run.seconds, import_mib=run.pick(1024, 4))
 
 
+def _event_features(run: Run) -> Lines:
+    return events.features(Path(run.directory), seconds=0.1 if run.is_quick else 3, rounds=1 if run.is_quick else 3)
+
+
 def _events(run: Run, sync_ms: float = 0) -> Lines:
     return events.rates(
         Path(run.directory), seconds=2 * run.seconds, rounds=run.rounds, nats_server="nats-server", sync_ms=sync_ms
@@ -234,6 +238,7 @@ SECTIONS: Final = {
     "restart": Section(_restart, 300, [_recent_etcd, _disk_engine]),
     "sql": Section(_sql, 240),
     "events": Section(_events, 90, [_nats]),
+    "event-features": Section(_event_features, 90),
     "events-slower-disk": Section(lambda run: _events(run, sync_ms=2), 90, [_nats, _COMPILER]),
     "event-growth": Section(_event_growth, 180),
     "catch-up": Section(lambda run: catch_up(run.directory, run.pick([200, 2048], [100])), 600),
