@@ -45,7 +45,7 @@ class Scene:
 
         def note_sync(file):
             sync(file)
-            self.synced_bytes[file.path] = file.size()
+            self.synced_bytes[os.stat(file.path).st_ino] = file.size()
 
         monkeypatch.setattr(OsFile, "sync", note_sync)
 
@@ -94,9 +94,11 @@ class Scene:
 
     def cut_power(self, name):
         """The state's files are real, so this takes from them what was not synced."""
+        listed = self.cluster.nodes[name]._group.state_machine.state_files()
         self.cluster.kill(name, power=True)
         for path in Path(self.cluster.state_directory(name)).glob("*/records/*.wal"):
-            os.truncate(path, self.synced_bytes.get(str(path), 0))
+            os.truncate(path, self.synced_bytes.get(path.stat().st_ino, 0))
+        assert all(os.path.getsize(each.path) >= each.size_bytes for each in listed), "a node has lost its files"
 
     async def inject(self, fault):
         cluster, leader = self.cluster, await self.cluster.leader()
@@ -240,7 +242,7 @@ def a_reader_resumes_one_record_early(monkeypatch):
 @pytest.mark.parametrize(
     ("mutant", "finding"),
     [
-        (records_are_not_synced, "lost its files|TimeoutError"),
+        (records_are_not_synced, "lost its files"),
         (the_last_commit_is_lost_with_its_holder, "stored twice"),
         (a_worker_commits_without_its_hold, "stored twice"),
         (a_stream_has_several_lanes, "pool's output"),
