@@ -29,7 +29,7 @@ def describe_holders(
             lines.append(
                 f"The continuous backup {where} still holds them, in its points from {began:%Y-%m-%dT%H:%M:%SZ} "
                 f"until the erasure. Points are kept for at least {retention_seconds / 3600:.4g} hours; "
-                "repeat this command to see when those have expired."
+                "`replog events erase` without a stream shows whether those have expired."
             )
         else:
             lines.append(f"The continuous backup {where} no longer holds them.")

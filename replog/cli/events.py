@@ -18,7 +18,7 @@ from replog.cli.cluster.calls import ask
 from replog.cli.exit_codes import NegativeAnswer
 from replog.cli.groups import Commands
 from replog.cli.options import Request
-from replog.cli.output import Form, emit, format_size, print_result, write_data
+from replog.cli.output import Form, emit, format_size, print_result, say, write_data
 from replog.client.admin import AdminClient
 from replog.errors import CommandFailed, QueryFailed, RecordsRemoved
 
@@ -200,9 +200,11 @@ def erase(
     is down. Then repeat the command.
     """
     with _connected(replace(request, timeout=min(request.timeout, _ANSWER_SECONDS))) as log:
-        log.info()  # fails early if no node answers
-        if unknown := [each for each in streams or () if not log.version(each)]:
-            raise NegativeAnswer(f"there is no stream {unknown[0]!r}; nothing was deleted")
+        found = log.info()  # fails early if no node answers
+        for stream in (each for each in streams or () if not log.version(each)):
+            if not found.max_expired_streams or found.first_position == 1:
+                raise NegativeAnswer(f"there is no stream {stream!r}; nothing was deleted")
+            say(f"warning: there is no stream {stream!r}; check its name, unless it expired long ago", stderr=True)
         for stream in streams or ():
             log.delete_stream(stream)
     report = ask(request, lambda calls: calls.at_leader(AdminClient.erase_deleted, repeatable=True))

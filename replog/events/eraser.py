@@ -9,9 +9,10 @@ Every file is searched, so that the result does not depend on the index of strea
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final, NamedTuple
 
-from replog.errors import DiskFull
+from replog.errors import DiskFull, RepairPending
 from replog.events.failures import translated
 from replog.events.head import Erasure
 from replog.events.segments import Segments
@@ -19,6 +20,7 @@ from replog.events.view import View
 
 FILES_AT_ONCE: Final = 4
 """The node keeps room for this many copies of a file."""
+_RETRIES_WITH_HASH: Final = 4
 
 
 class Progress(NamedTuple):
@@ -32,14 +34,20 @@ class Progress(NamedTuple):
 
 
 class Eraser:
-    """The flush runs it. The event loop only reads its attributes, and clears `is_paused`."""
+    """The flush runs it. The event loop only reads its attributes, and calls `retry`."""
 
     def __init__(self, progress: Progress) -> None:
         self.progress = progress
         self.problem = ""
         """Why the last step has failed."""
         self.is_paused = False
-        """After a failure, the next step waits for a routine checkpoint, or for an inquiry."""
+        """After a failure, the next step waits for a routine checkpoint, or for `retry`."""
+        self._retries = 0
+
+    def retry(self) -> None:
+        """The node asks for this every few seconds while an operator waits."""
+        self._retries = self._retries + self.is_paused if self.problem else 0
+        self.is_paused = False
 
     def has_completed(self, erasure: int) -> bool:
         progress = self.progress
@@ -60,9 +68,12 @@ class Eraser:
                 problem = str(error)
                 break
             if rewritten is None:
-                # The peers may have erased their copies, so that none has the old hash any more.
-                # A file without a hash is repaired from two copies that agree.
-                segments = segments.without_hash(number)
+                # If the ordinary repair fails, the peers may have erased their copies, so none
+                # has the old hash. A file without a hash is repaired from two copies that agree.
+                if self._retries >= _RETRIES_WITH_HASH:
+                    segments, self._retries = segments.without_hash(number), 0
+                with suppress(RepairPending):
+                    view.on_corrupt(segments.file(number))
                 problem = f"{segments.file(number).path} is corrupt, and is not repaired yet"
                 break
             segments, position = rewritten, segments.end_of(number).position

@@ -188,8 +188,7 @@ class Ledger:
                 PositionUnknown, f"cannot truncate before version {version + 1}, since the newest is {newest}"
             )
         extension, earlier = self.extension(), view.deletion(stream)
-        # The files may still hold the expired records of a stream that is forgotten.
-        extension.needs_erasure |= version > earlier.version or (not newest and extension.horizon > 0)
+        extension.needs_erasure = True  # the files may hold records even of a forgotten stream
         if version <= earlier.version:
             return None
         _, before = next(view.positions(stream, version + 1, head.oldest.position), (0, head.last_position + 1))

@@ -233,7 +233,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
             case protocol.GetOffer(source):
                 return self._holds.offer(source)
             case protocol.GetErasure(number):
-                self._store.eraser.is_paused = False
+                self._store.eraser.retry()
                 progress, problem = self._store.eraser.progress, self._store.eraser.problem
                 return protocol.ErasureStatus(progress.completed_index if progress.erasure >= number else 0, problem)
             case _:

@@ -96,7 +96,8 @@ class Erasure:
         directory = data_directory_of(self._replica.storage)
         assert directory is not None, "a state on disk has a data directory"
         index = await self._until_files_erased(number)
-        await self._purge_log(directory, index)
+        # Later entries may have the data too, such as a repeated append that stored nothing.
+        await self._purge_log(directory, self._replica.applied_index)
         try:
             await self._until_unpinned()
             leftovers = directory._replog_leftovers()

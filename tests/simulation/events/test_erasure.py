@@ -78,6 +78,24 @@ async def with_a_file_that_is_corrupt_while_the_peers_erase_theirs():
         await check(log)
 
 
+async def after_a_relay_has_repeated_an_erased_record():
+    async with event_log(count=1, **KEEPING) as log:
+        await with_a_deleted_stream(log)
+        await erase(log)
+        await log.events.append("name-secret", b"data-secret", id="secret-0")
+        await erase(log)
+        await check(log)
+
+
+async def with_a_corrupt_file_that_one_peer_can_repair():
+    async with event_log(count=2, **KEEPING) as log:
+        await log.fill(1.5)
+        await with_a_deleted_stream(log)
+        flip(log.files("n2")[0], 5000)
+        await erase(log)
+        await check(log)
+
+
 async def with_the_remains_of_a_repair():
     async with event_log(count=1) as log:
         await with_a_deleted_stream(log)
@@ -97,6 +115,8 @@ async def with_the_remains_of_a_repair():
         with_an_absent_member,
         with_a_file_that_is_corrupt_while_the_peers_erase_theirs,
         with_the_remains_of_a_repair,
+        after_a_relay_has_repeated_an_erased_record,
+        with_a_corrupt_file_that_one_peer_can_repair,
     ],
 )
 def test_an_erasure_is_complete(scenario, monkeypatch):
