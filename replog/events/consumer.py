@@ -10,6 +10,8 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Any, Final, Self
 
+from msgspec.structs import replace
+
 from replog.errors import (
     AlreadyCommitted,
     ConfigError,
@@ -22,7 +24,7 @@ from replog.errors import (
 )
 from replog.events import protocol
 from replog.events.protocol import pack
-from replog.events.reader import Subscriber, first_read
+from replog.events.reader import Reader, Subscriber, first_read
 from replog.events.requests import (
     PAUSE_SECONDS_MIN,
     Access,
@@ -36,6 +38,7 @@ from replog.events.values import NewRecord, Record
 from replog.validation.arguments import check_seconds, check_timeout, check_type
 
 _TTL_SECONDS_MIN: Final = 0.1
+_FRESH_SECONDS: Final = 1.0
 _RELEASE_SECONDS: Final = 2.0
 
 
@@ -81,6 +84,7 @@ class Consumer:
         """The loop's time until which no other client can have the consumer."""
         self._is_lost = False
         self._fetched: deque[Record] = deque()
+        self._fresh_until = 0.0
         self._storing_output = asyncio.Lock()
         """A commit covers earlier records, so it waits until their output is stored or refused."""
 
@@ -136,21 +140,42 @@ class Consumer:
 
     async def _next(self) -> Record | None:
         self._held()
-        if not self._fetched:
-            try:
+        clock = asyncio.get_running_loop().time
+        try:
+            if self._fetched and clock() >= self._fresh_until:
+                await self._drop_deleted()
+                self._fresh_until = clock() + _FRESH_SECONDS
+            if not self._fetched:
                 self._fetched += await self._next_page()
-            except PositionUnknown as error:
-                raise self._lost_in_a_restore() from error
+                self._fresh_until = clock() + _FRESH_SECONDS
+        except PositionUnknown as error:
+            raise self._lost_in_a_restore() from error
         # After a pause of this process, another client may be working on these records.
-        while self._fetched and asyncio.get_running_loop().time() >= self._held_until:
+        while self._fetched and clock() >= self._held_until:
             await self._renew()
-        return self._fetched.popleft() if self._fetched else None
+        if not self._fetched:
+            return None
+        self._delivered_position = self._fetched[0].position
+        return self._fetched.popleft()
+
+    async def _drop_deleted(self) -> None:
+        """A page can last a slow handler for hours, whose output would bring erased data back."""
+        first, last, stream = self._fetched[0], self._fetched[-1], self._read.stream
+        start, anchor = first.version if stream else first.position, protocol.Anchor(first.position, first.history)
+        reader = Reader(self._access, replace(self._read, start=start, limit=len(self._fetched), anchor=anchor))
+        with suppress(RecordsRemoved):  # what has only expired is still worth processing
+            kept: set[int] = set()
+            while page := await through_outages(reader.next_page):
+                kept.update(each.position for each in page)
+                if page[-1].position >= last.position:
+                    break
+            self._fetched = deque(each for each in self._fetched if each.position in kept)
 
     def _subscribe(self, start: int | None) -> None:
         read = first_read(self._read.stream, start, None, None, prefix=self._read.prefix)
         self._subscriber = Subscriber(self._access, read, self._idle_timeout, self._held)
         self._has_fetched = False
-        self._fetched_position = self._committed_position = 0
+        self._delivered_position = self._committed_position = 0
 
     async def _next_page(self) -> list[Record]:
         try:
@@ -161,7 +186,6 @@ class Consumer:
             self._subscribe(None)  # the oldest record was removed between the claim and the read
             page = await self._subscriber.next_page()
         self._has_fetched = True
-        self._fetched_position = page[-1].position if page else self._fetched_position
         return page
 
     def _passed(self, holder: int) -> protocol.Append | None:
@@ -173,7 +197,8 @@ class Consumer:
         if (
             anchor is None
             or self._read.stream
-            or not self._fetched_position <= self._committed_position < anchor.position
+            or self._fetched
+            or not self._delivered_position <= self._committed_position < anchor.position
         ):
             return None
         return protocol.Append([], {}, protocol.Commit(self.name, holder, anchor.position, anchor))

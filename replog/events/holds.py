@@ -50,8 +50,6 @@ class Holds:
                 self._ledger.extension().prefixes[name] = prefix
             if claim.stream is not None:
                 self._deleted[claim.stream] = self._ledger.store.view.deletion(claim.stream).version
-            if isinstance(claim, protocol.Join) and claim.start is None and self._head.oldest.position > 1:
-                consumer.progress = -consumer.progress - 1  # as after a reset
         elif consumer.stream != claim.stream:
             raise Refusal(ConfigError, "stream", claim.stream, f"{consumer.stream!r}, {created}")
         elif self._prefixes.get(name, "") != prefix:
@@ -219,7 +217,7 @@ class Holds:
         for record in map(RECORD.decode, entries):
             # A dead letter that came back as input would fail again, and be copied for ever.
             origin = record.headers.get(CONSUMER_HEADER)
-            is_dead_letter = origin is not None and record.headers.get(protocol.STREAM_HEADER) != record.stream
+            is_dead_letter = record.headers.get(protocol.DEAD_LETTERS_HEADER) == record.stream
             if not (is_dead_letter and (origin == source.consumer or not (source.stream or source.prefix))):
                 records.append((record.version if source.stream else record.position, key_of(record.stream)))
         return protocol.Offer(scan.start, following, self._head.anchor_at(self._head.last_position), records)

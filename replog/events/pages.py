@@ -14,7 +14,7 @@ from typing import Final
 from msgspec import Raw
 from msgspec.msgpack import Decoder
 
-from replog.errors import PositionUnknown, RecordsRemoved, StateCorrupt
+from replog.errors import PositionUnknown, RecordsRemoved, StateCorrupt, Unavailable
 from replog.events.head import BLOCK_BYTES, Head
 from replog.events.protocol import Read, Refusal, Scan, encode
 from replog.events.values import Record
@@ -23,6 +23,8 @@ from replog.events.view import View, as_array
 PAGE_BYTES: Final = 256 << 10
 """A page ends with the record that reaches this size."""
 PAGE_RECORDS: Final = 4096
+_GAP_PAGES_MAX: Final = 16
+_GAPS_MAX: Final = 1024
 _SEEKS_MAX: Final = 128
 _NEAR_RECORDS: Final = 32
 """A record of a stream counts as a seek if it is further than this from the one before."""
@@ -58,16 +60,30 @@ class Pager:
         """Return the page's records, the number to read next, and the last one that there is."""
         read, number = self._read, self.start()
         step, last = (-1, self._earliest()) if read.backwards else (1, self._newest)
-        entries: list[bytes] = []
-        while not entries and read.limit and (available := (last - number) * step + 1) > 0:
-            if read.stream is not None:
-                entries = self._of_stream(read.stream, number, min(read.limit, PAGE_RECORDS, available))
-                number += step * len(entries)
-            else:
-                entries, number = self._of_log(number, available)
-            if isinstance(read, Scan):  # an earlier client takes an empty page for the end
-                break
+        if not read.limit or (available := (last - number) * step + 1) <= 0:
+            return [], number, last
+        if read.stream is not None:
+            entries = self._of_stream(read.stream, number, min(read.limit, PAGE_RECORDS, available))
+            return entries, number + step * len(entries), last
+        entries, number = (
+            self._of_log(number, available) if isinstance(read, Scan) else self._beyond_gap(number, last, step)
+        )
         return entries, number, last
+
+    def _beyond_gap(self, start: int, last: int, step: int) -> tuple[list[bytes], int]:
+        """As `_of_log`, for a client before 0.16, which takes an empty page for the end."""
+        gaps = self._view.gaps
+        number = gaps.get((start, step), start)
+        for _ in range(_GAP_PAGES_MAX):
+            if (available := (last - number) * step + 1) <= 0:
+                return [], number
+            entries, number = self._of_log(number, available)
+            if entries:
+                return entries, number
+        if len(gaps) >= _GAPS_MAX:
+            gaps.clear()
+        gaps[start, step] = number
+        raise Unavailable("the node is still passing deleted records, which a client of replog 0.16 does by itself")
 
     def page(self) -> bytes:
         read, (entries, following, last) = self._read, self.entries()

@@ -34,8 +34,8 @@ BATCH_RECORDS_MAX: Final = 32_768
 """An atomic batch is applied in one call, which must not delay heartbeats."""
 UNKNOWN_REQUEST: Final = "this cluster hosts the event log, and the request is not valid in its format 1"
 CONSUMER_HEADER: Final = "replog-consumer"
-STREAM_HEADER: Final = "replog-stream"
-"""The headers of a dead letter that name who gave up, and where the record was."""
+DEAD_LETTERS_HEADER: Final = "replog-dead-letter-stream"
+"""A dead letter names who gave up, and its own stream, to tell it from a later copy."""
 _REFUSED: Final = b"\xc1"
 """No MessagePack value begins with this byte."""
 _ERRORS: Final = {

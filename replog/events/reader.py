@@ -34,6 +34,7 @@ from replog.validation.arguments import WrongArgument, check_seconds, check_type
 
 _PAGE: Final = Decoder(tuple[list[Record], int, int])
 _SCANNED: Final = Decoder(tuple[list[Record], int, int, Anchor | None])
+_OLDER_NODE_SECONDS: Final = 30.0
 _REPAIR_ATTEMPTS: Final = 100
 _REPAIR_PAUSE_SECONDS: Final = 0.1
 _CURSOR: Final = re.compile(r"([0-9]{1,18})-([0-9]{1,18})-([0-9a-f]{8})([0-9a-f]{8})")
@@ -94,7 +95,8 @@ class Reader:
         self._access, self._read, self._consistency = access, read, consistency
         self._last: int | None = None
         """The last number at the first request. Without this bound, a busy log would never end."""
-        self._is_node_older = False
+        self._scans_from = 0.0
+        """Until this time the node is taken for one before 0.16, which has no `Scan`."""
         self._has_ended = not read.limit
         self.has_caught_up = False
         """Whether the last request has reached the end."""
@@ -136,16 +138,17 @@ class Reader:
         return records
 
     async def _ask(self, send: Callable[[bytes], Awaitable[bytes]]) -> tuple[list[Record], int, int, Anchor | None]:
-        read, anchor = self._read, None
+        read, anchor, clock = self._read, None, asyncio.get_running_loop().time
+        is_node_older = clock() < self._scans_from
         try:
-            if self._is_node_older:
+            if is_node_older:
                 records, following, last = await answer_of(send(pack(Read(*astuple(read)[:-1]))), _PAGE)
             else:
                 records, following, last, anchor = await answer_of(send(pack(read)), _SCANNED)
         except UpgradePending:
-            if read.prefix or self._is_node_older:
+            if read.prefix or is_node_older:
                 raise
-            self._is_node_older = True
+            self._scans_from = clock() + _OLDER_NODE_SECONDS
             return await self._ask(send)
         if self._last is None:
             self._last = last

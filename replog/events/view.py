@@ -79,6 +79,8 @@ class View:
     """Called before a read of that file raises `StateCorrupt`. It may raise another error."""
     extension: Extension | None = None
     deletion_filter: DeletionFilter = field(default_factory=DeletionFilter)
+    gaps: dict[tuple[int, int], int] = field(default_factory=dict)
+    """A cache of how far all records are deleted, by the first position and the direction."""
 
     @property
     def horizon(self) -> int:

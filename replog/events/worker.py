@@ -125,7 +125,8 @@ class Worker(Consumer):
         target = self._dead_letter_stream or protocol.dead_letters_of(self.name, record.stream)
         headers = {
             protocol.CONSUMER_HEADER: self.name,
-            protocol.STREAM_HEADER: record.stream,
+            protocol.DEAD_LETTERS_HEADER: target,
+            "replog-stream": record.stream,
             "replog-position": str(record.position),
             "replog-attempts": str(attempts),
             **({"replog-id": record.id} if record.id is not None else {}),

@@ -140,3 +140,14 @@ async def test_an_older_cluster_serves_reads_and_names_the_upgrade_for_the_rest(
         for call in (log.append("a", b"", id="1"), log.delete_stream("a"), anext(log.read(prefix="a"))):
             with pytest.raises(UpgradePending, match="version 14"):
                 await call
+
+
+@virtual
+async def test_a_slow_consumer_drops_the_prefetched_records_that_were_deleted():
+    async with event_log() as (_, log), log.consumer("c", None, idle_timeout=1) as consumer:
+        await log.append_batch([("a", b"1"), ("b", b"2"), ("a", b"3"), ("b", b"4")])
+        await anext(consumer)
+        await log.delete_stream("b")
+        await asyncio.sleep(1.1)
+
+        assert [await consumer.commit(each) or each.data async for each in consumer] == [b"3"]

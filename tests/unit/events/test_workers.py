@@ -144,3 +144,26 @@ def test_a_consumer_becomes_shared_at_its_position_also_for_threads(tmp_path):
         assert (record.data, log.consumers()[0].committed) == (b"2", 2)
         with pytest.raises(ConfigError, match="shared"):
             log.consumer("c", "a").__enter__()
+
+
+@virtual
+async def test_a_record_that_only_inherits_the_headers_of_a_dead_letter_is_delivered():
+    async with event_log() as (_, log), worker(log, max_attempts=1) as consumer:
+        await log.append("a", b"poison")
+        await data_of(consumer)
+
+        await log.append("retries", b"again", headers=(await anext(log.read(prefix="dead/"))).headers)
+
+        assert await data_of(consumer) == [b"again"]
+
+
+@virtual
+async def test_a_new_pool_notices_a_record_that_expired_before_its_first_commit():
+    async with event_log() as (_, log):
+        await log.set_retention(max_bytes=11_000)
+        await log.append_batch([("other", bytes(5000))] * 9)
+        async with worker(log, prefix="a") as consumer:
+            await log.append_batch([("a", b""), *[("other", bytes(5000))] * 9])
+
+            with pytest.raises(RecordsRemoved):
+                await anext(consumer)
