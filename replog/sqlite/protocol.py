@@ -6,7 +6,8 @@ A query names its connection by a random secret, and a command by that secret's 
 can get a hash into the log, so the secret proves the right to take the write lock.
 
 Commands, their results and their effects are frozen. A node fails a command of an unknown format,
-so a new one must wait for a new cluster version.
+so a new one must wait for a new cluster version. A query may gain optional fields at its end, which
+earlier releases ignore.
 """
 
 from __future__ import annotations
@@ -123,11 +124,20 @@ class Speculate(Query, tag=1):
     steps: list[SQLStep]
     after: tuple[int, str] | None
     """The serial of the preceding steps and the version that they ran on. None begins anew."""
+    resumes: bool = False
+    """The transaction has already had the lock, so a new leader lets it go first."""
 
 
-def renewal(serial: int, holder: str) -> Speculate:
+class _Renewal(Query, tag=1):
+    """A `Speculate` without the optional fields."""
+
+    steps: list[SQLStep]
+    after: tuple[int, str]
+
+
+def renewal(serial: int, holder: str) -> Query:
     """Takes or keeps the write lock. No steps have the serial -1, so every release runs nothing."""
-    return Speculate(serial, [], (-1, holder))
+    return _Renewal(serial, [], (-1, holder))
 
 
 def holder_in(query: Query) -> str:

@@ -33,6 +33,7 @@ class ClientTransaction:
         """Whether the reads before the first write belong to the transaction."""
         self._locks = locks
         """From the first write on, all steps run under the write lock."""
+        self._has_had_lock = False
         self._steps: list[SQLStep] = []
         """All that the application has seen, including errors and what it has rolled back."""
         self._writes: list[Statement] = []
@@ -170,7 +171,7 @@ class ClientTransaction:
         began, deadline = time.monotonic(), None
         while True:
             for part in [steps] if after else in_parts(self._steps + steps):
-                query = Speculate(self._channel.serial(), part, after)
+                query = Speculate(self._channel.serial(), part, after, self._has_had_lock)
                 reply = self._channel.query(query, "stale" if after else "linearizable")
                 if reply.status is Status.CONFLICT:
                     self._fail("another transaction has changed a result")
@@ -179,6 +180,7 @@ class ClientTransaction:
                 after = query.serial, reply.version
             else:
                 self._after, self._snapshot = after, b""  # the node has ended it
+                self._has_had_lock = True
                 self._channel.renewal.start(self)
                 self._seconds += time.monotonic() - began
                 return reply
@@ -215,7 +217,7 @@ class ClientTransaction:
         """Give up the write lock and the snapshot."""
         self._end_snapshot()
         if self._locks:
-            self._locks = False
+            self._locks = self._has_had_lock = False
             self._channel.unlock()
 
     def _fail(self, cause: str) -> NoReturn:

@@ -154,8 +154,9 @@ def _unlogged(error: CommandError) -> CommandError:
 
 
 def _resumes(query: protocol.Speculate) -> bool:
-    """Whether its transaction has already had the lock."""
-    return bool(query.after) or any(step.digest and step.kind is protocol.StepKind.WRITE for step in query.steps)
+    """Whether its transaction has already had the lock. Drivers before 0.16.0 do not say so."""
+    has_written = any(step.digest and step.kind is protocol.StepKind.WRITE for step in query.steps)
+    return query.resumes or bool(query.after) or has_written
 
 
 def _encoded(work: Callable[..., SQLReply | None], *arguments: Any) -> bytes | None:

@@ -102,6 +102,21 @@ def test_an_interrupted_transaction_resumes_before_other_writes(level, further, 
 
 
 @pytest.mark.long
+def test_a_holder_of_the_lock_that_has_only_read_resumes_before_other_writes(cluster, monkeypatch):
+    monkeypatch.setattr(renewal, "_INTERVAL_SECONDS", AMPLE_SECONDS)
+    old = cluster.connect()
+    old.execute("BEGIN IMMEDIATE")
+    assert column(old) == ["first"]
+    old._transaction._after = None  # as after a read of another connection, which ends the speculation
+    cluster.stop_leader()
+    subject = cluster.nodes[cluster.leader()]._inner.state_machine._handover
+    claims, admits = [], subject.admits
+    monkeypatch.setattr(subject, "admits", lambda name, resumes: claims.append(resumes) or admits(name, resumes=True))
+    assert column(old) == ["first"]
+    assert claims[0]
+
+
+@pytest.mark.long
 def test_a_client_that_an_election_has_left_at_a_follower_takes_the_lock_of_the_leader(cluster):
     stray = cluster.connect()
     stray.executescript("BEGIN IMMEDIATE; ROLLBACK")
