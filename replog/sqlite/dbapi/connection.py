@@ -49,6 +49,11 @@ _PRAGMA_IS_NOT_IGNORED: Final = (
     "PRAGMA foreign_keys has turned the keys on within a transaction, where sqlite3 ignores it, so deletes"
     " now cascade; to have it ignored, connect with emulate=sqlite3"
 )
+_SNAPSHOT_IS_OUTDATED: Final = (
+    "a SQL connection keeps reading an outdated snapshot, because its first read began a transaction that is still"
+    " open; to see newer data, call rollback() between reads, or connect with isolation_level='READ COMMITTED';"
+    " if you want the snapshot, run BEGIN first"
+)
 _LEGACY_CONTROL: Final = -1
 """The value of `sqlite3.LEGACY_TRANSACTION_CONTROL`, which Python 3.11 lacks."""
 _log: Final = named_logger("replog")
@@ -160,6 +165,7 @@ class Connection:
         self._definitions: list[str] = []
         """The schema changes that have not been checked for objects that will fail."""
         self._is_in_script = False
+        self._has_warned_of_snapshot = False
         self._trace: Callable[[str], object] | None = None
 
     def _start(
@@ -388,6 +394,14 @@ class Connection:
             self._ends_at_release, self._began_with_savepoint, self._has_released_writes = level is None, False, False
         return self._transaction
 
+    def _begin_reading(self) -> ClientTransaction:
+        transaction = self._begin(self._level)
+        is_intended = not transaction.is_implicit or transaction.depth or self._autocommit is False
+        if not (is_intended or self._has_warned_of_snapshot) and transaction.has_outdated_snapshot():
+            self._has_warned_of_snapshot = True
+            _log.warning(_SNAPSHOT_IS_OUTDATED)
+        return transaction
+
     def _begin_writing(self) -> ClientTransaction:
         transaction, deferral, self._deferral = self._begin(self._level), self._deferral, ""
         if deferral:
@@ -458,7 +472,7 @@ class Connection:
         statement = statement_of(sql, [bindings], keys_off=self._keys_off or kind == "drop_table")
         if self._transaction is not None or self._begins_transaction(sql, kind):
             if kind == "read":
-                return self._begin(self._level).execute(StepKind.READ, statement)
+                return self._begin_reading().execute(StepKind.READ, statement)
             return self._begin_writing().execute(StepKind.WRITE, statement)
         channel = self._open()
         if kind != "read":
@@ -486,6 +500,7 @@ class Connection:
                 if self._transaction is not None:
                     raise sqlite3.OperationalError("cannot start a transaction within a transaction")
                 transaction = self._begin(argument.upper())
+                transaction.is_implicit = False
                 try:
                     if argument:
                         transaction.speculate([])

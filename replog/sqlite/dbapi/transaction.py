@@ -9,11 +9,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final, NoReturn
 
-from replog.sqlite.dbapi.channel import CommitUnknown, SQLChannel, in_parts
+from replog.sqlite.dbapi.channel import CommitUnknown, SQLChannel, in_parts, statement_of
 from replog.sqlite.protocol import Read, Speculate, SQLReply, SQLStep, Statement, Status, StepKind, error_of
 
 READS_MAX: Final = 10_000
 """Before the first write. More are forgotten, since a connection may never commit."""
+_OUTDATED_SECONDS: Final = 5.0
+"""How often a snapshot that is still read is compared with the newest data."""
 
 
 class SerializationError(sqlite3.OperationalError):
@@ -43,6 +45,9 @@ class ClientTransaction:
         """Names the node's speculation, if that has exactly `_steps`."""
         self._snapshot, self._version = b"", ""
         """The name of the node's snapshot, and the version in which all reads so far hold."""
+        self._compared_at = time.monotonic()
+        self.is_implicit = True
+        """The program has not run `BEGIN`, so it may not know of this transaction."""
         self._seconds = 0.0
         self._failure: type[sqlite3.Error] | None = None
         """All further calls raise it, so that no retry commits only a part, or nothing."""
@@ -54,6 +59,14 @@ class ClientTransaction:
     @property
     def has_only_read(self) -> bool:
         return not (self._writes or self._savepoints or self._failure)
+
+    def has_outdated_snapshot(self) -> bool:
+        """Whether others have written since the snapshot began. It checks only now and then."""
+        if not self._snapshot or time.monotonic() - self._compared_at < _OUTDATED_SECONDS:
+            return False
+        self._compared_at = time.monotonic()
+        probe = Read(self._channel.serial(), [SQLStep(StepKind.READ, statement_of("SELECT 1", [[]]))])
+        return self._channel.query(probe, "stale").version != self._version
 
     def after_fork(self, channel: SQLChannel) -> ClientTransaction | None:
         """The child's copy. Only the parent may commit the writes, or they would apply twice."""

@@ -204,3 +204,21 @@ def test_reads_go_around_a_long_statement(level, auto, connect, monkeypatch):
             may_end.set()
     writer.result()
     assert column(auto) == [2]
+
+
+@pytest.mark.parametrize(("begins", "warnings"), [(False, 1), (True, 0)])
+def test_an_implicit_transaction_that_reads_outdated_data_warns_once(
+    begins, warnings, auto, connect, monkeypatch, caplog
+):
+    monkeypatch.setattr(transaction, "_OUTDATED_SECONDS", 0, raising=False)
+    db = connect()
+    assert column(db) == column(db) == column(db)
+    assert "outdated" not in caplog.text
+    for value in range(2):
+        db.rollback()
+        if begins:
+            db.execute("BEGIN")
+        seen = column(db)
+        auto.execute(INSERT, [value])
+        assert column(db) == column(db) == seen
+    assert caplog.text.count("READ COMMITTED") == warnings
