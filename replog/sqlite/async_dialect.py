@@ -32,7 +32,43 @@ _OF_CONNECTION: Final = ("isolation_level", "detect_types", "autocommit", "emula
 """The arguments of `connect` that the channel does not take."""
 
 
+class _TaskMutex:
+    """A reentrant lock for asyncio tasks, which admits them in the order of their calls."""
+
+    def __init__(self) -> None:
+        self._lock = asyncio.Lock()
+        self._owner: object = None
+        self._depth = 0
+        self.users = 0
+        """The number of tasks that hold the lock or wait for it."""
+
+    def __enter__(self) -> None:
+        if not in_greenlet():  # such a call needs no request, so no other task runs during it
+            return
+        if self._owner is not (task := asyncio.current_task()):
+            if not self.users:  # a pooled connection may have moved to another event loop
+                self._lock = asyncio.Lock()
+            self.users += 1
+            try:
+                await_only(self._lock.acquire())
+            except BaseException:
+                self.users -= 1
+                raise
+            self._owner = task
+        self._depth += 1
+
+    def __exit__(self, *_: object) -> None:
+        if in_greenlet():
+            self._depth -= 1
+            if not self._depth:
+                self._owner, self.users = None, self.users - 1
+                self._lock.release()
+
+
 class _AwaitingChannel(SQLChannel):
+    _new_mutex = _TaskMutex
+    mutex: _TaskMutex
+
     def _send(self, method: str, arguments: tuple[object, ...], timeout: float) -> bytes:
         request: Callable[[], Any] = partial(getattr(self._client._inner, method), *arguments, timeout=timeout)
         reply: bytes = await_only(self._client._loop_thread.arun(request, timeout, reads=method == "query"))
@@ -55,8 +91,9 @@ class _BufferedCursor(_StreamingCursor):
     """An ordinary result is read outside of the greenlet, so it must be complete."""
 
     def execute(self, sql: str, parameters: Parameters = (), /) -> Self:
-        super().execute(sql, parameters)
-        self._rows = iter([*self._open()])
+        with self.connection._open().mutex:
+            super().execute(sql, parameters)
+            self._rows = iter([*self._open()])
         return self
 
     # A call of `_AsyncProxy` that needs no request returns the cursor itself.
@@ -90,6 +127,9 @@ class _AwaitingConnection(Connection):
 
     def _may_wait(self, method: str, arguments: Sequence[Any]) -> bool:
         """Whether a call may wait for the cluster, or must follow one that is not done."""
+        is_busy = isinstance(self._channel, _AwaitingChannel) and self._channel.mutex.users
+        if is_busy and method in ("execute", "executescript", "commit", "rollback", "close"):
+            return True
         if self._pending_calls or method in ("executemany", "run_async"):
             return True
         if method in ("commit", "rollback", "close"):

@@ -6,10 +6,11 @@ import asyncio
 import math
 import os
 import sqlite3
+import threading
 import time
 from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from hashlib import blake2b
 from itertools import chain, count, islice
@@ -91,6 +92,8 @@ def _decoded(data: bytes) -> SQLReply:
 class SQLChannel:
     """All methods raise only `sqlite3.Error`."""
 
+    _new_mutex: Callable[[], AbstractContextManager[object]] = staticmethod(threading.RLock)
+
     def __init__(self, get_client: Callable[[], ReplogClient | Node], timeout: float) -> None:
         """`get_client` returns the client for the current process."""
         self._get_client, self._pid = get_client, os.getpid()
@@ -98,6 +101,8 @@ class SQLChannel:
         self._is_embedded = not isinstance(self._client, ReplogClient)
         self._secret = os.urandom(16)
         self._name = protocol.public_name(self._secret)
+        self.mutex = self._new_mutex()
+        """Held during each call of the program, so that overlapping calls run one after another."""
         self.serial = count(1).__next__
         self.renewal = LockRenewal(self._client, self._secret, self.serial)
         self._handover_seconds = 0.0
@@ -295,7 +300,8 @@ class SQLChannel:
                 yield ()
                 yield from page.rows
                 while page.more:
-                    page = self.query(protocol.Fetch(self.serial(), *page.more), "stale")
+                    with self.mutex:
+                        page = self.query(protocol.Fetch(self.serial(), *page.more), "stale")
                     yield from page.rows
             finally:
                 self._abandoned += more[:1] if more else ()

@@ -7,9 +7,9 @@ import sqlite3
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
-from functools import lru_cache, partial
+from functools import lru_cache, partial, wraps
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Any, Final, Literal, Self
+from typing import TYPE_CHECKING, Any, Concatenate, Final, Literal, ParamSpec, Self, TypeVar
 
 from replog.blocking.access import BlockingAccess
 from replog.blocking.client import ReplogClient
@@ -37,6 +37,9 @@ from replog.validation.arguments import check_seconds
 if TYPE_CHECKING:
     from replog.blocking.node import Node
 
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
+_Owner = TypeVar("_Owner", bound="Connection | Cursor")
 _READ_COMMITTED: Final = "READ COMMITTED"
 _READ_UNCOMMITTED: Final = "READ UNCOMMITTED"
 """This level acts as `READ COMMITTED`. SQLite also ignores it, except with a shared cache."""
@@ -130,8 +133,20 @@ def open_channel(
     return channel(partial(_shared_client, (*needs_tls,), cluster_id, files or ""), timeout)
 
 
+def _exclusive(method: Callable[Concatenate[_Owner, _P], _T]) -> Callable[Concatenate[_Owner, _P], _T]:
+    """Make a method wait for the calls that other threads or tasks have begun on its connection."""
+
+    @wraps(method)
+    def call(self: _Owner, /, *arguments: _P.args, **options: _P.kwargs) -> _T:
+        owner: Connection | Cursor = self
+        with (owner.connection if isinstance(owner, Cursor) else owner)._open().mutex:
+            return method(self, *arguments, **options)
+
+    return call
+
+
 class Connection:
-    """A connection from `connect`, for one thread at a time. It survives failovers and outages.
+    """A connection from `connect`, which runs one call at a time. It survives failovers and outages.
 
     In a forked child, a connection to addresses reconnects by itself.
     As a context manager it commits, or rolls back after an exception, and stays open.
@@ -312,6 +327,7 @@ class Connection:
         with closing(sqlite3.connect(":memory:")) as local:
             return local.getlimit(category)
 
+    @_exclusive
     def commit(self) -> None:
         """Make the transaction durable on a majority. If this raises, call `rollback`.
 
@@ -324,6 +340,7 @@ class Connection:
             self._transaction, self._deferral = None, ""
             self._report_schema(is_complete=len(self._definitions) > 1)
 
+    @_exclusive
     def rollback(self) -> None:
         """Drop the transaction. This succeeds even if the cluster is unreachable."""
         channel = self._open()
@@ -561,6 +578,7 @@ class Cursor:
         self._rows: Iterator[Any] | None = iter(())
         self._convert: Callable[[tuple[Any, ...]], tuple[Any, ...]] | None = None
 
+    @_exclusive
     def execute(self, sql: str, parameters: Parameters = (), /) -> Self:
         """Run one statement, with parameters for `?` or `:name`. If it fails, it has no effect."""
         self._reset()
@@ -584,6 +602,7 @@ class Cursor:
         if detect_types & sqlite3.PARSE_COLNAMES:
             reply.columns = tuple(map(conversion.without_type, reply.columns))
 
+    @_exclusive
     def executemany(self, sql: str, parameters: Iterable[Parameters], /) -> Self:
         """Run an INSERT, UPDATE or DELETE for each item. If one fails, none has an effect."""
         self._reset()
@@ -599,6 +618,7 @@ class Cursor:
         self.connection.total_changes += max(self.rowcount, 0)
         return self
 
+    @_exclusive
     def executescript(self, script: str, /) -> Self:
         """Commit, and run several statements. Outside of `BEGIN`, each commits by itself.
 

@@ -431,3 +431,9 @@ def test_a_rollback_warns_if_sqlite3_would_have_committed_at_a_release(steps, wa
         each.rollback()
     assert (column(auto) != column(local, "SELECT v FROM t")) == warns == ("call commit()" in caplog.text)
     local.close()
+
+
+def test_threads_that_share_a_connection_get_their_own_results(auto, connect):
+    with connect() as db, ThreadPoolExecutor(4) as pool:
+        numbers = [*pool.map(lambda value: db.execute(INSERT, [value]).lastrowid, range(12))]
+    assert numbers == column(auto, "SELECT id FROM t ORDER BY v")

@@ -165,3 +165,18 @@ def test_sqlalchemy_1_is_told_to_upgrade(monkeypatch):
     monkeypatch.setattr(sa, "__version__", "1.4.54")
     with pytest.raises(ImportError, match=r"need SQLAlchemy 2.*1\.4\.54"):
         runpy.run_path(str(ROOT / "replog/sqlite/dialect.py"))
+
+
+async def test_overlapping_calls_on_one_async_connection_get_their_own_results(node, auto):
+    engine = create_async_engine(f"sqlite+replog://{node.bound_address}")
+
+    async def save(db, value):
+        number = (await db.exec_driver_sql("INSERT INTO t (v) VALUES (?)", (value,))).lastrowid
+        return (await db.exec_driver_sql("SELECT v FROM t WHERE id = ?", (number,))).scalar_one()
+
+    async with engine.begin() as db:
+        assert await asyncio.gather(*(save(db, value) for value in "abcd")) == [*"abcd"]
+        driver = (await db.get_raw_connection()).driver_connection
+        await asyncio.gather(driver.execute("INSERT INTO t (v) VALUES ('e')"), driver.commit())
+        assert column(auto) == [*"abcde"]
+    await engine.dispose()
