@@ -55,13 +55,18 @@ class Attempts:
         self._calls = Tasks()
         self._deadlines = Deadlines()
 
-    def begin(self, call: Call) -> None:
-        """Make the first attempt, immediately if a connection is open."""
+    def begin(self, call: Call, preferred: str = "") -> None:
+        """Make the first attempt, immediately if a connection is open.
+
+        It goes to the `preferred` address instead of the leader, if that is still connected.
+        """
         if self.closed:
             call.end(ClientClosed())
             return
         self._deadlines.add(call)
-        connection = self._connections.get(self._tracker.current)
+        connection = (self._connections.get(preferred) if preferred else None) or self._connections.get(
+            self._tracker.current
+        )
         if connection is None:
             self._drive(call)
         elif call.size_bytes > _LARGE_BYTES and not call.is_read and connection.is_to_follower:

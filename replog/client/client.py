@@ -27,6 +27,7 @@ from replog.client.ordered import OrderedCall, OrderedProposals
 from replog.client.requests import (
     BATCH_BYTES_MAX,
     CONSISTENCIES,
+    Affinity,
     BarrierCall,
     Consistency,
     ProposeCall,
@@ -295,6 +296,19 @@ class ReplogClient(ObjectAccess):
         future = call.add(request)
         self._attempts.begin(call)
         return await future
+
+    async def _replog_query_near(
+        self, request: bytes, consistency: Consistency, node: Affinity, timeout: float
+    ) -> bytes:
+        """Query the node that holds a cursor, even if this client has moved to another leader."""
+        self._enter()
+        call = QueryCall(timeout=timeout, on_failure=self._attempts.on_failure)
+        call.consistency = consistency
+        future = call.add(request)
+        self._attempts.begin(call, node.address)
+        response = await future
+        node.address = call.sent_to
+        return response
 
     async def query_with_index(self, request: bytes, *, timeout: float | None = None) -> tuple[bytes, Index]:
         """Run a linearizable query, and return the response with the log index of its state."""

@@ -36,6 +36,13 @@ _CONSISTENCY = {"linearizable": pb.LINEARIZABLE, "lease": pb.LEASE, "stale": pb.
 CONSISTENCIES: Final = tuple(_CONSISTENCY)
 
 
+class Affinity:
+    """Keeps related queries at the node that has answered the last of them, while it answers."""
+
+    def __init__(self, address: str = "") -> None:
+        self.address = address
+
+
 class BatchCall(Call):
     """A batch with one future per item, or one future (`whole`) for all of them.
 
