@@ -670,6 +670,22 @@ class BuiltInStateMachine(StateMachine):
         """The conditions in the state that make it refuse writes until an operator acts."""
         return ()
 
+    def _replog_warnings(self) -> dict[str, str]:
+        """Local trouble for `NodeStatus.warnings`, by its kind in `replog.node.troubles`."""
+        return {}
+
+    def _replog_has_readers(self, idle_seconds: float) -> bool:  # noqa: ARG002 - for subclasses
+        """Whether a stop would end a read that is running, or was continued this recently."""
+        return False
+
+    def _replog_continues_read(self, request: bytes) -> bool:  # noqa: ARG002 - for subclasses
+        """Whether a query continues a read that began here, so that it needs no read barrier."""
+        return False
+
+    def _replog_for_admins(self, payloads: Sequence[bytes]) -> str:  # noqa: ARG002 - for subclasses
+        """The names of the commands among `payloads` that need an admin; empty if none does."""
+        return ""
+
     def _replog_audit_target(self, payloads: Sequence[bytes]) -> str:  # noqa: ARG002 - for subclasses
         """What the commands for admins among `payloads` act on, for the audit log."""
         return ""

@@ -139,7 +139,7 @@ class Endpoints:
             audit,
             lambda member: member in replica.core.membership.members,
             services.needs if services is not None else None,
-            services.for_admins if services is not None else None,
+            services.for_admins if services is not None else replica.application.hooks._replog_for_admins,
             services.missing_rights if services is not None else None,
         )
         self._client_service = ClientService(group, roles)

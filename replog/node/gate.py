@@ -13,6 +13,8 @@ its log, or lacks a leader's confirmation                       refused and end 
 The grace period hides an ordinary start and a small snapshot from clients. The application that
 embeds the node has no other node to turn to, so it uses `wait`, which has more patience.
 
+A stopping node still answers the queries that only continue a read (`lets_finish`).
+
 A lost quorum does not close the gate: the state is old then, but it is the newest that this node
 has served.
 """
@@ -21,7 +23,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from typing import Protocol
 
@@ -94,6 +96,13 @@ class Gate:
             node = self._replica.config.node.node_id
             return Unavailable(f"{node} is replaying its log; try again, or use another node")
         return refusal
+
+    def lets_finish(self, requests: Sequence[bytes]) -> bool:
+        """Whether only a stop has closed the gate, and these queries continue earlier reads."""
+        if not self._is_stopping or self._owner.has_ended or self._owner.failure is not None:
+            return False
+        continues = self._replica.application.hooks._replog_continues_read
+        return bool(requests) and self._replica.read_refusal() is None and all(map(continues, requests))
 
     def check(self) -> None:
         """Raise the `refusal`, if there is one."""

@@ -228,7 +228,7 @@ class Node(ObjectAccess):
         """Transfer leadership, finish the work in flight, and close everything.
 
         If the cluster has a standby, a voter first gives it its vote, for which it waits up to
-        three election timeouts.
+        three election timeouts. The SQL service gives its readers up to eight seconds to finish.
 
         Stopping twice is harmless. The shutdown completes even if the caller is cancelled.
         """
@@ -252,6 +252,7 @@ class Node(ObjectAccess):
                 await self._shipper.stop()
             if self._group.is_running:
                 await operations.hand_over(self._group)
+                await operations.let_readers_finish(self._group)
             async with AsyncExitStack() as steps:  # runs in reverse order, even if a step fails
                 steps.callback(self._group.close_state_machine)
                 if self._host is not None:
@@ -641,7 +642,8 @@ class Node(ObjectAccess):
         owner, endpoints = self._group.started(), self._endpoints
         assert endpoints is not None  # they are created before the owner
         status = describe(owner, endpoints.transport, endpoints.certificates)
-        if self._host is not None and (warnings := self._host.troubles.current()):
+        troubles = self._host.troubles.current() if self._host is not None else {}
+        if warnings := troubles | owner.replica.application.hooks._replog_warnings():
             status = replace(status, warnings=warnings)
         if self._joiner.waiting_for:
             status = replace(status, bootstrap_pending=self._joiner.waiting_for)

@@ -29,6 +29,8 @@ logger = named_logger("replog")
 _READS_BETWEEN_PAUSES: Final = 64
 _HANDOVER_TIMEOUTS: Final = 3
 """In maximum election timeouts. It allows for an election, and fits the 10 s that Docker grants."""
+_READERS_SECONDS_MAX: Final = 8.0
+"""It must leave time for the rest of a stop, for which the Compose files allow 15 s."""
 _SUCCESSOR_SECONDS_MAX: Final = 20.0
 """How long the last node with the exact state delays its stop while no transfer advances."""
 
@@ -86,6 +88,19 @@ async def hand_over(group: Group) -> None:
         )
     except ReplogError:
         return  # no successor: the others will hold an election
+
+
+async def let_readers_finish(group: Group) -> None:
+    """Keep serving the reads that began here, while another node serves everything else."""
+    replica, clock = group.started().replica, asyncio.get_running_loop().time
+    core, ends = replica.core, clock() + _READERS_SECONDS_MAX
+    leader_seen_at = clock()
+    while group.is_running and clock() < ends and replica.application.hooks._replog_has_readers(_READERS_SECONDS_MAX):
+        if core.leader is not None:
+            leader_seen_at = clock()
+        if core.is_leader or clock() - leader_seen_at > group.election_seconds_max:
+            return  # waiting would prolong an outage
+        await asyncio.sleep(group.cluster.tick_ms / 1000)
 
 
 async def _settle(group: Group) -> None:

@@ -22,6 +22,7 @@ Kind = Literal[
     "config_reload_failed",
     "restart_needed",
     "revocation_list_unreadable",
+    "sql_lock_held",
 ]
 KINDS: Final[tuple[str, ...]] = get_args(Kind)
 _POLL_SECONDS: Final = 2.0
