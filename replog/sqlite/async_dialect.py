@@ -28,7 +28,7 @@ from replog.sqlite.statements import split
 
 _LOCAL: Final = ("pragma", "nothing")
 """The kinds of statement that only the driver sees."""
-_OF_CONNECTION: Final = ("isolation_level", "detect_types", "autocommit", "emulate")
+_OF_CONNECTION: Final = ("isolation_level", "detect_types", "autocommit", "emulate", "statement_timeout")
 """The arguments of `connect` that the channel does not take."""
 
 
@@ -70,7 +70,7 @@ class _AwaitingChannel(SQLChannel):
     mutex: _TaskMutex
 
     def _send(self, method: str, arguments: tuple[object, ...], timeout: float) -> bytes:
-        request: Callable[[], Any] = partial(getattr(self._client._inner, method), *arguments, timeout=timeout)
+        request = self._coroutine(method, arguments, timeout)
         reply: bytes = await_only(self._client._loop_thread.arun(request, timeout, reads=method == "query"))
         return reply
 

@@ -29,12 +29,12 @@ _LEVELS: Final = {
     "READ UNCOMMITTED": "READ UNCOMMITTED",
     "AUTOCOMMIT": None,
 }
-_OPTIONS: Final = {"emulate", "isolation_level", "foreign_keys", "tls", "timeout", "cluster_id"}
+_OPTIONS: Final = {"emulate", "isolation_level", "foreign_keys", "tls", "timeout", "statement_timeout", "cluster_id"}
 _WITHOUT_EFFECT: Final = ("check_same_thread", "cached_statements", "uri")
 """Applications pass these arguments of `sqlite3.connect`, which change no result."""
 _USAGE: Final = (
     "write sqlite+replog://host:port?endpoints=host:port,host:port&emulate=sqlite3"
-    "&isolation_level=READ+COMMITTED&foreign_keys=off&tls=DIRECTORY&timeout=30&cluster_id=ID"
+    "&isolation_level=READ+COMMITTED&foreign_keys=off&tls=DIRECTORY&timeout=30&statement_timeout=60&cluster_id=ID"
 )
 
 
@@ -77,11 +77,11 @@ class ReplogDialect(SQLiteDialect):
             raise exc.ArgumentError(f"unknown option {unknown[0]!r} in the URL; {_USAGE}")
         if url.username or url.password or url.database or not addresses:
             raise exc.ArgumentError(f"the URL needs an address, and has no user or database name; {_USAGE}")
-        if "timeout" in options:
+        for name in options.keys() & {"timeout", "statement_timeout"}:
             try:
-                options["timeout"] = float(options["timeout"])
+                options[name] = float(options[name])
             except ValueError:
-                raise exc.ArgumentError(f"timeout is {options['timeout']!r}; it must be in seconds") from None
+                raise exc.ArgumentError(f"{name} is {options[name]!r}; it must be in seconds") from None
         if options.get("foreign_keys", "on").lower() not in BOOLEANS:
             raise exc.ArgumentError(f"foreign_keys is {options['foreign_keys']!r}; it must be on or off")
         if "emulate" in options:

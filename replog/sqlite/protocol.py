@@ -38,6 +38,12 @@ UNCHECKED_DROP: Final = "/* foreign_keys = OFF */ "
 
 `Statement.keys_off` cannot tell: the driver sets it for every `DROP TABLE`, so that none cascades.
 """
+RESULT_IS_GONE: Final = "the rest of the result is gone, as after a failover; run the query again"
+KEEPALIVE: Final = -1
+RUN_TO_END: Final = -2
+"""The offsets of a `Fetch` that returns no rows, but only the digest of a partial result."""
+ACTIVITY_ID_BYTES: Final = 6
+_KILL: Final = FORMAT + b"kill".ljust(16 - ACTIVITY_ID_BYTES, b"\0")
 Bindings = list[Any] | dict[str, Any]
 encode: Final = msgpack.Encoder().encode
 
@@ -105,6 +111,8 @@ class SQLStep(Struct, array_like=True):
     """Of the result that the application has seen, if it has."""
     version: str = ""
     """Of the database that gave that result."""
+    digested_rows: int = 0
+    """If the application has seen only the start of a result: how many rows the digest covers."""
 
 
 class Query(Struct, array_like=True):
@@ -116,6 +124,10 @@ class Read(Query, tag=0):
     steps: list[SQLStep]
     snapshot: bytes = b""
     """Reads with the same name see one version, if possible. Releases before 0.12.0 ignore it."""
+    streams: bool = False
+    """The client accepts `Status.PARTIAL`."""
+    client: str = ""
+    """Describes the client to operators."""
 
 
 class Speculate(Query, tag=1):
@@ -126,6 +138,7 @@ class Speculate(Query, tag=1):
     """The serial of the preceding steps and the version that they ran on. None begins anew."""
     resumes: bool = False
     """The transaction has already had the lock, so a new leader lets it go first."""
+    client: str = ""
 
 
 class _Renewal(Query, tag=1):
@@ -140,17 +153,22 @@ def renewal(serial: int, holder: str) -> Query:
     return _Renewal(serial, [], (-1, holder))
 
 
-def holder_in(query: Query) -> str:
-    """The description of the client in a `renewal`; empty for any other query."""
-    return query.after[1] if isinstance(query, Speculate) and query.after and query.after[0] == -1 else ""
+def client_in(query: Query) -> str:
+    """The description of the query's client, if it has one."""
+    if isinstance(query, Speculate) and query.after and query.after[0] == -1:
+        return query.after[1]
+    return query.client if isinstance(query, Read | Speculate | Share) else ""
 
 
 class Share(Query, tag=2):
     """Takes the write lock for one command, along with other such commands."""
 
+    sql: str = ""
+    client: str = ""
+
 
 class Unlock(Query, tag=3):
-    """Also cancels the requests for the lock that have a lower serial, and are still in flight."""
+    """Also cancels the unanswered reads and requests for the lock that have a lower serial."""
 
 
 class ExportFile(Query, tag=4):
@@ -161,6 +179,10 @@ class Fetch(Query, tag=5):
     spool: bytes
     offset: int | None
     """None deletes the spool, or ends the snapshot, that has this name."""
+
+
+class ListActivity(Query, tag=6):
+    """From cluster version 14 on. Its rows describe the node's statements and its write lock."""
 
 
 class Status(IntEnum):
@@ -175,6 +197,8 @@ class Status(IntEnum):
     """Repeat the query. From cluster version 11 on, `error` may be `AWAITS_HANDOVER`."""
     UNKNOWN_WRITER = 5
     """Propose `Hello`, and repeat the query."""
+    PARTIAL = 6
+    """From version 14 on: the read still runs, and `digest` covers its first `rowcount` rows."""
 
 
 class SQLReply(Struct, array_like=True):
@@ -194,7 +218,7 @@ class SQLReply(Struct, array_like=True):
 
 Command = Hello | RunStatements | Stage | Discard
 COMMANDS: Final = msgpack.Decoder(Command)
-QUERIES: Final = msgpack.Decoder(Read | Speculate | Share | Unlock | ExportFile | Fetch)
+QUERIES: Final = msgpack.Decoder(Read | Speculate | Share | Unlock | ExportFile | Fetch | ListActivity)
 STATEMENTS: Final = msgpack.Decoder(list[Statement])
 REPLIES: Final = msgpack.Decoder(SQLReply)
 
@@ -218,6 +242,20 @@ def connection_of(data: bytes) -> bytes:
 
 def is_hello(data: bytes) -> bool:
     return len(data) == 19 and data == pack(connection_of(data), Hello())
+
+
+def kill_command(activity_id: str) -> bytes:
+    """Return the command that ends a statement or transaction, on whichever node runs it.
+
+    It is a `Hello` under a reserved name, so it changes no state. Unlike a query, a command can be
+    restricted to admins, and gets an audit record.
+    """
+    return _KILL + bytes.fromhex(activity_id) + encode(Hello())
+
+
+def killed_by(command: bytes) -> str:
+    """The id in a `kill_command`; empty for any other command."""
+    return command[len(_KILL) : 17].hex() if command.startswith(_KILL) else ""
 
 
 def is_write(data: bytes) -> bool:
@@ -277,6 +315,10 @@ _ROLLBACK_REMEDIES: Final = (
     "use ABORT, and call rollback() when the statement fails",
 )
 """The advice for a state machine's author, which is part of a frozen result, and for a client."""
+
+
+def interruption(message: str) -> sqlite3.Error:
+    return error_of(f"OperationalError {sqlite3.SQLITE_INTERRUPT} SQLITE_INTERRUPT {message}")
 
 
 def error_of(description: str) -> sqlite3.Error:

@@ -7,6 +7,7 @@ from contextlib import closing
 import pytest
 
 from replog.sqlite import dbapi
+from tests import ROOT
 from tests.compat.releases import RELEASES, extract, release_id
 from tests.integration.sql.conftest import column, sql_node
 
@@ -64,3 +65,33 @@ def test_reads_stay_consistent_on_a_server_without_snapshots(tmp_path):
                 column(db)
             db.rollback()
             assert column(db) == [1]
+
+
+READER = """
+import sys
+from replog.sqlite import dbapi
+
+db, other = (dbapi.connect(sys.argv[1], tls="") for _ in range(2))
+db.executescript("CREATE TABLE t (v); CREATE TABLE u (v)")
+numbers = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT ?) SELECT "
+rows = db.execute(numbers + "i, zeroblob(100000) FROM n", [150])
+other.executescript("INSERT INTO u VALUES (1)")
+with db:
+    db.execute("INSERT INTO t VALUES (?)", [sum(row[0] for row in rows)])
+db.set_progress_handler(lambda: True, 1)
+try:
+    db.execute(numbers + "count(*) FROM n", [-1])
+except dbapi.OperationalError as error:
+    print(error, other.execute("SELECT v FROM t").fetchall())
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_server_old", [False, True])
+def test_large_and_interrupted_reads_work_with_a_release_that_does_not_stream(is_server_old, tmp_path):
+    old = extract("270eda3a", tmp_path / "old")
+    of_server, of_client = (old, ROOT) if is_server_old else (ROOT, old)
+    command, pipe = [sys.executable, "-c", SERVER, tmp_path / "n1"], subprocess.PIPE
+    with subprocess.Popen(command, cwd=of_server, stdin=pipe, stdout=pipe, text=True) as server:
+        command = [sys.executable, "-c", READER, server.stdout.readline().strip()]
+        assert subprocess.check_output(command, cwd=of_client, text=True, timeout=120) == "interrupted [(11325,)]\n"

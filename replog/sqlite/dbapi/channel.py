@@ -1,4 +1,4 @@
-"""One connection's requests to the service: waits for the lock, uploads, and pages of results."""
+"""One connection's requests to the service: waits for the lock, uploads, and cancellation."""
 
 from __future__ import annotations
 
@@ -8,22 +8,23 @@ import os
 import sqlite3
 import threading
 import time
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from hashlib import blake2b
 from itertools import chain, count, islice
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from msgspec import DecodeError
+from msgspec import DecodeError, structs
 
 from replog import errors
 from replog.blocking.client import ReplogClient
-from replog.client.requests import Consistency
+from replog.client.requests import Affinity, Consistency
 from replog.sqlite import protocol
 from replog.sqlite.dbapi.parsing import needs_dry_run
 from replog.sqlite.dbapi.renewal import LockRenewal
+from replog.sqlite.dbapi.results import PagedReply, RemoteResult
 from replog.sqlite.protocol import PART_BYTES, SQLReply, SQLStep, Statement, Status, StepKind, encode, error_of
 
 if TYPE_CHECKING:
@@ -36,6 +37,7 @@ _SECONDS_PER_PART: Final = 2.0
 """Added to the timeout of a write for each of its parts."""
 _OUT_OF_STEPS: Final = "look for an endless recursion"
 """In the errors of both limits on steps, which have no code of their own."""
+_SHOWN_SQL_MAX: Final = 1000
 _SEED_KEY: Final = os.urandom(32)
 _seeds: Final = count()
 _NOT_SQL: Final = "the cluster does not seem to run the SQL service (`replog up sql --dir NEW_DIR` starts one)"
@@ -82,6 +84,13 @@ def _translated(error: Exception, *, may_commit: bool = False) -> sqlite3.Error:
     return sqlite3.OperationalError(str(error))
 
 
+def _is_cancellation(error: BaseException) -> bool:
+    """Whether the program has stopped waiting. An error of the cluster has a `__cause__`."""
+    if isinstance(error, sqlite3.Error):
+        return error.__cause__ is None and getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_INTERRUPT
+    return True
+
+
 def _decoded(data: bytes) -> SQLReply:
     try:
         return protocol.REPLIES.decode(data)
@@ -112,7 +121,10 @@ class SQLChannel:
         self.is_interrupted = False
         """Any thread may set this, to end the query that is waiting."""
         self.progress_handler: Callable[[], object] | None = None
-        self._abandoned: list[bytes] = []
+        self.statement_ends_at = math.inf
+        """When the present statement times out."""
+        self.is_closed = False
+        self._abandoned: list[tuple[bytes, Affinity]] = []
         """Spools to delete later, because the garbage collector must not block."""
 
     def in_this_process(self) -> SQLChannel:
@@ -128,9 +140,23 @@ class SQLChannel:
                 raise sqlite3.InterfaceError(f"{_NOT_SQL}: {error}") from error.__cause__
             raise
 
-    def _send(self, method: str, arguments: tuple[object, ...], timeout: float) -> bytes:
+    def _coroutine(self, method: str, arguments: tuple[Any, ...], timeout: float) -> Callable[[], Any]:
+        """The call to make on the client's event loop. A query's arguments end with its node."""
+        if method == "query" and self._is_embedded:
+            arguments = arguments[:-1]
+        elif method == "query":
+            method = "_replog_query_near"
+        return partial(getattr(self._client._inner, method), *arguments, timeout=timeout)
+
+    def _send(self, method: str, arguments: tuple[Any, ...], timeout: float) -> bytes:
         """Call the client's `query` or `propose`. This is where a connection to addresses waits."""
-        request: Callable[[], bytes] = partial(getattr(self._client, method), *arguments, timeout=timeout)
+        request: Callable[[], bytes]
+        if method == "query":
+            request = partial(
+                self._client._loop_thread.run, self._coroutine(method, arguments, timeout), timeout, reads=True
+            )
+        else:
+            request = partial(self._client.propose, *arguments, timeout=timeout)
         if asyncio._get_running_loop() is None:
             return request()
         # The client refuses to block a loop, but programs and notebooks use `sqlite3` there.
@@ -141,6 +167,34 @@ class SQLChannel:
         """Wait for work of the client's event loop, which continues if this call is interrupted."""
         wait([future], timeout)
 
+    def _query_in_time(self, arguments: tuple[object, ...], timeout: float) -> bytes:
+        """Send a query, and wait for its response only until the statement times out."""
+        self._check_time()
+        sent: Future[bytes] = self._client._loop_thread.submit(self._coroutine("query", arguments, timeout))
+        while not sent.done():
+            self._check_time()
+            self._wait(sent, min(self.statement_ends_at - time.monotonic(), timeout))
+        return sent.result()
+
+    @contextmanager
+    def time_limit(self, seconds: float) -> Iterator[None]:
+        """Limit the queries of a block. Its commands are not cut short, since they may commit."""
+        outer, self.statement_ends_at = self.statement_ends_at, time.monotonic() + seconds
+        try:
+            yield
+        finally:
+            self.statement_ends_at = outer
+
+    def _check_time(self) -> None:
+        if time.monotonic() >= self.statement_ends_at:
+            self.statement_ends_at = math.inf  # undoing the statement may take further queries
+            raise protocol.interruption("interrupted: the statement exceeded statement_timeout, and had no effect")
+
+    def check_statement(self) -> None:
+        """Raise if the program has interrupted the statement."""
+        if self.is_interrupted or (self.progress_handler and self.progress_handler()):
+            raise protocol.interruption("interrupted")
+
     def _request(self, timeout: float, method: str, *arguments: object) -> SQLReply:
         """A client waits for a leader by itself, but an embedded node does not."""
         deadline = time.monotonic() + timeout
@@ -148,6 +202,8 @@ class SQLChannel:
             try:
                 if (renewal := self.renewal.pause()) and not renewal.done():
                     self._wait(renewal, timeout)
+                if self.statement_ends_at != math.inf and method == "query":
+                    return _decoded(self._query_in_time(arguments, timeout))
                 return _decoded(self._send(method, arguments, timeout))
             except (errors.Unavailable, errors.Busy):  # nothing was appended
                 timeout = deadline - time.monotonic() - _RETRY_SECONDS
@@ -157,12 +213,11 @@ class SQLChannel:
                 self.renewal.resume()
             time.sleep(_RETRY_SECONDS)
 
-    def _query(self, query: protocol.Query, consistency: Consistency, timeout: float) -> SQLReply:
-        request = protocol.pack(self._secret, query)
-        # The client batches queries that have equal timeouts, and a batch waits for its slowest.
-        timeout += int.from_bytes(self._name[:4]) * 1e-12
+    def _query(
+        self, query: protocol.Query, consistency: Consistency, timeout: float, node: Affinity | None = None
+    ) -> SQLReply:
         try:
-            return self._request(timeout, "query", request, consistency)
+            return self._request(timeout, "query", protocol.pack(self._secret, query), consistency, node or Affinity())
         except (errors.ReplogError, protocol.SQLFailed, OSError) as error:
             raise _translated(error) from error
 
@@ -187,14 +242,49 @@ class SQLChannel:
             raise error_of(f"OperationalError {sqlite3.SQLITE_BUSY} SQLITE_BUSY {message}")
 
     def query(
-        self, query: protocol.Query, consistency: Consistency = "linearizable", *, seconds: float = math.inf
+        self,
+        query: protocol.Query,
+        consistency: Consistency = "linearizable",
+        *,
+        seconds: float = math.inf,
+        node: Affinity | None = None,
     ) -> SQLReply:
-        """Wait for the lock until the timeout, and `seconds` longer for the statement."""
+        """Wait for the lock until the timeout, and `seconds` longer for the statement.
+
+        A read prefers `node`, which afterwards is the one that has answered.
+        """
         self.delete_spools()
+        node = node or Affinity()
+        if isinstance(query, protocol.Read | protocol.Speculate | protocol.Share):
+            query.client = self.renewal.describe_caller()
+        try:
+            reply = self._poll(query, consistency, seconds, node)
+        except BaseException as error:
+            if _is_cancellation(error):
+                self._cancel(query, node)
+            raise
+        if reply.more is None or isinstance(query, protocol.Fetch):
+            return reply
+        paged = PagedReply(*structs.astuple(reply))
+        paged.rest = RemoteResult(self, query, reply, Affinity(node.address))
+        if reply.status is Status.PARTIAL:  # the count belongs to its digest
+            paged.rowcount = -1
+        return paged
+
+    def _cancel(self, query: protocol.Query, node: Affinity) -> None:
+        """Make the node interrupt the statement."""
+        if isinstance(query, protocol.Speculate | protocol.Share):
+            self.unlock()
+        elif not isinstance(query, protocol.Fetch):  # the end of its cursor does that
+            self._clean_up(protocol.Unlock(self.serial()), 0, node)
+
+    def _poll(self, query: protocol.Query, consistency: Consistency, seconds: float, node: Affinity) -> SQLReply:
         deadline, self.is_interrupted = self.deadline(), False
         while True:
             began = time.monotonic()
-            reply = self._query(query, consistency, self._timeout)
+            if isinstance(query, protocol.Speculate | protocol.Share):
+                node.address = ""  # the lock moves with the leader
+            reply = self._query(query, consistency, self._timeout, node)
             self._holder = reply.error if reply.status is Status.LOCKED else ""
             if reply.status in (Status.LOCKED, Status.UNKNOWN_WRITER):
                 self.check(deadline)
@@ -207,10 +297,7 @@ class SQLChannel:
                     f"the statement timed out after {self._timeout + seconds:g} s, and nothing was changed;"
                     " raise the timeout, or run it in a transaction"
                 )
-            if self.is_interrupted or (self.progress_handler and self.progress_handler()):
-                if not isinstance(query, protocol.Read | protocol.Fetch):
-                    self.unlock()  # the node then interrupts the statement
-                raise error_of(f"OperationalError {sqlite3.SQLITE_INTERRUPT} SQLITE_INTERRUPT interrupted")
+            self.check_statement()
             if reply.status is Status.UNKNOWN_WRITER:
                 self._propose(protocol.Hello())
                 consistency = "linearizable"
@@ -222,7 +309,9 @@ class SQLChannel:
         try:
             while reply.status is Status.LOCKED:
                 self.check(deadline)
-                self.query(protocol.Share(self.serial()), seconds=seconds)
+                statements = command.statements if isinstance(command, protocol.RunStatements | protocol.Stage) else []
+                sql = statements[-1].sql[:_SHOWN_SQL_MAX] if statements else ""
+                self.query(protocol.Share(self.serial(), sql), seconds=seconds)
                 if self._is_embedded:  # the queries of a follower do not wait for the leader
                     time.sleep(pause)
                     pause = min(2 * pause + 0.001, _RETRY_SECONDS)
@@ -293,43 +382,41 @@ class SQLChannel:
 
     def rows(self, reply: SQLReply) -> Generator[tuple[Any, ...], None, None]:
         """All rows of a result. Closing the generator frees them on the node."""
-
-        def pages(page: SQLReply) -> Generator[tuple[Any, ...], None, None]:
-            more = page.more
-            try:
-                yield ()
-                yield from page.rows
-                while page.more:
-                    with self.mutex:
-                        page = self.query(protocol.Fetch(self.serial(), *page.more), "stale")
-                    yield from page.rows
-            finally:
-                self._abandoned += more[:1] if more else ()
-            self.delete_spools()
-
-        next(rows := pages(reply))  # enters the `try`
+        if not isinstance(reply, PagedReply) or reply.rest is None:
+            return (row for row in reply.rows)
+        next(rows := reply.rest.rows(reply))  # enters its `try`
         return rows
+
+    def abandon(self, spool: bytes, node: Affinity) -> None:
+        self._abandoned.append((spool, node))
 
     def delete_spools(self) -> None:
         while self._abandoned:
-            self._clean_up(protocol.Fetch(self.serial(), self._abandoned.pop(), None), _CLEANUP_SECONDS)
+            spool, node = self._abandoned.pop()
+            self._clean_up(protocol.Fetch(self.serial(), spool, None), _CLEANUP_SECONDS, node)
 
-    def end_snapshot(self, name: bytes) -> None:
+    def end_snapshot(self, name: bytes, node: Affinity) -> None:
         """Without waiting, since that would add a round trip to each transaction that reads."""
-        self._clean_up(protocol.Fetch(self.serial(), name, None), 0)
+        self._clean_up(protocol.Fetch(self.serial(), name, None), 0, node)
 
     def unlock(self) -> None:
         self.renewal.stop()
         self._clean_up(protocol.Unlock(self.serial()), _CLEANUP_SECONDS)
 
-    def _clean_up(self, query: protocol.Query, wait_seconds: float) -> None:
+    def _clean_up(self, query: protocol.Query, wait_seconds: float, node: Affinity | None = None) -> None:
         """Send a query in the background, so that it survives the cancellation of the caller."""
-        request, timeout = protocol.pack(self._secret, query), wait_seconds or self._timeout
-        try:
-            sent = self._client._loop_thread.submit(
-                partial(self._client._inner.query, request, "stale", timeout=timeout)
-            )
-        except (errors.ReplogError, RuntimeError):  # locks, snapshots and spools also expire
-            return
-        if wait_seconds:
+        sent = self.in_background(partial(self.query_on_loop, query, node or Affinity(), wait_seconds or self._timeout))
+        if sent and wait_seconds:
             self._wait(sent, wait_seconds)
+
+    def in_background(self, work: Callable[[], Coroutine[Any, Any, _T]]) -> Future[_T] | None:
+        """Start work on the client's event loop. None if that has stopped."""
+        try:
+            return self._client._loop_thread.submit(work)
+        except (errors.ReplogError, RuntimeError):  # locks, snapshots and spools also expire
+            return None
+
+    async def query_on_loop(self, query: protocol.Query, node: Affinity, timeout: float) -> SQLReply:
+        """Send one query for `in_background`. It raises replog's errors untranslated."""
+        arguments = protocol.pack(self._secret, query), "stale", Affinity(node.address)
+        return _decoded(await self._coroutine("query", arguments, timeout)())

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import math
 import os
 import sqlite3
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from functools import lru_cache, partial, wraps
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Literal, ParamSpec, Self, TypeVar
@@ -94,6 +95,7 @@ def connect(
     detect_types: int = 0,
     autocommit: bool | int = _LEGACY_CONTROL,
     emulate: Literal["sqlite3"] | None = None,
+    statement_timeout: float | None = None,
 ) -> Connection:
     """Connect to a cluster that runs `SQLService`.
 
@@ -106,9 +108,10 @@ def connect(
     - `autocommit`: see `Connection.autocommit`.
     - `emulate`: `"sqlite3"` for a program that was written for that module. Foreign keys are then
       off at first, and transactions begin and end as they do there.
+    - `statement_timeout`: see `Connection.statement_timeout`.
     """
     connection = Connection(open_channel(cluster, timeout=timeout, cluster_id=cluster_id, tls=tls))
-    connection._start(isolation_level, detect_types, autocommit, emulate)
+    connection._start(isolation_level, detect_types, autocommit, emulate, statement_timeout)
     return connection
 
 
@@ -146,7 +149,7 @@ def _exclusive(method: Callable[Concatenate[_Owner, _P], _T]) -> Callable[Concat
 
 
 class Connection:
-    """A connection from `connect`, which runs one call at a time. It survives failovers and outages.
+    """A connection from `connect`, for one call at a time. It survives failovers and outages.
 
     In a forked child, a connection to addresses reconnects by itself.
     As a context manager it commits, or rolls back after an exception, and stays open.
@@ -181,6 +184,7 @@ class Connection:
         """The schema changes that have not been checked for objects that will fail."""
         self._is_in_script = False
         self._has_warned_of_snapshot = False
+        self._statement_timeout: float | None = None
         self._trace: Callable[[str], object] | None = None
 
     def _start(
@@ -189,6 +193,7 @@ class Connection:
         detect_types: int = 0,
         autocommit: bool | int = _LEGACY_CONTROL,
         emulate: str | None = None,
+        statement_timeout: float | None = None,
     ) -> None:
         """Apply these arguments of `connect`, and check that the cluster runs the SQL service."""
         if emulate not in (None, "sqlite3"):
@@ -196,7 +201,26 @@ class Connection:
         self._settings.detect_types, self._emulates_sqlite3 = detect_types, emulate is not None
         self.isolation_level, self.autocommit = isolation_level, autocommit
         self._settings.switches["foreign_keys"] = emulate is None
+        self.statement_timeout = statement_timeout
         self._open().greet()
+
+    @property
+    def statement_timeout(self) -> float | None:
+        """The seconds after which a statement is interrupted, and raises `OperationalError`.
+
+        They include waits for the write lock and for rows, but not the time between two fetches.
+        A commit is never interrupted. `None`, the default, and 0 set no limit.
+        """
+        return self._statement_timeout
+
+    @statement_timeout.setter
+    def statement_timeout(self, seconds: float | None) -> None:
+        if seconds is not None:
+            check_seconds("statement_timeout", seconds)
+        self._statement_timeout = seconds
+
+    def _time_limit(self) -> AbstractContextManager[None]:
+        return self._open().time_limit(self._statement_timeout) if self._statement_timeout else nullcontext()
 
     @property
     def isolation_level(self) -> str | None:
@@ -336,7 +360,8 @@ class Connection:
         self._open()
         self._was_ended_by_sql = False
         if self._transaction is not None:
-            self._transaction.commit()
+            with self._open().time_limit(math.inf):
+                self._transaction.commit()
             self._transaction, self._deferral = None, ""
             self._report_schema(is_complete=len(self._definitions) > 1)
 
@@ -357,8 +382,10 @@ class Connection:
     def close(self) -> None:
         """Roll back, and close the connection. Closing twice is harmless."""
         if self._channel is not None:
-            self.rollback()
-            self._channel = None
+            with (channel := self._open()).mutex:
+                if not channel.is_closed:
+                    self.rollback()
+                    self._channel, channel.is_closed = None, True
 
     def __enter__(self) -> Self:
         return self
@@ -495,7 +522,7 @@ class Connection:
         if kind != "read":
             self._deferral = sql if self._emulates_sqlite3 and kind == "definition" and defers_keys(sql) else ""
             return channel.autocommit(statement)
-        reply = channel.query(Read(channel.serial(), [SQLStep(StepKind.READ, statement)]))
+        reply = channel.query(Read(channel.serial(), [SQLStep(StepKind.READ, statement)], streams=True))
         if reply.error:
             raise error_of(reply.error)
         return reply
@@ -582,7 +609,8 @@ class Cursor:
     def execute(self, sql: str, parameters: Parameters = (), /) -> Self:
         """Run one statement, with parameters for `?` or `:name`. If it fails, it has no effect."""
         self._reset()
-        reply = self.connection._execute(sql, bindings_of(parameters))
+        with self.connection._time_limit():
+            reply = self.connection._execute(sql, bindings_of(parameters))
         self._choose_conversion(sql, reply)
         self.description = tuple([(name, None, None, None, None, None, None) for name in reply.columns]) or None
         self.rowcount = reply.rowcount
@@ -614,7 +642,8 @@ class Cursor:
         if write_verb(keywords(sql)) == "INSERT":
             self.connection._last_rowid = None
         statements = (statement_of(sql, part, keys_off=keys_off) for part in parts)
-        self.rowcount = self.connection._execute_many(sql, statements)
+        with self.connection._time_limit():
+            self.rowcount = self.connection._execute_many(sql, statements)
         self.connection.total_changes += max(self.rowcount, 0)
         return self
 

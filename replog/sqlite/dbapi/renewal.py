@@ -38,18 +38,23 @@ class LockRenewal:
         """The queries of an embedded node do not reach the leader."""
         self._mutex = threading.Lock()
         self._transaction: weakref.ref[object] | None = None
-        self._thread_name = ""
+        self._process = f"process {os.getpid()} on {socket.gethostname()}"
+        self._holder = ""
         self._idle_since: float | None = None
         """None during a request of the program."""
         self._in_flight: Future[None] | None = None
         self._has_timer = False
+
+    def describe_caller(self) -> str:
+        """Name the calling thread, for operators and for the writers that it blocks."""
+        return f"{self._process} (thread {threading.current_thread().name})"
 
     def start(self, transaction: object) -> None:
         """Renew the lock until `stop`, or until the transaction is garbage collected."""
         if self._idle and self._transaction is None:
             self._idle.discard(self._secret)
         with self._mutex:
-            self._transaction, self._thread_name = weakref.ref(transaction), threading.current_thread().name
+            self._transaction, self._holder = weakref.ref(transaction), self.describe_caller()
             had_timer, self._has_timer = self._has_timer, True
         if not had_timer and (client := self._client()):
             with suppress(errors.ReplogError, RuntimeError):  # the client has stopped
@@ -90,8 +95,7 @@ class LockRenewal:
                 if self._transaction() is None:
                     query, self._transaction = protocol.Unlock(self._serial()), None
                 else:
-                    holder = f"process {os.getpid()} on {socket.gethostname()} (thread {self._thread_name})"
-                    query = protocol.renewal(self._serial(), holder)
+                    query = protocol.renewal(self._serial(), self._holder)
                 self._in_flight = client._loop_thread.submit(lambda: self._send(client, query))
 
     async def _send(self, client: ReplogClient | Node, query: protocol.Query) -> None:

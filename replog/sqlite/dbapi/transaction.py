@@ -9,7 +9,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final, NoReturn
 
+from replog.client.requests import Affinity
 from replog.sqlite.dbapi.channel import CommitUnknown, SQLChannel, in_parts, statement_of
+from replog.sqlite.dbapi.results import PagedReply, RemoteResult
 from replog.sqlite.protocol import Read, Speculate, SQLReply, SQLStep, Statement, Status, StepKind, error_of
 
 READS_MAX: Final = 10_000
@@ -45,6 +47,9 @@ class ClientTransaction:
         """Names the node's speculation, if that has exactly `_steps`."""
         self._snapshot, self._version = b"", ""
         """The name of the node's snapshot, and the version in which all reads so far hold."""
+        self._snapshot_node = Affinity()
+        self._partial: list[tuple[SQLStep, RemoteResult]] = []
+        """The steps whose digest does not yet cover all rows that the program may fetch."""
         self._compared_at = time.monotonic()
         self.is_implicit = True
         """The program has not run `BEGIN`, so it may not know of this transaction."""
@@ -128,13 +133,24 @@ class ClientTransaction:
             reply = self.speculate([step])
         elif step.kind is StepKind.READ:
             if not self._checks_reads:
-                return self._channel.query(Read(self._channel.serial(), [step]))
+                return self._channel.query(Read(self._channel.serial(), [step], streams=True))
             reply = self._read(step)
             if len(self._steps) >= READS_MAX:
                 self._forget_reads(step)
         step.digest, step.version = reply.digest, reply.version
         self._steps.append(step)
+        if reply.status is Status.PARTIAL:
+            assert isinstance(reply, PagedReply)
+            assert reply.rest is not None
+            self._partial.append((step, reply.rest))
         return reply
+
+    def _complete_digests(self) -> None:
+        """Call this before the steps are checked against another version of the database."""
+        while self._partial:
+            step, result = self._partial[-1]
+            result.final_coverage().record_in(step)
+            self._partial.pop()
 
     def _read(self, step: SQLStep) -> SQLReply:
         """Read in the transaction's snapshot.
@@ -144,14 +160,19 @@ class ClientTransaction:
         """
         channel = self._channel
         if self._snapshot:
-            reply = channel.query(Read(channel.serial(), [step], self._snapshot), "stale")
+            reply = channel.query(
+                Read(channel.serial(), [step], self._snapshot, streams=True), "stale", node=self._snapshot_node
+            )
             if reply.version == self._version:
                 return reply
             channel.rows(reply).close()
+        self._complete_digests()
         reads = [each for each in self._steps if each.kind is StepKind.READ]
-        self._snapshot = os.urandom(16)
+        self._snapshot, self._snapshot_node = os.urandom(16), Affinity()
         try:
-            reply = channel.query(Read(channel.serial(), [*reads, step], self._snapshot))
+            reply = channel.query(
+                Read(channel.serial(), [*reads, step], self._snapshot, streams=True), node=self._snapshot_node
+            )
         except BaseException:
             self._end_snapshot()
             raise
@@ -169,7 +190,7 @@ class ClientTransaction:
     def _end_snapshot(self) -> None:
         if name := self._snapshot:
             self._snapshot = b""
-            self._channel.end_snapshot(name)
+            self._channel.end_snapshot(name, self._snapshot_node)
 
     def _forget_reads(self, example: SQLStep) -> None:
         """Replace them by one that conflicts with any write since the first."""
@@ -180,18 +201,22 @@ class ClientTransaction:
 
     def speculate(self, steps: list[SQLStep]) -> SQLReply:
         """Run `steps` after the earlier ones, which are sent again if the node has dropped them."""
+        self._complete_digests()
+        node = Affinity()
         after, self._after = self._after, None
         began, deadline = time.monotonic(), None
         while True:
             for part in [steps] if after else in_parts(self._steps + steps):
                 query = Speculate(self._channel.serial(), part, after, self._has_had_lock)
-                reply = self._channel.query(query, "stale" if after else "linearizable")
+                reply = self._channel.query(query, "stale" if after else "linearizable", node=node)
                 if reply.status is Status.CONFLICT:
                     self._fail("another transaction has changed a result")
                 if reply.status is Status.STALE:
                     break
                 after = query.serial, reply.version
             else:
+                if node.address != self._snapshot_node.address:
+                    self._end_snapshot()
                 self._after, self._snapshot = after, b""  # the node has ended it
                 self._has_had_lock = True
                 self._channel.renewal.start(self)

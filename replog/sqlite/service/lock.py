@@ -8,9 +8,12 @@ from __future__ import annotations
 
 import time
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import dataclass
 from typing import Final
+
+from replog.sqlite.protocol import Query
+from replog.sqlite.service.activity import Activity, Origin
 
 IDLE_SECONDS_MAX: Final = 5.0
 """The driver renews the lock of an open transaction, so only a dead client is this idle."""
@@ -25,10 +28,10 @@ _WRITER_SECONDS_MAX: Final = 600.0
 class _Claim:
     is_exclusive: bool
     seen_at: float
+    origin: Origin
     wake: Callable[[], None] | None = None
     is_granted: bool = False
     granted_at: float = 0.0
-    client: str = "another connection"
 
 
 @dataclass(slots=True)
@@ -43,6 +46,8 @@ class WriteLock:
     def __init__(self) -> None:
         self._queue: dict[bytes, _Claim] = {}
         self._writers: OrderedDict[bytes, _Writer] = OrderedDict()
+        self.killed: set[bytes] = set()
+        """The connections whose transaction an operator has ended, until they roll back."""
 
     def is_writer(self, connection: bytes) -> bool:
         return connection in self._writers and time.monotonic() < self._writers[connection].expires_at
@@ -61,15 +66,35 @@ class WriteLock:
         writer.lock_serial = max(writer.lock_serial, serial)
         return serial < writer.unlock_serial
 
-    def name_client(self, connection: bytes, client: str) -> None:
-        if client and connection in self._queue:
-            self._queue[connection].client = "".join(filter(str.isprintable, client[:200]))
+    def note(self, connection: bytes, query: Query) -> None:
+        if claim := self._queue.get(connection):
+            claim.origin.note(query)
+
+    def activities(self, running: Container[bytes]) -> list[Activity]:
+        """The holder, and then the writers that wait. `running` has those with a statement."""
+        claims, found = [*self._queue.values()], []
+        for claim in claims:
+            if not claim.is_granted:
+                found.append(Activity.of(claim.origin, "waiting", blocked_by=claims[0].origin.id))
+            elif claim.is_exclusive:
+                state = "running" if claim.origin.connection in running else "idle"
+                found.append(Activity.of(claim.origin, state, claim.granted_at, holds_lock=True))
+        return found
+
+    def kill(self, activity_id: str) -> bytes | None:
+        """Take the claim with this id away, and return its connection."""
+        connection = next((name for name, claim in self._queue.items() if claim.origin.id == activity_id), None)
+        if connection is not None:
+            self.killed.add(connection)
+            self.release(connection)
+        return connection
 
     def describe_holder(self) -> str:
         claim = next(iter(self._queue.values()), None)
         if claim is None or not claim.is_exclusive:
             return ""
-        return f"{claim.client} has held the write lock for {time.monotonic() - claim.granted_at:.0f} s"
+        client = claim.origin.client or "another connection"
+        return f"{client} has held the write lock for {time.monotonic() - claim.granted_at:.0f} s"
 
     @property
     def is_contended(self) -> bool:
@@ -83,7 +108,7 @@ class WriteLock:
         claim = self._queue.get(connection)
         if claim is None or claim.is_exclusive != is_exclusive:
             self._queue.pop(connection, None)
-            claim = self._queue[connection] = _Claim(is_exclusive, 0)
+            claim = self._queue[connection] = _Claim(is_exclusive, 0, Origin(connection))
             self._grant()
         claim.seen_at, claim.wake = time.monotonic(), None if claim.is_granted else wake
         return claim.is_granted
@@ -101,6 +126,8 @@ class WriteLock:
             writer = self._writers[connection] = _Writer()
         writer.expires_at = time.monotonic() + _WRITER_SECONDS_MAX
         self._writers.move_to_end(connection)
+        if self.killed and ends_transaction:  # its commit was in the log before the kill
+            self.killed.discard(connection)
         if len(self._writers) > _WRITERS_MAX:
             self._writers.popitem(last=False)
         if claim := self._queue.get(connection):

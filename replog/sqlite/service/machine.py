@@ -15,7 +15,7 @@ import math
 import sqlite3
 import time as clock
 from collections import deque
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from concurrent.futures import Future, InvalidStateError, ThreadPoolExecutor, wait
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -24,7 +24,9 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Any, BinaryIO, Final, TypeVar, final
 
-from replog.cluster_version import VERSION_8, VERSION_11
+from prometheus_client.metrics_core import Metric
+
+from replog.cluster_version import VERSION_8, VERSION_11, VERSION_14
 from replog.errors import DiskFull, LocalFailure, QueryFailed
 from replog.sqlite import protocol, unsupported
 from replog.sqlite.database import Database
@@ -33,13 +35,16 @@ from replog.sqlite.files import FILE_NAME
 from replog.sqlite.machine import SQLiteStateMachine, is_done_soon
 from replog.sqlite.memory import OUT_OF_MEMORY
 from replog.sqlite.protocol import SQLReply, Status, connection_of, describe, encode
-from replog.sqlite.service import commands, reads, snapshots
+from replog.sqlite.service import activity, commands, reads, snapshots
+from replog.sqlite.service.activity import Activity, Origin
 from replog.sqlite.service.gate import WriteGate
 from replog.sqlite.service.handover import Handover
 from replog.sqlite.service.lock import WriteLock
 from replog.sqlite.service.readers import IsolatedRead, ReaderPool
 from replog.sqlite.service.reads import WAL_BYTES_MAX, SlowRead
 from replog.sqlite.service.speculation import Speculation
+from replog.sqlite.service.spools import Spools
+from replog.sqlite.service.streams import ResultStream
 from replog.sqlite.space import is_full
 from replog.sqlite.statements import has_keyword
 from replog.sqlite.transaction import OpenTransaction
@@ -59,8 +64,8 @@ _ABANDONED_WRITE_SECONDS: Final = 30.0
 """Longer, since its client's polls may wait for a command that waits for this write."""
 _NO_SPACE: Final = "database or disk is full: the statement does not fit the leader's data or temporary directory"
 _AMPLE_BYTES: Final = 512 << 20
-_READERS: Final = 4
-_SNAPSHOT_READERS: Final = 16
+_EXPORTS_MAX: Final = 4
+_KILLED: Final = "an operator has ended the transaction; roll it back"
 _LONG_SECONDS: Final = 0.1
 """A statement that has run this long starts over if reads wait for a checkpoint behind it."""
 _LONG_COMMIT_SECONDS: Final = 0.25
@@ -94,6 +99,33 @@ class _Job:
     quick_until: float = math.inf
     """The deadline of `work` while that is a read in the thread that applies commands."""
     snapshot: snapshots.Snapshot | None = None
+    origin: Origin = field(default_factory=Origin)
+    may_stream: bool = False
+    stream: ResultStream | None = None
+
+    @property
+    def is_streaming(self) -> bool:
+        """Whether its read continues after the first reply."""
+        return self.stream is not None and self.stream.is_open and not self.stream.has_ended
+
+    @property
+    def is_reading(self) -> bool:
+        return self.reader is not None and not self.reader.is_cancelled and (self.is_streaming or not self.is_delivered)
+
+    def is_over(self, now: float) -> bool:
+        if self.is_delivered:
+            return self.stream is None or not self.is_streaming or self.stream.is_abandoned
+        return self.is_abandoned(now)
+
+    def reply_after(self, work: Future[bytes | None]) -> None:
+        work.add_done_callback(self.deliver)
+        if self.stream is not None:
+            self.stream.on_open(self.deliver_first_page)
+
+    def deliver_first_page(self, page: bytes) -> None:
+        with suppress(InvalidStateError):
+            self.reply.set_result(page)
+            self.is_delivered = True
 
     @property
     def is_pinned(self) -> bool:
@@ -214,6 +246,11 @@ class SQLService(SQLiteStateMachine):
     def screen(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
         """Defer the writes that need a dry run, or would overtake a transaction."""
         lock = self._lock
+        for each in payloads:  # also before it is applied, since a command may wait for its target
+            if activity_id := protocol.killed_by(each):
+                self._kill(activity_id)
+        if lock.killed:
+            payloads = [_in_place_of(each) if connection_of(each) in lock.killed else each for each in payloads]
         if self._handover.is_waiting:
             payloads = [each if self._handover.passes(each) else _in_place_of(each) for each in payloads]
         is_contended = lock.is_contended
@@ -322,7 +359,10 @@ class SQLService(SQLiteStateMachine):
     ) -> list[bytes | CommandError]:
         for payload in payloads[: len(outcomes)]:
             self._gate.on_applied(payload)
-            self._handover.on_applied(payload, term)
+            if activity_id := protocol.killed_by(payload):
+                self._kill(activity_id)
+            else:
+                self._handover.on_applied(payload, term)
             self._changes += not protocol.is_hello(payload)
             self._lock.on_applied(connection := connection_of(payload), ends_transaction=protocol.is_write(payload))
             if connection in self._deferred and protocol.is_write(payload):
@@ -410,18 +450,14 @@ class SQLService(SQLiteStateMachine):
         ):
             return encode(SQLReply(Status.STALE))
         if isinstance(query, protocol.Unlock):
-            if self._lock.is_held_by(connection) and self._speculation is not None:
-                self._submit_query(self._speculation.end, connection)
-            self._lock.release(connection)
-            self._handover.has_no_lock(connection)
-            self._deferred.pop(connection, None)
-            for (owner, _), each in self._jobs.items():
-                if owner == connection:
-                    each.cancellation = "interrupted"
-            self._release_after_handover()
+            self._unlock(connection, query.serial)
             return encode(SQLReply())
-        if isinstance(query, protocol.Fetch) and self._snapshots.release(connection, query.spool):
-            return encode(SQLReply())
+        if isinstance(query, protocol.ListActivity):
+            return encode(self._list_activity())
+        if isinstance(query, protocol.Fetch) and (done := self._fetch_at_once(connection, query)):
+            return encode(done)
+        if connection in self._lock.killed and isinstance(query, protocol.Speculate | protocol.Share):
+            raise protocol.SQLFailed(describe(protocol.interruption(_KILLED)))
         job = self._jobs.get((connection, query.serial))
         if job is None and isinstance(query, protocol.Speculate | protocol.Share):
             self._snapshots.release(connection)
@@ -436,7 +472,7 @@ class SQLService(SQLiteStateMachine):
             else:
                 self._deferred.pop(connection, None)
                 is_granted = self._lock.acquire(connection, is_exclusive=is_exclusive, wake=wake)
-                self._lock.name_client(connection, protocol.holder_in(query))
+            self._lock.note(connection, query)
             if not is_granted:
                 return self._hold(reply, Status.LOCKED, self._lock.describe_holder())
             if not (is_exclusive or job):
@@ -449,10 +485,35 @@ class SQLService(SQLiteStateMachine):
         _resolve(job.reply, Status.RUNNING)
         job.reply, job.polled_at, job.size_bytes = reply, clock.monotonic(), len(request)
         if work := job.work:
-            work.add_done_callback(job.deliver)
+            job.reply_after(work)
         elif job.reader:
             self._advance(job, job.reader)
         return reply
+
+    def _unlock(self, connection: bytes, serial: int) -> None:
+        if self._lock.is_held_by(connection) and self._speculation is not None:
+            self._submit_query(self._speculation.end, connection)
+        self._lock.release(connection)
+        self._lock.killed.discard(connection)
+        self._handover.has_no_lock(connection)
+        self._deferred.pop(connection, None)
+        for (owner, earlier), job in self._jobs.items():
+            if owner == connection:
+                job.cancellation = "interrupted"
+                if job.reader and not job.is_delivered and earlier < serial:
+                    job.reader.cancel("its client has cancelled it")
+        self._release_after_handover()
+
+    def _fetch_at_once(self, connection: bytes, query: protocol.Fetch) -> SQLReply | None:
+        """Do the part of a `Fetch` that needs no file. None leaves the reply to a job."""
+        if self._snapshots.release(connection, query.spool):
+            return SQLReply()
+        stream = self._streams.get(query.spool)
+        if query.offset == protocol.KEEPALIVE:
+            return stream.keep_alive() if stream else SQLReply(Status.STALE)
+        if stream and query.offset is None:
+            stream.close()
+        return None
 
     def _hold(self, reply: Future[bytes], status: Status, cause: str = "") -> Future[bytes]:
         """Delay a reply after which the client repeats its query."""
@@ -488,13 +549,18 @@ class SQLService(SQLiteStateMachine):
         if len(self._jobs) >= _READS_MAX:
             raise sqlite3.OperationalError(f"the node has {_READS_MAX} queries in flight; retry later")
         if isinstance(query, protocol.Fetch):
+            if query.offset is not None and (stream := self._streams.get(query.spool)):
+                return _Job(self._readers.submit(_encoded, stream.fetch, query.offset))
             return _Job(self._fetcher.submit(_encoded, self._fetch, query))
         if isinstance(query, protocol.Read):
             return self._start_read(connection, query)
-        return _Job(None, SlowRead(self._file.path, partial(reads.export, self._spools)), self._changes)
+        export = reads.LocalRead(self._file.path, partial(reads.export, self._spools))
+        return _Job(None, export, self._changes, origin=Origin(connection, sql="-- export"))
 
     def _start_read(self, connection: bytes, query: protocol.Read) -> _Job:
-        job, path = _Job(None, changes=self._changes), self._file.path
+        job, path = _Job(None, changes=self._changes, origin=Origin(connection)), self._file.path
+        job.origin.note(query)
+        job.may_stream = query.streams and self._cluster_version >= VERSION_14
         if query.snapshot:
             job.snapshot = self._snapshots.use(connection, query.snapshot)
             job.reader = snapshots.SnapshotRead(path, query.steps, self._children, job.snapshot)
@@ -573,7 +639,14 @@ class SQLService(SQLiteStateMachine):
         while self._waiters and now - self._waiters[0][0] > _HOLD_SECONDS:
             _resolve(*self._waiters.popleft()[1:])
         for name in self._spools.idle():
-            self._fetcher.submit(self._spools.delete, name)
+            if name not in self._streams:
+                self._fetcher.submit(self._spools.delete, name)
+        for name, stream in self._streams.copy().items():
+            if stream.is_abandoned:
+                self._streams.pop(name).close()
+                self._fetcher.submit(self._spools.delete, name)
+        if self._children.claim_spare():
+            self._readers.submit(self._children.start_spare)
         for child in self._children.expired():
             self._fetcher.submit(child.close)
         for connection, deferred in [*self._deferred.items()]:
@@ -588,21 +661,23 @@ class SQLService(SQLiteStateMachine):
                 _resolve(job.reply, Status.RUNNING)
             if job.is_speculation and job.work and not job.work.done():
                 if job.work.running():
-                    self._supervise(job, now)
-            elif job.is_delivered or job.is_abandoned(now):
+                    self._supervise(key[0], job, now)
+            elif job.is_over(now):
                 del self._jobs[key]
                 if key[0] not in self._deferred:
                     job.work = None  # its callback refers to the job, and that cycle would keep the result
-                if job.reader:
+                if job.reader and (job.is_streaming or not job.is_delivered):
                     job.reader.cancel("its client has gone")
+                if job.stream:
+                    job.stream.forget_first_page()
             elif job.reader:
                 self._advance(job, job.reader)
 
-    def _supervise(self, job: _Job, now: float) -> None:
+    def _supervise(self, connection: bytes, job: _Job, now: float) -> None:
         """Interrupt a speculation whose client has gone, or before it leaves the log no space."""
         if job.has_filled(self._file.path.parent, temporary_directory()):
             job.cancellation = _NO_SPACE
-        elif now - job.polled_at > _ABANDONED_WRITE_SECONDS:
+        elif now - job.polled_at > self._patience_with(connection, job):
             job.cancellation = "interrupted"
         elif (
             job is self._running
@@ -616,6 +691,13 @@ class SQLService(SQLiteStateMachine):
         if job.cancellation or (job.must_restart and job is self._running):
             self._replog_interrupt()
 
+    def _patience_with(self, connection: bytes, job: _Job) -> float:
+        """A speculation ends with its client's lock, unless this node may be delaying the polls."""
+        may_be_delayed = self._batch is not None or self._is_flushing or job.size_bytes > _SMALL_READ_BYTES
+        if may_be_delayed or connection in self._deferred or self._lock.is_held_by(connection):
+            return _ABANDONED_WRITE_SECONDS
+        return min(_ABANDONED_SECONDS, _ABANDONED_WRITE_SECONDS)
+
     def _advance(self, job: _Job, reader: SlowRead) -> None:
         reader.poll(self._file._wal_bytes)
         work = job.work  # another thread may clear it
@@ -628,10 +710,74 @@ class SQLService(SQLiteStateMachine):
                     job.changes = self._changes = max(self._changes, self._flushed + 1)
                 self._wanted = max(self._wanted, min(job.changes, self._changes))
             if reader.is_cancelled or is_pinned or (job.changes <= self._flushed and reader.may_start()):
-                work = job.work = (self._snapshot_readers if is_pinned else self._readers).submit(_encoded, reader.run)
-                work.add_done_callback(job.deliver)
+                if job.may_stream and job.stream is None and isinstance(reader, IsolatedRead):
+                    job.stream = reader.stream = ResultStream(self._spools, self._streams.__setitem__)
+                threads = self._readers if isinstance(reader, IsolatedRead) else self._exporters
+                work = job.work = threads.submit(_encoded, reader.run)
+                job.reply_after(work)
         elif work.running() and job.has_filled(temporary_directory()):
             reader.cancel("the node's temporary directory is nearly full")
+
+    # -- operators --
+
+    def _activities(self) -> list[Activity]:
+        jobs = self._jobs.copy()
+        running = {owner for (owner, _), job in jobs.items() if job.is_speculation and not job.is_delivered}
+        return self._lock.activities(running) + [
+            Activity.of(job.origin, "paused" if job.stream and job.stream.is_paused else "running")
+            for job in jobs.values()
+            if job.is_reading
+        ]
+
+    def _list_activity(self) -> SQLReply:
+        if self._cluster_version < VERSION_14:
+            return SQLReply(Status.STALE)
+        return SQLReply(columns=Activity._fields, rows=[*self._activities()])
+
+    def _kill(self, activity_id: str) -> None:
+        if self._cluster_version < VERSION_14:  # an older node would forward it for any writer
+            return
+        if (connection := self._lock.kill(activity_id)) and self._speculation is not None:
+            self._deferred.pop(connection, None)
+            self._submit_query(self._speculation.end, connection)
+        for (owner, _), job in self._jobs.items():
+            if owner == connection:
+                job.cancellation = _KILLED
+            elif job.reader and job.origin.id == activity_id:
+                job.reader.cancel("an operator has ended it")
+
+    def _replog_for_admins(self, payloads: Sequence[bytes]) -> str:
+        return "Kill" if any(map(protocol.killed_by, payloads)) else ""
+
+    def _replog_audit_target(self, payloads: Sequence[bytes]) -> str:
+        return " ".join(filter(None, map(protocol.killed_by, payloads)))[:100]
+
+    def _replog_warnings(self) -> dict[str, str]:
+        warning = self._thread and activity.lock_warning(self._lock.activities(()))
+        return {"sql_lock_held": warning} if warning else {}
+
+    def state_metrics(self) -> Iterator[Metric]:
+        """The age of the write lock, and the number of writers that wait for it."""
+        return activity.metrics_of(self._lock.activities(()) if self._thread else [])
+
+    # -- planned stops --
+
+    def _replog_has_readers(self, idle_seconds: float) -> bool:
+        since = clock.monotonic() - idle_seconds
+        is_reading = any(job.is_reading for job in self._jobs.values())
+        return is_reading or self._spools.was_used_since(since) or self._snapshots.was_used_since(since)
+
+    def _replog_continues_read(self, request: bytes) -> bool:
+        connection = protocol.public_name(connection_of(request))
+        with suppress(sqlite3.Error):
+            match protocol.unpack(protocol.QUERIES, request):
+                case protocol.Fetch(_, name):
+                    return name in self._spools or self._snapshots.has(connection, name)
+                case protocol.Read(serial, _, name):
+                    return (connection, serial) in self._jobs or self._snapshots.has(connection, name)
+                case protocol.ExportFile(serial):
+                    return (connection, serial) in self._jobs
+        return False
 
     # -- files --
 
@@ -639,10 +785,11 @@ class SQLService(SQLiteStateMachine):
         """Open or create the database in `directory`."""
         self._speculation: Speculation | None = None
         self._lock, self._handover = WriteLock(), Handover(self._role)
-        self._spools = reads.Spools(lambda: self._replog_memory.measured(0).available_bytes)
+        self._spools = Spools(lambda: self._replog_memory.measured(0).available_bytes)
         self._waiters: deque[tuple[float, Future[bytes], Status, str]] = deque()
         self._held_for_handover = []
         self._jobs: dict[tuple[bytes, int], _Job] = {}
+        self._streams: dict[bytes, ResultStream] = {}
         self._deferred: dict[bytes, _DeferredWrite] = {}
         self._snapshots = snapshots.Snapshots(Path(directory, FILE_NAME).absolute())
         self._commit: Future[None] | None = None
@@ -674,8 +821,9 @@ class SQLService(SQLiteStateMachine):
         unsupported.report(self._submit(read).result())
 
     def _start_readers(self) -> None:
-        self._readers = ThreadPoolExecutor(_READERS, "replog-sql-read")
-        self._snapshot_readers = ThreadPoolExecutor(_SNAPSHOT_READERS, "replog-sql-snapshot")
+        # Each job may have a thread. `Lanes` limits the processes, and `Snapshots` the connections.
+        self._readers = ThreadPoolExecutor(2 * _READS_MAX, "replog-sql-read")
+        self._exporters = ThreadPoolExecutor(_EXPORTS_MAX, "replog-sql-export")
 
     def _new_speculation(self) -> Speculation:
         self._gate = WriteGate(self._file, self._replog_memory)
@@ -686,7 +834,6 @@ class SQLService(SQLiteStateMachine):
             self._replog_memory,
             self._replog_call,
             self._replog_discard_changes,
-            self.query_seconds_max,
         )
 
     def needs_checkpoint(self) -> bool:
@@ -752,11 +899,13 @@ class SQLService(SQLiteStateMachine):
         """Their clients repeat them."""
         jobs, self._jobs, self._deferred = self._jobs, {}, {}
         for job in [*jobs.values()]:
-            _resolve(job.reply, Status.RUNNING)
+            _resolve(job.reply, Status.RUNNING)  # first, or a fetch would report its read's cancellation
+        for job in jobs.values():
             job.cancellation = cause
             if job.reader:
                 job.reader.cancel(cause)
         self._replog_interrupt()
         self._readers.shutdown()
-        self._snapshot_readers.shutdown()
+        self._exporters.shutdown()
+        self._streams.clear()
         self._snapshots.close()

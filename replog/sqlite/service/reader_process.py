@@ -21,7 +21,8 @@ from threading import Event, Thread
 from typing import IO, Any, Final, NamedTuple
 
 from replog.sqlite.protocol import SQLStep
-from replog.sqlite.service.reads import SlowRead, Spools, read
+from replog.sqlite.service.reads import LocalRead, read
+from replog.sqlite.service.spools import Spools
 from replog.system.memory import MemoryMeter, limit_growth, resident_bytes
 from replog.system.memory_budget import reader_margin_bytes
 from replog.version import __version__
@@ -29,6 +30,8 @@ from replog.version import __version__
 PROGRAM: Final = f"import sys; sys.path[:] = sys.argv[1:]; from {__name__} import serve; serve()"
 GREETING: Final = f"replog {__version__} sqlite {sqlite3.sqlite_version}\n".encode()
 """The installed packages may have changed since the node started."""
+PROGRESS: Final = "progress"
+"""Begins the message that reports a complete page of a result that may be streamed."""
 EVICTED: Final = 75
 """An exit status."""
 _POLL_SECONDS_MIN: Final = 0.002
@@ -82,10 +85,11 @@ class _NodeSpools(Spools):
         send(sys.stdout.buffer, Spools.delete, name)
 
 
-def _respond(path: Path, steps: list[SQLStep], share_bytes: float) -> None:
+def _respond(path: Path, steps: list[SQLStep], streams: bool, share_bytes: float) -> None:
+    on_page = partial(send, sys.stdout.buffer, PROGRESS) if streams else None
     try:
         with limit_growth(share_bytes):
-            message = pickle.dumps((SlowRead(path, partial(read, _NodeSpools(), steps)).run(),))
+            message = pickle.dumps((LocalRead(path, partial(read, _NodeSpools(), steps, on_page)).run(),))
     except Exception as error:  # noqa: BLE001 - the node raises it
         message = pickle.dumps((error,))
     sys.stdout.buffer.write(message)

@@ -16,15 +16,19 @@ import sys
 import time
 from collections import deque
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from threading import Lock
 from typing import IO, Final, cast
 
-from replog.sqlite.memory import MemoryShare, SpareMemory
-from replog.sqlite.protocol import SQLReply, SQLStep
-from replog.sqlite.service.reader_process import EVICTED, GREETING, PROGRAM, Margin, send
-from replog.sqlite.service.reads import ROW_COPIES, SlowRead, Spools, read
+from replog.sqlite.database import Database
+from replog.sqlite.memory import OUT_OF_MEMORY, MemoryShare, SpareMemory
+from replog.sqlite.protocol import SQLReply, SQLStep, describe
+from replog.sqlite.service.lanes import SHORT_READS_MAX, Lanes, Ticket
+from replog.sqlite.service.reader_process import EVICTED, GREETING, PROGRAM, PROGRESS, Margin, send
+from replog.sqlite.service.reads import WAL_BYTES_MAX, SlowRead, read
+from replog.sqlite.service.spools import ROW_COPIES, Spools
+from replog.sqlite.service.streams import ResultStream
+from replog.system.memory_budget import SQL_SHORT_BYTES
 from replog.text.loggers import named_logger
 
 _ALLOCATOR: Final = {"MALLOC_MMAP_THRESHOLD_": "1048576", "MALLOC_ARENA_MAX": "1"}
@@ -36,11 +40,16 @@ _RETRY_SECONDS: Final = 60.0
 _WAIT_SECONDS_MAX: Final = 10.0
 """How long a read waits for the memory of other requests."""
 _BACKOFF_SECONDS_MIN: Final = 1.0
+_PAUSED_WAL_BYTES_MAX: Final = WAL_BYTES_MAX // 8
 logger = named_logger("replog.node")
 
 
 class _Evicted(MemoryError):
     """The read was within its share, but the memory was not available."""
+
+
+class RunAgain(Exception):
+    """The read must start over, and its client has seen nothing of it."""
 
 
 class _Child:
@@ -73,6 +82,8 @@ class ReaderPool:
         self._idle: deque[_Child] = deque()
         self._retry_at = 0.0
         self._starting = Lock()
+        self._is_starting_spare = False
+        self.lanes = Lanes(lambda: memory.measured().free_bytes)
         self.priority = Lock()
         """Held by the one read that may take the memory of the others."""
 
@@ -101,6 +112,26 @@ class ReaderPool:
                 logger.warning("slow SQL reads have no memory limit, since no process starts for them: %s", error)
         return None
 
+    def claim_spare(self) -> bool:
+        """Whether long reads have taken all children. If so, the caller must call `start_spare`."""
+        if not self.lanes.has_only_long_reads or self._idle or self._is_starting_spare:
+            return False
+        self._is_starting_spare = is_needed = time.monotonic() >= self._retry_at and not self.is_memory_short
+        return is_needed
+
+    def start_spare(self) -> None:
+        """Start a child for the next short read, since that takes far longer than the read."""
+        try:
+            with suppress(_Evicted), self._starting:
+                if child := self._start():
+                    self.put(child)
+        finally:
+            self._is_starting_spare = False
+
+    @property
+    def is_memory_short(self) -> bool:
+        return self.memory.measured().available_bytes < SQL_SHORT_BYTES
+
     def put(self, child: _Child) -> None:
         child.used_at = time.monotonic()
         self._idle.append(child)
@@ -121,8 +152,11 @@ class ReaderPool:
 
 class IsolatedRead(SlowRead):
     def __init__(self, path: Path, steps: list[SQLStep], pool: ReaderPool) -> None:
-        super().__init__(path, partial(read, pool.spools, steps))
+        super().__init__(path)
         self._steps, self._pool = steps, pool
+        self.stream: ResultStream | None = None
+        """Set before `run`, if the client accepts a partial result."""
+        self._ticket = Ticket(steps[-1].statement.sql if steps and steps[-1].statement else "")
         self._whole_bytes = 0.0
         """The largest share that it would have had alone."""
         self._rivals: set[MemoryShare] = set()
@@ -140,7 +174,62 @@ class IsolatedRead(SlowRead):
             self._has_priority = self._pool.priority.acquire(blocking=False)
         return self._has_priority or now >= self._retry_at
 
+    def run(self) -> SQLReply | None:
+        reply: SQLReply | None = None
+        try:
+            reply = super().run()
+        except RunAgain:
+            return None
+        except Exception as error:
+            cause = OUT_OF_MEMORY if isinstance(error, MemoryError) else str(error)
+            reply = SQLReply(
+                error=describe(error if isinstance(error, sqlite3.Error) else sqlite3.OperationalError(cause))
+            )
+            raise
+        finally:
+            if self.stream is not None and reply is not None:
+                self.stream.end(reply)
+        return reply
+
+    @property
+    def is_streaming(self) -> bool:
+        """Whether the client may have seen rows, so that the read cannot start over."""
+        return self.stream is not None and self.stream.is_open
+
+    def _work(self, db: Database) -> SQLReply:
+        return read(self._pool.spools, self._steps, self._on_page, db)
+
+    def _on_page(self, progress: SQLReply) -> None:
+        if self.stream is not None:
+            self.stream.produce(progress, self._may_stream)
+
+    def _may_stream(self, _version: str) -> bool:
+        """A read does not stream while an eviction or a preemption is likely to restart it."""
+        if self._failed_at != math.inf or self._pool.is_memory_short:
+            return False
+        return self._pool.lanes.leave_short_lane(self._ticket)
+
+    def cancel(self, cause: str) -> None:
+        super().cancel(cause)
+        self._pool.lanes.wake()
+        if self.stream is not None:
+            self.stream.run_to_end()  # a paused read would not notice the cancellation
+
+    def poll(self, pinned_bytes: int) -> None:
+        super().poll(pinned_bytes)
+        self._pool.lanes.poll(self._ticket, self._stop_work)
+        if self.stream is not None and self.stream.is_paused and self._is_in_the_way(pinned_bytes):
+            self.stream.run_to_end()
+
+    def _is_in_the_way(self, pinned_bytes: int) -> bool:
+        """Whether others need what this paused read holds."""
+        return pinned_bytes > _PAUSED_WAL_BYTES_MAX or self._pool.lanes.has_long_queue or self._pool.is_memory_short
+
     def _read(self) -> SQLReply | None:
+        with self._pool.lanes.place(self._ticket, lambda: self.is_cancelled):
+            return self._read_in_place()
+
+    def _read_in_place(self) -> SQLReply | None:
         is_whole = False
         try:
             with self._pool.memory.share(self._share_bytes_min()) as share:
@@ -148,12 +237,14 @@ class IsolatedRead(SlowRead):
                 is_whole = len(self._pool.memory.shares) == 1 and share.size_bytes > 4 * _START_BYTES
                 return self._read_within(share)
         except _Evicted:
+            if self.is_streaming:
+                raise
             if self._has_priority:
                 self._gives_up_at = min(self._gives_up_at, time.monotonic() + _WAIT_SECONDS_MAX)
                 if time.monotonic() >= self._gives_up_at:
                     raise
         except MemoryError:
-            if self._has_priority or (is_whole and not self._was_cut):
+            if self.is_streaming or self._has_priority or (is_whole and not self._was_cut):
                 raise
         finally:
             if self._has_priority:
@@ -178,6 +269,7 @@ class IsolatedRead(SlowRead):
 
     def _read_within(self, share: MemoryShare) -> SQLReply | None:
         if self.is_cancelled or (child := self._pool.take()) is None:
+            self._pool.lanes.leave_short_lane(self._ticket)  # a thread cannot be preempted
             return super()._read()
         spools, memory, names, row_bytes = self._pool.spools, self._pool.memory, set(), 0
         memory.evictable.add(child.process.pid)
@@ -187,15 +279,28 @@ class IsolatedRead(SlowRead):
                 # A child cannot exit while Python copies a row, and all may do that together.
                 size_bytes = min(size_bytes, max(_START_BYTES, memory.meter.available_bytes()) / (running + 1))
             self._was_cut = size_bytes < share.size_bytes
+            if running > SHORT_READS_MAX:  # each reservation halves what is left for a write
+                share.size_bytes = 0
             with self._interrupted_by(child.process.kill):
                 pickle.dump(Margin(memory.meter, share.available_bytes, self._has_priority), child.requests)
-                send(child.requests, self._path, self._steps, size_bytes)
+                send(
+                    child.requests,
+                    self._path,
+                    self._steps,
+                    self.stream is not None and not self._pool.is_memory_short,
+                    size_bytes,
+                )
+                self._ticket.started_at = time.monotonic()
                 while len(message := pickle.load(child.replies)) > 1:  # noqa: S301 - from this module
                     if message[0] is Spools.create:
                         names.add(message[1])
                     elif message[0] is Spools.check_memory:
                         row_bytes = max(row_bytes, message[1])
-                    message[0](spools, *message[1:])
+                    if message[0] == PROGRESS:
+                        share.size_bytes = 0  # the read may pause, and has allocated what it needs
+                        self._on_page(message[1])
+                    else:
+                        message[0](spools, *message[1:])
                     del message  # before the next page arrives
             if isinstance(reply := message[0], Exception):
                 raise reply  # noqa: TRY301
@@ -204,6 +309,8 @@ class IsolatedRead(SlowRead):
             for name in names:
                 spools.delete(name)
             if isinstance(error, EOFError | BrokenPipeError | pickle.UnpicklingError):
+                if self._ticket.is_preempted:
+                    raise RunAgain from None
                 if (status := child.process.returncode) == EVICTED:
                     raise _Evicted from None
                 raise sqlite3.OperationalError(f"the process of the query ended with status {status}") from None
@@ -212,7 +319,7 @@ class IsolatedRead(SlowRead):
             memory.evictable.discard(child.process.pid)
         # The check of a row has counted the child's memory as free, but an idle child keeps it.
         is_short = row_bytes and memory.meter and memory.meter.available_bytes() < ROW_COPIES * row_bytes
-        if is_short or self._cause:  # a cancelled one may be dying
+        if is_short or self._cause or self._ticket.is_preempted:  # a cancelled one may be dying
             child.close()
         else:
             self._pool.put(child)

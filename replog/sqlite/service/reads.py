@@ -1,6 +1,4 @@
-"""Runs reads, and digests results. Rows beyond the first page wait in a temporary file, a *spool*.
-
-So a client that reads slowly holds neither a connection to the database nor the node's memory.
+"""Runs reads, and digests their results.
 
 Slow reads and exports have their own connections, so no command waits.
 Another connection sees only the last checkpoint, so a read first waits for one that is new enough.
@@ -9,25 +7,20 @@ Another connection sees only the last checkpoint, so a read first waits for one 
 from __future__ import annotations
 
 import math
-import os
 import re
 import sqlite3
 import tempfile
-import time
+from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
-from dataclasses import dataclass
 from functools import partial
 from hashlib import sha256
-from operator import length_hint
+from itertools import islice
 from pathlib import Path
-from threading import Lock, RLock
-from typing import IO, Any, Final
+from threading import Lock
+from typing import Any, Final
 
-from msgspec import msgpack
-
-from replog.filesystem import free_bytes
 from replog.sqlite.catalog import compiled
 from replog.sqlite.database import Database
 from replog.sqlite.failures import Aborted
@@ -36,7 +29,6 @@ from replog.sqlite.memory import HEAP, heap_bytes
 from replog.sqlite.protocol import (
     OWN_TABLES,
     PART_BYTES,
-    REPLIES,
     Bindings,
     SQLReply,
     SQLStep,
@@ -47,11 +39,9 @@ from replog.sqlite.protocol import (
 from replog.sqlite.recursion import largest_parameter
 from replog.sqlite.rows import Rows
 from replog.sqlite.service.commands import prepare, version_of
+from replog.sqlite.service.spools import ROW_COPIES, VALUE_BYTES_MAX, OnPage, Spools, encode_into
 from replog.system.memory_budget import SQL_SHORT_BYTES, sql_heap_bytes_min
 
-_SPOOLS_MAX: Final = 128
-_IDLE_SECONDS_MAX: Final = 600.0
-_VALUE_BYTES_MAX: Final = 32 << 20
 _QUICK_BYTES_MAX: Final = 32 << 10
 """SQLite cannot interrupt a function, and `instr` or `LIKE` can take hours on long values."""
 _PRINTF: Final = re.compile(r"""(?i)\b(?:printf|format)["`\]]?\s*[(/-]""")
@@ -62,13 +52,6 @@ _NARROW_COLUMNS: Final = 32
 _SHARES_COLUMNS: Final = sqlite3.sqlite_version_info >= (3, 43)
 """Earlier versions copy a stored value for each use, which their heap limit bounds."""
 _INSTRUCTIONS_MAX: Final = 100_000
-_ROW_BYTES: Final = 64
-"""Roughly what a row takes in memory, beyond its contents."""
-ROW_COPIES: Final = 5
-"""The most that a row needs on its way to the client."""
-_encode_into: Final = msgpack.Encoder().encode_into
-"""It raises `MemoryError` where `encode` would crash the process."""
-_SECONDS_MAX: Final = 600.0
 WAL_BYTES_MAX: Final = 256 << 20
 """SQLite cannot truncate its WAL during a read."""
 
@@ -77,123 +60,13 @@ class NotQuick(Exception):
     """The read needs its own connection."""
 
 
-@dataclass(slots=True)
-class _Spool:
-    file: IO[bytes]
-    used_at: float
-    size: int = 0
-
-
-class Spools:
-    """Thread-safe. A spool is a sequence of replies, each after its length."""
-
-    def __init__(self, available_bytes: Callable[[], float] = lambda: math.inf) -> None:
-        self._available_bytes = available_bytes
-        self._spools: dict[bytes, _Spool] = {}
-        self._lock = RLock()
-
-    def collect(self, rows: Iterable[tuple[Any, ...]], *, keeps: bool = True) -> SQLReply:
-        """The digest of all rows, and their first page unless only the digest is wanted."""
-        first = page = SQLReply()
-        digest, size, name, encoded = sha256(), 0, b"", bytearray()
-        try:
-            for row in rows:
-                if (length := sum(map(length_hint, row))) <= _VALUE_BYTES_MAX:
-                    if length > PART_BYTES:
-                        self.check_memory(length)
-                    _encode_into(row, encoded)
-                if length > _VALUE_BYTES_MAX or len(encoded) > _VALUE_BYTES_MAX:
-                    raise sqlite3.DataError("a row of the result exceeds 32 MiB")  # noqa: TRY301
-                digest.update(encoded)
-                if size >= PART_BYTES:
-                    if name:
-                        self._append_page(name, page)
-                    else:
-                        self.create(name := os.urandom(16))
-                    page, size = SQLReply(), 0
-                if keeps:
-                    page.rows.append(row)
-                    size += len(encoded) + _ROW_BYTES
-            if name:
-                self._append_page(name, page)
-                first.more = name, 0
-        except BaseException:
-            self.delete(name)
-            raise
-        first.digest = digest.digest()
-        return first
-
-    def check_memory(self, size_bytes: int) -> None:
-        """Raise `MemoryError` unless the node can pass on a value of this size."""
-        if ROW_COPIES * size_bytes > self._available_bytes():
-            raise MemoryError
-
-    def text_decoder(self) -> Callable[[bytes], str]:
-        """A text factory that checks first, since Python may need four bytes per character."""
-        unchecked_bytes = 0
-
-        def decode(text: bytes) -> str:
-            nonlocal unchecked_bytes
-            if not text.isascii() and (unchecked_bytes := unchecked_bytes + len(text)) > 2 * PART_BYTES:
-                self.check_memory(max(len(text), 2 * PART_BYTES))
-                unchecked_bytes = 0
-            try:
-                return text.decode()
-            except UnicodeDecodeError:
-                raise sqlite3.OperationalError(f"Could not decode to UTF-8 the text {text[:100]!r}") from None
-
-        return decode
-
-    def _append_page(self, name: bytes, page: SQLReply) -> None:
-        _encode_into(page, encoded := bytearray())
-        self.append(name, encoded)
-
-    def create(self, name: bytes) -> None:
-        with self._lock:
-            if len(self._spools) >= _SPOOLS_MAX:
-                self.delete(min(self._spools, key=lambda name: self._spools[name].used_at))
-            self._spools[name] = _Spool(tempfile.TemporaryFile(), time.monotonic())  # noqa: SIM115
-
-    def _use(self, name: bytes) -> _Spool:
-        if name not in self._spools:
-            raise sqlite3.OperationalError("the rest of the result is gone, as after a failover; run the query again")
-        self._spools[name].used_at = time.monotonic()
-        return self._spools[name]
-
-    def check_space(self, added_bytes: int) -> None:
-        """The log may be on the same disk, so results must never fill it."""
-        used = sum(spool.size for spool in [*self._spools.values()])
-        if 4 * (used + added_bytes) > used + free_bytes(tempfile.gettempdir()):
-            raise OSError("results would take over a quarter of the free space in the node's temporary directory")
-
-    def append(self, name: bytes, data: bytes | bytearray) -> None:
-        with self._lock:
-            self.check_space(len(data))
-            spool = self._use(name)
-            spool.size += spool.file.write(len(data).to_bytes(4)) + spool.file.write(data)
-
-    def fetch(self, name: bytes, offset: int) -> SQLReply:
-        with self._lock:
-            spool = self._use(name)
-            spool.file.seek(offset)
-            self.check_memory(size := min(int.from_bytes(spool.file.read(4)), 2 * _VALUE_BYTES_MAX))
-            data = spool.file.read(size)
-        page, end = REPLIES.decode(data), offset + 4 + len(data)
-        page.more = (name, end) if end < spool.size else None
-        return page
-
-    def delete(self, name: bytes) -> None:
-        with self._lock:
-            spool = self._spools.pop(name, None)
-        if spool:
-            spool.file.close()
-
-    def idle(self, seconds: float = _IDLE_SECONDS_MAX) -> list[bytes]:
-        return [name for name, spool in self._spools.copy().items() if time.monotonic() - spool.used_at >= seconds]
-
-
 def select(
-    spools: Spools, step: SQLStep, db: Database, bytes_max: int = _VALUE_BYTES_MAX, available_bytes: float = math.inf
+    spools: Spools,
+    step: SQLStep,
+    db: Database,
+    bytes_max: int = VALUE_BYTES_MAX,
+    available_bytes: float = math.inf,
+    on_page: OnPage | None = None,
 ) -> SQLReply:
     """Run a step on a read-only `db`, without holding all of its rows."""
     statement, reply = step.statement, SQLReply()
@@ -223,6 +96,12 @@ def select(
                 return
             yield row
 
+    def report(cursor: sqlite3.Cursor, progress: SQLReply) -> None:
+        assert on_page is not None
+        progress.columns = tuple([column[0] for column in cursor.description])
+        progress.digest = _digest_of(SQLReply(digest=progress.digest, columns=progress.columns))
+        on_page(progress)
+
     def run(cursor: sqlite3.Cursor, sql: str, bindings: Bindings) -> Rows:
         nonlocal reply
         with heap_for(0):  # Python copies no row until it is fetched
@@ -240,8 +119,10 @@ def select(
                 db._connection.text_factory = spools.text_decoder()
             else:
                 rows = narrow_rows(cursor, columns, sql, bindings)
+        if step.digested_rows:
+            rows = islice(rows, step.digested_rows)
         with heap_for(columns):
-            reply = spools.collect(rows, keeps=not step.digest)
+            reply = spools.collect(rows, keeps=not step.digest, on_page=partial(report, cursor) if on_page else None)
         return Rows()
 
     prepare(db, statement)
@@ -251,7 +132,7 @@ def select(
     except sqlite3.Error as error:
         if db._is_cancelled():
             raise
-        if bytes_max < _VALUE_BYTES_MAX:  # the limit causes errors of several kinds
+        if bytes_max < VALUE_BYTES_MAX:  # the limit causes errors of several kinds
             raise NotQuick from None
         if isinstance(error, sqlite3.DataError) and db._connection.getlimit(sqlite3.SQLITE_LIMIT_LENGTH) < bytes_max:
             raise MemoryError from None
@@ -283,6 +164,12 @@ def _count_repeats(db: Database, sql: str, bindings: Bindings, memory_bytes: flo
     return max(sources.values(), default=1)
 
 
+def _digest_of(reply: SQLReply) -> bytes:
+    """Extend the digest of the rows to all that the application sees of a result."""
+    encode_into((reply.digest, reply.error, reply.columns, reply.rowcount, reply.lastrowid), encoded := bytearray())
+    return sha256(encoded).digest()[:16]
+
+
 def run_steps(steps: Sequence[SQLStep], version: str, run: Callable[[SQLStep], SQLReply]) -> SQLReply:
     """Return the last result, unless one differs from what the application has seen."""
     reply = SQLReply()
@@ -290,17 +177,24 @@ def run_steps(steps: Sequence[SQLStep], version: str, run: Callable[[SQLStep], S
         if step.kind is StepKind.READ and step.version == version:
             continue
         reply = run(step)
-        seen = reply.digest, reply.error, reply.columns, reply.rowcount, reply.lastrowid
-        _encode_into(seen, encoded := bytearray())
-        reply.digest = sha256(encoded).digest()[:16]
+        reply.digest = _digest_of(reply)
         if step.digest and step.digest != reply.digest:
             return SQLReply(Status.CONFLICT)
     reply.version = version
     return reply
 
 
-def read(spools: Spools, steps: Sequence[SQLStep], db: Database) -> SQLReply:
-    return run_steps(steps, version_of(db), lambda step: select(spools, step, db))
+def read(spools: Spools, steps: Sequence[SQLStep], on_page: OnPage | None, db: Database) -> SQLReply:
+    version = version_of(db)
+
+    def report(progress: SQLReply) -> None:
+        if on_page is not None:
+            progress.version = version
+            on_page(progress)
+
+    return run_steps(
+        steps, version, lambda step: select(spools, step, db, on_page=report if step is steps[-1] else None)
+    )
 
 
 def read_quickly(spools: Spools, steps: Sequence[SQLStep], db: Database) -> SQLReply:
@@ -324,15 +218,18 @@ def _schema_has_printf(db: Database) -> bool:
     return is_found
 
 
-class SlowRead:
+class SlowRead(ABC):
     """One read. `cancel` and `poll` may be called from another thread."""
 
-    def __init__(self, path: Path, work: Callable[[Database], SQLReply]) -> None:
-        self._path, self._work = path, work
-        self._deadline = time.monotonic() + _SECONDS_MAX
+    def __init__(self, path: Path) -> None:
+        self._path = path
         self._cause = ""
         self._interrupt: Callable[[], None] | None = None
         self._closing = Lock()
+
+    @abstractmethod
+    def _work(self, db: Database) -> SQLReply:
+        """Read from a connection of this process."""
 
     @property
     def is_cancelled(self) -> bool:
@@ -384,15 +281,27 @@ class SlowRead:
 
     def cancel(self, cause: str) -> None:
         self._cause = self._cause or cause
+        self._stop_work()
+
+    def _stop_work(self) -> None:
         with self._closing:
             if self._interrupt is not None:
                 self._interrupt()
 
     def poll(self, pinned_bytes: int) -> None:
-        if time.monotonic() > self._deadline:
-            self.cancel("it took ten minutes")
-        elif pinned_bytes > WAL_BYTES_MAX and self._interrupt is not None:
+        if pinned_bytes > WAL_BYTES_MAX and self._interrupt is not None:
             self.cancel("256 MiB were written during long reads")
+
+
+class LocalRead(SlowRead):
+    """Runs a function in the calling thread."""
+
+    def __init__(self, path: Path, function: Callable[[Database], SQLReply]) -> None:
+        super().__init__(path)
+        self._function = function
+
+    def _work(self, db: Database) -> SQLReply:
+        return self._function(db)
 
 
 def export(spools: Spools, db: Database) -> SQLReply:

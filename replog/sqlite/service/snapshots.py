@@ -24,7 +24,7 @@ from typing import Final
 from replog.sqlite.database import Database
 from replog.sqlite.protocol import SQLReply, SQLStep
 from replog.sqlite.service.commands import version_of
-from replog.sqlite.service.readers import IsolatedRead, ReaderPool
+from replog.sqlite.service.readers import IsolatedRead, ReaderPool, RunAgain
 from replog.sqlite.service.reads import WAL_BYTES_MAX
 
 SECONDS_MAX: Final = 600.0
@@ -40,6 +40,7 @@ _DRAIN_SECONDS: Final = 1.0
 _CHECKPOINT_SECONDS_MAX: Final = 2.0
 """A write waits no longer for its checkpoint, which may be impossible on a full disk."""
 _GRACE_SECONDS_MAX: Final = 0.1
+_VERSION_QUERY: Final = "SELECT version FROM _replog_sql_version"
 _AVAILABLE_BYTES_MIN: Final = 32 << 20
 
 
@@ -52,6 +53,13 @@ class _Connection:
             f"{path.as_uri()}?mode=ro", uri=True, timeout=0.05, isolation_level=None, check_same_thread=False
         )
         self.db = Database(self.sqlite, str(path))
+
+    def is_intact(self) -> bool:
+        """Whether the read transaction has survived an error, and no interrupt is left over."""
+        with suppress(sqlite3.Error, MemoryError):
+            self.sqlite.execute("SELECT 1").fetchall()
+            return self.db._failure is None and self.sqlite.in_transaction
+        return False
 
     def close(self) -> None:
         self.sqlite.close()
@@ -102,10 +110,16 @@ class Snapshot:
         self._connection: _Connection | None = None
         self._reading = Lock()
         self._is_dropped = False
+        self._users: set[object] = set()
 
     @property
     def is_pinned(self) -> bool:
         return self._connection is not None
+
+    @property
+    def is_contended(self) -> bool:
+        """Whether a read waits for another one to release the connection."""
+        return len(self._users) > 1
 
     def pin(self) -> None:
         """Keep the last checkpoint."""
@@ -114,17 +128,19 @@ class Snapshot:
     @contextmanager
     def database(self) -> Iterator[Database | None]:
         """For one read, in any thread. None if the snapshot is not pinned."""
+        self._users.add(user := object())
         try:
             with self._reading:
                 connection = self._connection
                 try:
                     yield connection.db if connection else None
                 except BaseException:
-                    if connection is not None:  # SQLite may have ended the read transaction
+                    if connection is not None and not connection.is_intact():
                         self._connection = None
                         connection.close()
                     raise
         finally:
+            self._users.remove(user)
             if self._is_dropped:
                 self.drop()
 
@@ -161,6 +177,12 @@ class Snapshots:
             snapshot = self._by_owner[owner] = Snapshot(name, self._pool)
         snapshot.used_at = time.monotonic()
         return snapshot
+
+    def has(self, owner: bytes, name: bytes) -> bool:
+        return owner in self._by_owner and self._by_owner[owner].name == name
+
+    def was_used_since(self, moment: float) -> bool:
+        return any(each.used_at > moment for each in self._by_owner.values())
 
     def release(self, owner: bytes, name: bytes | None = None) -> bool:
         """Return whether the owner had such a snapshot."""
@@ -238,6 +260,8 @@ class SnapshotRead(IsolatedRead):
         reply = None
         if not self._snapshot.is_pinned and (reply := super()._read()) is None:
             return None
+        if self.is_streaming:  # `_may_stream` has checked its version
+            return reply
         with self._snapshot.database() as db:
             if db is None:
                 return reply or super()._read()
@@ -249,6 +273,16 @@ class SnapshotRead(IsolatedRead):
                     self._pool.spools.delete(reply.more[0])
                 db._memory_bytes = self._pool.memory.measured().share_bytes()
                 return self._work(db)
+
+    def _may_stream(self, version: str) -> bool:
+        if not self._is_in_thread:
+            with self._snapshot.database() as db:
+                if db is not None and db._connection.execute(_VERSION_QUERY).fetchall() != [(version,)]:
+                    raise RunAgain  # the child has opened a later checkpoint
+        return super()._may_stream(version)
+
+    def _is_in_the_way(self, pinned_bytes: int) -> bool:
+        return (self._is_in_thread and self._snapshot.is_contended) or super()._is_in_the_way(pinned_bytes)
 
     def poll(self, pinned_bytes: int) -> None:
         super().poll(pinned_bytes)

@@ -34,13 +34,14 @@ from replog.sqlite.protocol import (
 )
 from replog.sqlite.service import commands
 from replog.sqlite.service.gate import WriteGate
-from replog.sqlite.service.reads import Spools, run_steps, select
+from replog.sqlite.service.reads import run_steps, select
+from replog.sqlite.service.spools import Spools
 from replog.sqlite.space import PageUsage
 from replog.types import Entry, EntryKind
 
 _CHEAP_SECONDS: Final = 0.005
-_WRITE_SECONDS: Final = 1e9
-"""A write runs for as long as its client waits."""
+_STATEMENT_SECONDS: Final = 1e9
+"""A statement runs for as long as its client waits."""
 _UNCHECKED_PAGES: Final = 256
 _LONG_WRITE_SECONDS: Final = 0.05
 """Writes that take this much CPU time together are rehearsed before their commit."""
@@ -69,12 +70,11 @@ class Speculation:
         memory: SpareMemory,
         call: Callable[..., Any],
         redo: Callable[[], None],
-        read_seconds: float,
     ) -> None:
         """`call` is `SQLiteStateMachine._replog_call`, and `redo` its `_replog_discard_changes`."""
         self._gate, self._memory = gate, memory
         self._redo = redo
-        self._file, self._spools, self._call, self._read_seconds = file, spools, call, read_seconds
+        self._file, self._spools, self._call = file, spools, call
         self._db: Database | None = None
         """The connection with the savepoint. A redo replaces the file's."""
         self._owner, self._serial, self._version = b"", 0, ""
@@ -150,11 +150,11 @@ class Speculation:
         self.run(connection_of(payload), Speculate(0, [], None), cluster_version)
         began, entry = time.thread_time(), Entry(0, 0, EntryKind.COMMAND, payload, 0)
         try:
-            if is_long or not self._call(partial(self._gate.examine, payload), _WRITE_SECONDS, Budget()):
+            if is_long or not self._call(partial(self._gate.examine, payload), _STATEMENT_SECONDS, Budget()):
                 budget = self._budget = Budget(STEPS_MAX, self._counted.get(self._version))
                 result = None
                 with suppress(sqlite3.Error):
-                    result = self._call(partial(commands.apply, entry=entry), _WRITE_SECONDS, budget)
+                    result = self._call(partial(commands.apply, entry=entry), _STATEMENT_SECONDS, budget)
                 self._check_space()
                 # An exact run counts its steps as other nodes do only with empty caches.
                 if result not in (None, encode(SQLReply(Status.STALE))) and not budget.is_exact:
@@ -186,7 +186,7 @@ class Speculation:
         match step.kind:
             case StepKind.READ:
                 work = partial(select, self._spools, step, available_bytes=self._memory.measured().available_bytes)
-                return cast("SQLReply", self._call(work, self._read_seconds))
+                return cast("SQLReply", self._call(work, _STATEMENT_SECONDS))
             case StepKind.WRITE:
                 return self._write(step)
             case StepKind.ROLLBACK_TO:
@@ -202,7 +202,7 @@ class Speculation:
         self._file._control("SAVEPOINT step")
         began = time.thread_time()
         try:
-            rows = self._call(partial(commands.run, statement=step.statement), _WRITE_SECONDS, self._budget)
+            rows = self._call(partial(commands.run, statement=step.statement), _STATEMENT_SECONDS, self._budget)
         except sqlite3.Error as error:
             self._roll_back("step")
             reply = SQLReply(error=describe(error))
@@ -223,5 +223,5 @@ class Speculation:
 
     def _roll_back(self, savepoint: str) -> None:
         """SQLite holds the restored pages in memory, so this needs the limit of a write."""
-        self._call(lambda db: db._internally(lambda _: self._file._roll_back(savepoint)), _WRITE_SECONDS, Budget())
+        self._call(lambda db: db._internally(lambda _: self._file._roll_back(savepoint)), _STATEMENT_SECONDS, Budget())
         self._file._database._internally(self._file._database._keys.find_actions)

@@ -1,3 +1,4 @@
+import time
 from contextlib import ExitStack, closing
 
 import pytest
@@ -9,12 +10,12 @@ from replog.sqlite.service import lock
 from replog.sqlite.service import machine as service
 
 AMPLE_SECONDS = 200
+ENDLESS = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
 
 
 @pytest.fixture(autouse=True)
 def ample_time_limits(monkeypatch):
     """The service's threads use the real clock. A test of one of these limits sets it itself."""
-    monkeypatch.setattr(SQLService, "query_seconds_max", AMPLE_SECONDS)
     monkeypatch.setattr(lock, "IDLE_SECONDS_MAX", AMPLE_SECONDS)
     monkeypatch.setattr(service, "_ABANDONED_WRITE_SECONDS", AMPLE_SECONDS)
     monkeypatch.setitem(dbapi.connect.__kwdefaults__, "timeout", AMPLE_SECONDS)
@@ -48,3 +49,13 @@ def auto(connect):
 
 def column(connection, sql="SELECT v FROM t ORDER BY id"):
     return [row[0] for row in connection.execute(sql)]
+
+
+def states(node):
+    """The state of each statement and transaction that the node lists."""
+    return [each.state for each in node.state_machine._activities()]
+
+
+def wait_until(condition):
+    while not condition():
+        time.sleep(0.005)

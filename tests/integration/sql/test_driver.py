@@ -20,7 +20,7 @@ from replog.sqlite import RefusedSQL, dbapi, protocol
 from replog.sqlite.dbapi import SerializationError
 from replog.sqlite.dbapi.channel import statement_of
 from replog.sqlite.protocol import SQLStep, Status, StepKind
-from replog.sqlite.service import commands, lock, machine, reads, speculation
+from replog.sqlite.service import commands, lock, machine, reads, speculation, spools
 from replog.statemachine import finish
 from tests.certificates import Authority
 from tests.integration.sql.conftest import column, sql_node
@@ -218,8 +218,10 @@ def test_a_large_result_comes_in_pages_from_one_state(level, quick_seconds, node
 
 
 def test_a_lost_result_never_seems_complete(auto, monkeypatch):
-    monkeypatch.setattr(reads, "_SPOOLS_MAX", 1)
-    first, second = auto.execute(LARGE), auto.execute(LARGE)
+    monkeypatch.setattr(spools, "_SPOOLS_MAX", 1)
+    first = auto.execute(LARGE)
+    auto.execute(INSERT, [1])
+    second = auto.execute(LARGE)
     for message in ("run the query again", "closed cursor"):
         with pytest.raises(sqlite3.Error, match=message):
             first.fetchall()
@@ -227,9 +229,9 @@ def test_a_lost_result_never_seems_complete(auto, monkeypatch):
 
 
 def test_results_do_not_fill_the_disk(auto, monkeypatch):
-    monkeypatch.setattr(reads, "free_bytes", lambda _: 4 << 20)
+    monkeypatch.setattr(spools, "free_bytes", lambda _: 4 << 20)
     with pytest.raises(sqlite3.OperationalError, match="free space"):
-        auto.execute(LARGE)
+        auto.execute(LARGE).fetchall()
 
 
 def test_commands_do_not_wait_for_an_endless_read(auto, connect, monkeypatch):
@@ -241,8 +243,8 @@ def test_commands_do_not_wait_for_an_endless_read(auto, connect, monkeypatch):
         auto.execute(INSERT, [1])
         assert column(auto) == [1]
         assert not endless.done()
-        running[0]._deadline = 0
-        assert "ten minutes" in str(endless.exception())
+        running[0].cancel("the test is over")
+        assert "the test is over" in str(endless.exception())
 
 
 def test_reads_of_long_values_leave_the_thread_of_commands(auto, monkeypatch):

@@ -12,12 +12,13 @@ import pytest
 from replog.blocking import ReplogClient
 from replog.client import ReplogClient as AsyncClient
 from replog.errors import Unavailable
+from replog.node import operations
 from replog.server.local_files import free_ports
 from replog.sqlite import dbapi, protocol
 from replog.sqlite.dbapi import idle as idle_module
 from replog.sqlite.dbapi import renewal
 from replog.sqlite.dbapi.channel import statement_of
-from replog.sqlite.service import handover
+from replog.sqlite.service import handover, snapshots
 from tests.integration.sql.conftest import AMPLE_SECONDS, column, sql_node
 
 INSERT = "INSERT INTO t (v) VALUES (?)"
@@ -178,6 +179,27 @@ def test_the_report_of_idle_connections_leaves_the_lock_with_an_open_transaction
     old.commit()
     rival.result()
     assert column(new) == ["first", "old", "rival"]
+
+
+@pytest.mark.long
+def test_a_planned_stop_lets_readers_finish_while_the_next_leader_writes(cluster, monkeypatch):
+    monkeypatch.setattr(operations, "_READERS_SECONDS_MAX", 10 * AMPLE_SECONDS)
+    monkeypatch.setattr(snapshots, "_CHECKPOINT_SECONDS_MAX", AMPLE_SECONDS)
+    writer, report, old = (
+        cluster.connect(isolation_level=None),
+        cluster.connect(isolation_level="DEFERRED"),
+        cluster.leader(),
+    )
+    writer.executemany(INSERT, [["row"]] * 149)
+    rows = cluster.connect().execute("SELECT id, zeroblob(100000) FROM t")
+    assert len(column(report)) == 150
+    with ThreadPoolExecutor(1) as pool, closing(rows), closing(report):
+        stop = pool.submit(cluster.nodes.pop(old).stop)
+        cluster.leader()
+        writer.execute("DELETE FROM t")
+        assert column(writer) == []
+        assert len(rows.fetchall()) == len(column(report)) == 150
+        assert not stop.done()
 
 
 A, B = bytes(16), bytes([1] * 16)

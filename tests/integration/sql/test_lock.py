@@ -67,7 +67,7 @@ def test_an_idle_transaction_renews_its_lock_and_waiters_learn_who_has_it(servic
     db = connect(isolation_level="READ COMMITTED")
     db.execute(INSERT)
     claim, idle_since = service._lock._queue[db._channel._name], time.monotonic()
-    until(lambda: claim.seen_at > idle_since and "process" in claim.client)
+    until(lambda: claim.seen_at > idle_since and "process" in claim.origin.client)
     auto._channel._propose(protocol.Hello())
     auto._channel.deadline = lambda: 0
     with pytest.raises(sqlite3.OperationalError, match=f"^database is locked: process {os.getpid()} on "):

@@ -2,7 +2,6 @@
 
 import sqlite3
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
@@ -11,7 +10,7 @@ import pytest
 from replog.sqlite import dbapi
 from replog.sqlite.dbapi import transaction
 from replog.sqlite.service import commands, machine, readers, snapshots
-from tests.integration.sql.conftest import AMPLE_SECONDS, column, sql_node
+from tests.integration.sql.conftest import AMPLE_SECONDS, column, sql_node, wait_until
 
 INSERT = "INSERT INTO t (v) VALUES (?)"
 
@@ -24,11 +23,6 @@ def patient_writes(monkeypatch):
 @pytest.fixture
 def service(node):
     return node._inner.state_machine
-
-
-def wait_until(condition):
-    while not condition():
-        time.sleep(0.005)
 
 
 def test_a_read_transaction_keeps_its_version_and_commits(service, auto, connect):

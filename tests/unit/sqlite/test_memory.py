@@ -104,7 +104,7 @@ def test_the_applications_own_heap_limit_is_restored():
 
 
 ENCODE_AT_THE_LIMIT = """
-from replog.sqlite.service.reads import Spools
+from replog.sqlite.service.spools import Spools
 from replog.system.memory import limit_growth
 
 rows, outcomes = [(bytes(700_000),)] * 5, set()

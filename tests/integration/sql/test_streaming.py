@@ -1,0 +1,139 @@
+"""The rows of a large result are produced as they are fetched."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from replog.cluster_version import VERSION_14
+from replog.sqlite import dbapi
+from replog.sqlite.dbapi import results
+from replog.sqlite.service import machine, readers, snapshots, streams
+from tests.integration.sql.conftest import AMPLE_SECONDS, column, states, wait_until
+
+pytestmark = pytest.mark.long
+ROWS = """WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {})
+    SELECT i, (SELECT v FROM t WHERE id = i), zeroblob(100000) FROM n"""
+ENDLESS_ROWS, LARGE, NUMBERS = ROWS.format(-1), ROWS.format(100), [*range(1, 101)]
+
+
+@pytest.fixture(autouse=True)
+def early_pause(node, auto, monkeypatch):
+    monkeypatch.setattr(streams, "PAGES_AHEAD", 1)
+    monkeypatch.setattr(snapshots, "_CHECKPOINT_SECONDS_MAX", AMPLE_SECONDS)
+    wait_until(lambda: node.state_machine._cluster_version >= VERSION_14)
+
+
+def numbers(rows):
+    return [row[0] for row in rows]
+
+
+@pytest.mark.parametrize("is_embedded", [False, True])
+def test_an_endless_result_pauses_and_ends_with_its_cursor(is_embedded, node):
+    with closing(dbapi.connect(node if is_embedded else node.bound_address, tls="")) as db:
+        cursor = db.execute(ENDLESS_ROWS)
+        assert (cursor.rowcount, db.total_changes, cursor.description[0][0]) == (-1, 0, "i")
+        assert numbers(cursor.fetchmany(100)) == NUMBERS
+        wait_until(lambda: states(node) == ["paused"])
+        del cursor
+        wait_until(lambda: not states(node) and not node.state_machine._spools.idle(0))
+
+
+def test_a_paused_read_ends_when_its_client_dies(node, auto, monkeypatch):
+    monkeypatch.setattr(results, "_KEEPALIVE_SECONDS", AMPLE_SECONDS)
+    with closing(auto.execute(ENDLESS_ROWS)):
+        monkeypatch.setattr(streams, "_SILENT_SECONDS_MAX", 0)
+        wait_until(lambda: not states(node))
+
+
+def test_an_interrupt_and_the_timeout_end_a_fetch(auto):
+    cursor = auto.execute(ENDLESS_ROWS)
+    auto.interrupt()
+    with pytest.raises(sqlite3.OperationalError, match="interrupted"):
+        cursor.fetchmany(100)
+    auto.statement_timeout = 2
+    with pytest.raises(sqlite3.OperationalError, match="statement_timeout"):
+        sum(1 for _ in auto.execute(ENDLESS_ROWS))
+
+
+def test_an_error_in_a_later_row_fails_the_fetch(auto):
+    cursor = auto.execute(f"{LARGE} WHERE i < 90 OR json('{{' || i)")
+    with pytest.raises(sqlite3.OperationalError, match="malformed JSON"):
+        cursor.fetchall()
+
+
+@pytest.mark.parametrize(
+    ("changed", "fetched", "closes", "conflicts"),
+    [
+        (1, 1, True, True),
+        (99, 1, True, False),
+        (40, 40, True, True),
+        (99, 100, True, True),
+        (200, 100, True, False),
+        (99, 1, False, True),
+        (200, 1, False, False),
+    ],
+)
+def test_a_write_checks_all_rows_that_its_transaction_can_see(changed, fetched, closes, conflicts, auto, connect):
+    db = connect()
+    cursor = db.execute(LARGE)
+    cursor.fetchmany(fetched)
+    if closes:
+        cursor.close()
+    auto.execute("INSERT INTO t VALUES (?, 'new')", [changed])
+    if conflicts:
+        with pytest.raises(dbapi.SerializationError):
+            db.execute("INSERT INTO other VALUES (1)")
+    else:
+        db.execute("INSERT INTO other VALUES (1)")
+        db.commit()
+        assert closes or numbers(cursor) == NUMBERS[fetched:]
+
+
+def test_the_cursors_of_a_transaction_share_its_snapshot(auto, connect):
+    db = connect()
+    assert column(db) == []
+    auto.execute("INSERT INTO t VALUES (99, 'new')")
+    db.execute(ENDLESS_ROWS).close()
+    outer = db.execute(LARGE)
+    assert column(db) == []
+    assert [row[1] for row in outer] == [None] * 100
+
+
+def test_a_result_that_a_write_overtakes_returns_to_its_snapshot(node, auto, connect, monkeypatch):
+    db, read = connect(), readers.IsolatedRead._read
+
+    def overtaken(self):
+        auto.execute("INSERT INTO t VALUES (1, 'new')")
+        node.take_snapshot()
+        return read(self)
+
+    monkeypatch.setattr(machine, "QUICK_SECONDS", AMPLE_SECONDS)
+    assert column(db) == []
+    monkeypatch.setattr(readers.IsolatedRead, "_read", overtaken)
+    assert db.execute(ENDLESS_ROWS).fetchone()[1] is None
+
+
+def test_a_paused_read_does_not_let_the_wal_grow(node, auto, monkeypatch):
+    cursor = auto.execute(LARGE)
+    monkeypatch.setattr(readers, "_PAUSED_WAL_BYTES_MAX", -1)
+    wait_until(lambda: not states(node))
+    assert numbers(cursor) == NUMBERS
+
+
+@pytest.mark.parametrize(
+    ("is_partial", "changed", "continues"), [(True, 0, True), (True, 99, False), (False, 200, True), (False, 99, False)]
+)
+def test_a_lost_result_continues_only_if_it_is_the_same(is_partial, changed, continues, node, auto, monkeypatch):
+    monkeypatch.setattr(readers.IsolatedRead, "_may_stream", lambda *_: is_partial)
+    cursor, service = auto.execute(LARGE), node.state_machine
+    first = cursor.fetchmany(30)
+    if changed:
+        auto.execute("INSERT INTO t VALUES (?, 'new')", [changed])
+    for name in service._spools.idle(0):
+        service._spools.delete(name)
+    if continues:
+        assert numbers(first + cursor.fetchall()) == NUMBERS
+    else:
+        with pytest.raises(sqlite3.OperationalError, match="run the query again"):
+            cursor.fetchall()
