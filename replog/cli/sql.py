@@ -7,10 +7,10 @@ import math
 import os
 import sqlite3
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from functools import partial
-from itertools import chain
+from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final, cast
 
@@ -25,9 +25,10 @@ from replog.errors import ConfigError
 from replog.text.escaping import escape
 
 if TYPE_CHECKING:
-    from replog.sqlite.dbapi import Connection, Cursor
+    from replog.sqlite.dbapi import Connection
 
-_Printer = Callable[[list[str], "Cursor"], None]
+_Rows = Iterator[Sequence[object]]
+_Printer = Callable[[list[str], _Rows], None]
 _OBJECTS: Final = "FROM sqlite_master WHERE name NOT GLOB 'sqlite_*' AND name NOT GLOB '_replog_*'"
 _SHORTCUTS: Final = {
     ".tables": f"SELECT name {_OBJECTS} AND type IN ('table', 'view') ORDER BY name",
@@ -56,6 +57,21 @@ def sql(
     target: Annotated[
         str | None, typer.Option("--export", parser=values.path, help="Write the database to this new SQLite file.")
     ] = None,
+    activity: Annotated[
+        bool, typer.Option("--activity", help="List the running statements, and who holds or awaits the write lock.")
+    ] = False,
+    kill: Annotated[
+        str | None, typer.Option("--kill", metavar="ID", help="End a statement or transaction that --activity lists.")
+    ] = None,
+    statement_timeout: Annotated[
+        float,
+        typer.Option(
+            "--statement-timeout",
+            min=0,
+            metavar="SECONDS",
+            help="Interrupt a statement that takes longer; 0 sets no limit.",
+        ),
+    ] = 0,
     as_csv: Annotated[bool, typer.Option("--csv", help="Print CSV with a header.")] = False,
     null: Annotated[
         str | None, typer.Option("--null", help="In CSV, print this for NULL, and quote text that equals it.")
@@ -72,10 +88,13 @@ def sql(
     Without STATEMENTS or a file it reads standard input, or opens a shell on a terminal. Outside of
     BEGIN, each statement commits by itself. A script stops at its first error.
     """
+    from replog.cli import sql_activity
     from replog.sqlite import dbapi, transfer
 
     if sum(each is not None for each in (statements, script, source, target)) > 1:
         raise typer.BadParameter("give only one of STATEMENTS, --file, --import and --export")
+    if activity + sum(each is not None for each in (statements, script, source, target, kill)) > 1:
+        raise typer.BadParameter("--activity and --kill cannot be combined with each other, or with SQL or a file")
     if as_csv and as_json:
         raise typer.BadParameter("--csv and --json are mutually exclusive")
     if (null is not None or escape_formulas) and not as_csv:
@@ -90,7 +109,12 @@ def sql(
     try:
         connection = dbapi.connect(addresses, timeout=timeout, isolation_level=None, cluster_id=cluster_id, tls=tls)
         with closing(connection):
-            if source is not None:
+            connection.statement_timeout = statement_timeout
+            if activity:
+                printer([*sql_activity.COLUMNS], iter(sql_activity.list_all(connection, cluster_id, tls)))
+            elif kill is not None:
+                sql_activity.kill(connection, cluster_id, tls, kill)
+            elif source is not None:
                 say(f"imported {transfer.import_file(connection, Path(source)):,} rows from {source}")
             elif target is not None:
                 transfer.export_file(connection, Path(target))
@@ -166,15 +190,15 @@ def _plain(value: object) -> object:
     return str(value) if value in (math.inf, -math.inf) else value
 
 
-def _print_table(names: list[str], cursor: Cursor) -> None:
+def _print_table(names: list[str], rows: _Rows) -> None:
     from rich.cells import cell_len
 
     def cells(row: Iterable[object]) -> list[str]:
         return ["NULL" if value is None else escape(str(_plain(value))) for value in row]
 
-    header, *first = map(cells, [names, *cursor.fetchmany(_MEASURED_ROWS)])
+    header, *first = map(cells, [names, *islice(rows, _MEASURED_ROWS)])
     widths = [min(max(map(cell_len, column)), _COLUMN_WIDTH_MAX) for column in zip(header, *first, strict=True)]
-    for *row, last in chain([header, ["-" * width for width in widths]], first, map(cells, cursor)):
+    for *row, last in chain([header, ["-" * width for width in widths]], first, map(cells, rows)):
         say(
             "  ".join(
                 [*(cell + " " * (width - cell_len(cell)) for cell, width in zip(row, widths, strict=False)), last]
@@ -182,7 +206,7 @@ def _print_table(names: list[str], cursor: Cursor) -> None:
         )
 
 
-def _print_csv(names: list[str], cursor: Cursor, *, null: str | None, escape_formulas: bool) -> None:
+def _print_csv(names: list[str], rows: _Rows, *, null: str | None, escape_formulas: bool) -> None:
     def field(value: object) -> str:
         if value is None:
             return null or ""
@@ -191,15 +215,15 @@ def _print_csv(names: list[str], cursor: Cursor, *, null: str | None, escape_for
             text = f"'{text}"
         return '"' + text.replace('"', '""') + '"' if text == null or not _CSV_SYNTAX.isdisjoint(text) else text
 
-    for row in chain([names], cursor):
+    for row in chain([names], rows):
         line = ",".join(map(field, row))
         write_data((line or ('""' if null is None else "")).encode())  # many readers skip an empty line
 
 
-def _print_json(names: list[str], cursor: Cursor) -> None:
+def _print_json(names: list[str], rows: _Rows) -> None:
     keys: list[str] = []
     for name in names:  # a join may repeat a name
         while name in keys:
             name += "_"
         keys.append(name)
-    emit(Form.JSON, (dict(zip(keys, map(_plain, row), strict=True)) for row in cursor))
+    emit(Form.JSON, (dict(zip(keys, map(_plain, row), strict=True)) for row in rows))

@@ -1,0 +1,60 @@
+"""`replog sql --activity` and `--kill`. They ask each node, since any node may be serving reads."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Final, cast
+
+from replog.blocking.client import ReplogClient as BlockingClient
+from replog.cli.exit_codes import NegativeAnswer
+from replog.cli.output import print_warning, say
+from replog.client import ReplogClient
+from replog.errors import QueryFailed, ReplogError
+from replog.security.discovery import Tls
+from replog.sqlite import protocol
+from replog.sqlite.dbapi import Connection
+from replog.sqlite.service.activity import Activity
+
+COLUMNS: Final = ("node", *Activity._fields)
+_NODE_SECONDS: Final = 3.0
+_TOO_OLD: Final = "--activity and --kill need cluster version 14; upgrade all nodes to 0.16.0 or newer"
+
+
+def list_all(connection: Connection, cluster_id: str, tls: Tls) -> list[tuple[Any, ...]]:
+    """Return the rows of all nodes that answer, and warn of the others."""
+    channel = connection._open()
+    client, request = cast("BlockingClient", channel._client), protocol.pack(bytes(16), protocol.ListActivity(0))
+    tracker = client._inner._leader_tracker
+
+    async def ask(name: str, address: str) -> list[tuple[Any, ...]]:
+        is_required = address == tracker.current
+        try:
+            async with ReplogClient([address], cluster_id=cluster_id, tls=tls, follow_leader=False) as node:
+                response = await node.query(
+                    request, "stale", timeout=channel._timeout if is_required else _NODE_SECONDS
+                )
+        except QueryFailed:
+            raise NegativeAnswer(_TOO_OLD) from None
+        except ReplogError as error:
+            if is_required:
+                raise
+            print_warning(f"the statements of {name} are not listed: {error}")
+            return []
+        if (reply := protocol.REPLIES.decode(response)).status is not protocol.Status.DONE:
+            raise NegativeAnswer(_TOO_OLD)
+        return [(name, *row[: len(Activity._fields)]) for row in reply.rows]
+
+    async def ask_all() -> list[tuple[Any, ...]]:
+        members = dict(zip(tracker.members, tracker._member_addresses(), strict=True)) or {"": tracker.current}
+        return [row for rows in await asyncio.gather(*map(ask, members, members.values())) for row in rows]
+
+    return client._loop_thread.run(ask_all)
+
+
+def kill(connection: Connection, cluster_id: str, tls: Tls, activity_id: str) -> None:
+    activities = (Activity(*row[1:]) for row in list_all(connection, cluster_id, tls))
+    if (found := next((each for each in activities if each.id == activity_id), None)) is None:
+        raise NegativeAnswer(f"no statement or transaction has the id {activity_id!r}; it may have ended already")
+    channel = connection._open()
+    channel._client.propose(protocol.kill_command(found.id), timeout=channel._timeout)
+    say(f"ended the {'transaction' if found.holds_lock else 'statement'} {found.id} of {found.client or 'a client'}")
