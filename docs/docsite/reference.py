@@ -35,6 +35,7 @@ from replog.kv import EtcdApi, KeyValueStore
 from replog.kv.etcd.options import EtcdOptions
 from replog.node.metrics.collector import NodeCollector
 from replog.server import config_file
+from replog.sqlite import SQLService
 from replog.testing import command as testing_cli
 from replog.testing.shell import VirtualCluster, run
 from replog.wal.metrics import WalMetrics
@@ -178,7 +179,7 @@ async def _node_metrics() -> str:
         # Some metrics exist only with TLS, or on a leader with continuous backup.
         backup = replog.backup.BackupStatus(destination="", interval_seconds=1, age_seconds=0, verified_age_seconds=0)
         status = dataclasses.replace(status, certificate_seconds_left=1, backup=backup)
-        more = [*node._endpoints._service_metrics(), *EventLogService().state_metrics()]
+        more = [*node._endpoints._service_metrics(), *EventLogService().state_metrics(), *SQLService().state_metrics()]
         NodeCollector(registry := CollectorRegistry(), lambda: (status, counts), lambda: more)
         return metrics_of(registry)
 
