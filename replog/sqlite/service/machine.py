@@ -148,6 +148,8 @@ class _Job:
             elif (result := work.result()) is None:
                 if self.work is work:
                     self.work = None
+                    if self.quick_until != math.inf and self.size_bytes <= _SMALL_READ_BYTES:
+                        _resolve(self.reply, Status.RUNNING)  # its next poll starts the reader before the next tick
                 return
             else:
                 self.reply.set_result(result)
@@ -569,7 +571,7 @@ class SQLService(SQLiteStateMachine):
             job.reader = IsolatedRead(path, query.steps, self._children)
         if not (job.is_pinned or self._is_thread_busy(job)):
             job.quick_until = clock.monotonic() + QUICK_SECONDS
-            job.work = self._submit_query(self._read_quickly, query, job.quick_until)
+            job.work = self._submit_query(self._read_quickly, query, job)
         return job
 
     def _is_thread_busy(self, read: _Job) -> bool:
@@ -585,15 +587,18 @@ class SQLService(SQLiteStateMachine):
         self._spools.delete(query.spool)
         return SQLReply()
 
-    def _read_quickly(self, query: protocol.Read, deadline: float) -> SQLReply | None:
+    def _read_quickly(self, query: protocol.Read, job: _Job) -> SQLReply | None:
         """None leaves it to a `SlowRead`."""
         assert self._speculation is not None
-        if self._speculation.is_costly or clock.monotonic() >= deadline:
+        deadline = job.quick_until
+        if self._speculation.is_costly or not clock.monotonic() - 10 * QUICK_SECONDS < deadline < math.inf:
             return None
         self._speculation.end()
         work = partial(reads.read_quickly, self._spools, query.steps)
         try:
-            seconds = deadline - clock.monotonic()
+            # Reports that were queued ahead may have used up its time. A point read needs little,
+            # and would otherwise wait while their processes start.
+            seconds = max(deadline - clock.monotonic(), QUICK_SECONDS / 4)
             return self._replog_contain(partial(self._replog_call, work, seconds, bytes_max=_QUICK_HEAP_BYTES))
         except (QueryFailed, reads.NotQuick, MemoryError):
             return None
@@ -702,7 +707,7 @@ class SQLService(SQLiteStateMachine):
         reader.poll(self._file._wal_bytes)
         work = job.work  # another thread may clear it
         if work and clock.monotonic() > job.quick_until and not work.done() and self._is_thread_busy(job):
-            work = None  # it is still queued, and will do nothing after its deadline
+            work = None  # it is still queued, and will do nothing without a deadline
         if work is None:
             job.work, job.quick_until, is_pinned = None, math.inf, job.is_pinned
             if not is_pinned:

@@ -40,6 +40,9 @@ _RETRY_SECONDS: Final = 60.0
 _WAIT_SECONDS_MAX: Final = 10.0
 """How long a read waits for the memory of other requests."""
 _BACKOFF_SECONDS_MIN: Final = 1.0
+_NICENESS: Final = 10
+_NICE_AFTER_SECONDS: Final = 1.0
+"""A child with a low priority is not reused, so its read should outweigh the start of another."""
 _PAUSED_WAL_BYTES_MAX: Final = WAL_BYTES_MAX // 8
 logger = named_logger("replog.node")
 
@@ -61,13 +64,22 @@ class _Child:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             env={**_ALLOCATOR, **os.environ},
-            start_new_session=True,  # Ctrl-C is for the node
+            # Ctrl-C is for the node. In a session of its own, Linux would ignore its low priority.
+            process_group=0,
         )
         self.requests, self.replies = cast("tuple[IO[bytes], ...]", (self.process.stdin, self.process.stdout))
         self.used_at = 0.0
+        self.has_low_priority = False
         if (greeting := self.replies.readline()) != GREETING:
             self.close()
             raise OSError(f"it printed {greeting!r} instead of {GREETING!r}")
+
+    def lower_priority(self) -> None:
+        """Let the node and short reads go first. Only a privileged process could undo this."""
+        if sys.platform != "win32" and not self.has_low_priority:
+            self.has_low_priority = True
+            with suppress(OSError):
+                os.setpriority(os.PRIO_PROCESS, self.process.pid, os.getpriority(os.PRIO_PROCESS, 0) + _NICENESS)
 
     def close(self) -> None:
         with suppress(OSError), self.process:
@@ -157,6 +169,7 @@ class IsolatedRead(SlowRead):
         self.stream: ResultStream | None = None
         """Set before `run`, if the client accepts a partial result."""
         self._ticket = Ticket(steps[-1].statement.sql if steps and steps[-1].statement else "")
+        self._child: _Child | None = None
         self._whole_bytes = 0.0
         """The largest share that it would have had alone."""
         self._rivals: set[MemoryShare] = set()
@@ -218,6 +231,9 @@ class IsolatedRead(SlowRead):
     def poll(self, pinned_bytes: int) -> None:
         super().poll(pinned_bytes)
         self._pool.lanes.poll(self._ticket, self._stop_work)
+        with self._closing:
+            if self._child and time.monotonic() - self._ticket.started_at > _NICE_AFTER_SECONDS:
+                self._child.lower_priority()
         if self.stream is not None and self.stream.is_paused and self._is_in_the_way(pinned_bytes):
             self.stream.run_to_end()
 
@@ -290,7 +306,7 @@ class IsolatedRead(SlowRead):
                     self.stream is not None and not self._pool.is_memory_short,
                     size_bytes,
                 )
-                self._ticket.started_at = time.monotonic()
+                self._ticket.started_at, self._child = time.monotonic(), child
                 while len(message := pickle.load(child.replies)) > 1:  # noqa: S301 - from this module
                     if message[0] is Spools.create:
                         names.add(message[1])
@@ -317,9 +333,12 @@ class IsolatedRead(SlowRead):
             raise
         finally:
             memory.evictable.discard(child.process.pid)
+            with self._closing:
+                self._child = None
         # The check of a row has counted the child's memory as free, but an idle child keeps it.
         is_short = row_bytes and memory.meter and memory.meter.available_bytes() < ROW_COPIES * row_bytes
-        if is_short or self._cause or self._ticket.is_preempted:  # a cancelled one may be dying
+        may_be_dying = self._cause or self._ticket.is_preempted
+        if is_short or may_be_dying or child.has_low_priority:
             child.close()
         else:
             self._pool.put(child)

@@ -6,7 +6,7 @@ import pytest
 from replog import ClusterConfig, NodeConfig
 from replog.blocking import Node
 from replog.sqlite import SQLService, dbapi
-from replog.sqlite.service import lock
+from replog.sqlite.service import lock, readers
 from replog.sqlite.service import machine as service
 
 AMPLE_SECONDS = 200
@@ -18,6 +18,7 @@ def ample_time_limits(monkeypatch):
     """The service's threads use the real clock. A test of one of these limits sets it itself."""
     monkeypatch.setattr(lock, "IDLE_SECONDS_MAX", AMPLE_SECONDS)
     monkeypatch.setattr(service, "_ABANDONED_WRITE_SECONDS", AMPLE_SECONDS)
+    monkeypatch.setattr(readers, "_NICE_AFTER_SECONDS", AMPLE_SECONDS)
     monkeypatch.setitem(dbapi.connect.__kwdefaults__, "timeout", AMPLE_SECONDS)
 
 

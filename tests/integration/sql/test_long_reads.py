@@ -1,7 +1,9 @@
 """A slow statement can be bounded and ended, and delays nobody but its caller."""
 
 import asyncio
+import os
 import sqlite3
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
@@ -9,9 +11,10 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import create_async_engine
 
+from replog.cluster_version import VERSION_14
 from replog.sqlite import SQLService, protocol
 from replog.sqlite.dbapi.channel import statement_of
-from replog.sqlite.service import lanes, lock, machine
+from replog.sqlite.service import lanes, lock, machine, readers
 from tests.integration.sql.conftest import AMPLE_SECONDS, ENDLESS, column, states, wait_until
 
 pytestmark = pytest.mark.long
@@ -121,3 +124,14 @@ def test_a_preempted_read_runs_again(auto, connect, monkeypatch):
     sql = ENDLESS.replace("FROM n)", "FROM n LIMIT 2000000)")
     with ThreadPoolExecutor(4) as pool:
         assert [*pool.map(column, [connect() for _ in range(4)], [sql] * 4)] == [[2_000_000]] * 4
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs process priorities")
+def test_a_long_read_has_a_low_priority_that_no_later_read_inherits(node, auto, monkeypatch):
+    monkeypatch.setattr(readers, "_NICE_AFTER_SECONDS", 0)
+    wait_until(lambda: node.state_machine._cluster_version >= VERSION_14)
+    rows = auto.execute(ENDLESS.replace("count(*)", "zeroblob(100000)") + " LIMIT 200")
+    (child,) = [job.reader._child for job in node.state_machine._jobs.copy().values() if job.is_streaming]
+    wait_until(lambda: os.getpriority(os.PRIO_PROCESS, child.process.pid) == min(os.nice(0) + 10, 19))
+    assert len(rows.fetchall()) == 200
+    assert child.process.poll() is not None
