@@ -14,7 +14,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final, TypeVar
 
-from cluster.bench import beside_etcd, bytecodes, compare, delays, events, sql
+from cluster.bench import beside_etcd, bytecodes, compare, delays, events, sql, sql_reports
 from cluster.bench.audit import audit
 from cluster.bench.backup import backup
 from cluster.bench.backup_growth import WEEK_SECONDS, backup_growth
@@ -189,6 +189,10 @@ def _event_features(run: Run) -> Lines:
     return events.features(Path(run.directory), seconds=0.1 if run.is_quick else 3, rounds=1 if run.is_quick else 3)
 
 
+async def _sql_reports(run: Run) -> Lines:
+    yield await sql_reports.table(Path(run.directory), seconds=run.pick(15, 0.2))
+
+
 def _events(run: Run, sync_ms: float = 0) -> Lines:
     return events.rates(
         Path(run.directory), seconds=2 * run.seconds, rounds=run.rounds, nats_server="nats-server", sync_ms=sync_ms
@@ -237,6 +241,7 @@ SECTIONS: Final = {
     "engines": Section(_engines, 210, [_recent_etcd, _disk_engine]),
     "restart": Section(_restart, 300, [_recent_etcd, _disk_engine]),
     "sql": Section(_sql, 240),
+    "sql-reports": Section(_sql_reports, 75),
     "events": Section(_events, 90, [_nats]),
     "event-features": Section(_event_features, 90),
     "events-slower-disk": Section(lambda run: _events(run, sync_ms=2), 90, [_nats, _COMPILER]),

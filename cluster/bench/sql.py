@@ -61,7 +61,7 @@ _IN_FLIGHT: Final = (1, 64)
 
 
 @asynccontextmanager
-async def _cluster(directory: Path, app: str) -> AsyncIterator[LocalCluster]:
+async def serving_cluster(directory: Path, app: str) -> AsyncIterator[LocalCluster]:
     with LocalCluster.create(str(directory), process={"app": app}) as cluster:
         cluster.start_all()
         await cluster.wait_serving()
@@ -235,9 +235,9 @@ async def tables(directory: Path, seconds: float = 3, import_mib: int = 1024) ->
     if seconds:
         lines += ["| Workload | Per second | Client CPU each, µs | CPU of all nodes each, µs |", "|---|--:|--:|--:|"]
         lines.append(_local(directory, seconds))
-        async with _cluster(directory / "kv", "kv") as cluster:
+        async with serving_cluster(directory / "kv", "kv") as cluster:
             lines += [row async for row in _puts(cluster, seconds)]
-        async with _cluster(directory / "sql", "sql") as cluster:
+        async with serving_cluster(directory / "sql", "sql") as cluster:
             await asyncio.to_thread(lines.extend, _inserts(cluster, seconds))
             await asyncio.to_thread(lines.extend, _read_transactions(cluster, seconds))
             await asyncio.to_thread(lines.extend, _backfills(directory, cluster, int(seconds * 200_000)))
@@ -245,7 +245,7 @@ async def tables(directory: Path, seconds: float = 3, import_mib: int = 1024) ->
         await asyncio.to_thread(lines.extend, _executions(directory / "executions", min(1 + int(3 * seconds), 99)))
     if import_mib:
         lines += ["", "| Import | Time | Peak memory added to a node |", "|---|--:|--:|"]
-        async with _cluster(directory / "import", "sql") as cluster:
+        async with serving_cluster(directory / "import", "sql") as cluster:
             lines.append(await _import(cluster, directory / "source.db", import_mib))
     return "\n".join(lines).strip()
 
