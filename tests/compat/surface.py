@@ -33,6 +33,7 @@ from replog.node import endpoints
 from replog.node.metrics.collector import NodeCollector
 from replog.security.callers import TRUSTED
 from replog.server import config_file
+from replog.sqlite import SQLService
 from replog.testing import command as testing_cli
 from replog.testing.shell import VirtualCluster, run
 from replog.wal.metrics import WalMetrics
@@ -69,6 +70,7 @@ def collect():
         *settings(),
         *packaging(),
         *(f"metric {each.name} {each.type}" for each in EventLogService().state_metrics()),
+        *(f"metric {each.name} {each.type}" for each in SQLService().state_metrics()),
         *run(of_a_running_node()),
     }
 
