@@ -70,7 +70,14 @@ async def test_a_poisoned_record_becomes_a_dead_letter_that_is_deleted_with_its_
 
         assert seen == [b"poison", b"beside", b"poison", b"after"]
         (letter,) = [each async for each in log.read("dead/c/a")]
-        origin = {"consumer": "c", "stream": "a", "position": "1", "attempts": "2", "id": "7"}
+        origin = {
+            "consumer": "c",
+            "stream": "a",
+            "position": "1",
+            "attempts": "2",
+            "id": "7",
+            "dead-letter-stream": "dead/c/a",
+        }
         assert (letter.data, letter.headers) == (
             b"poison",
             {"type": "x"} | {f"replog-{k}": v for k, v in origin.items()},
