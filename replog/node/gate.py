@@ -51,7 +51,7 @@ class Gate:
         self.on_poll: Callable[[], None] = lambda: None
         self._owner = owner
         self._replica = owner.replica
-        self._is_stopping = False
+        self.is_stopping = False
         self._is_replaying = False
         self._grace_seconds = cluster.election_timeout_ticks_min * cluster.tick_ms / 1000
         self._election_seconds = 2 * cluster.election_timeout_ticks_max * cluster.tick_ms / 1000
@@ -69,7 +69,7 @@ class Gate:
 
     def stop(self) -> None:
         """The node begins to stop."""
-        self._is_stopping = True
+        self.is_stopping = True
         self.poll()
 
     @contextmanager
@@ -89,7 +89,7 @@ class Gate:
     def refusal(self) -> ReplogError | None:
         """Why the state must not be read now; None if it may."""
         owner = self._owner
-        if owner.has_ended or self._is_stopping or owner.failure is not None:
+        if owner.has_ended or self.is_stopping or owner.failure is not None:
             return self._stopped()
         refusal = self._replica.read_refusal()
         if refusal is None and self._is_replaying:
@@ -98,8 +98,8 @@ class Gate:
         return refusal
 
     def lets_finish(self, requests: Sequence[bytes]) -> bool:
-        """Whether only a stop has closed the gate, and these queries continue earlier reads."""
-        if not self._is_stopping or self._owner.has_ended or self._owner.failure is not None:
+        """Whether a node that `is_stopping` may answer these queries, which continue reads."""
+        if self._owner.has_ended or self._owner.failure is not None:
             return False
         continues = self._replica.application.hooks._replog_continues_read
         return bool(requests) and self._replica.read_refusal() is None and all(map(continues, requests))

@@ -46,6 +46,8 @@ class EchoState:
 
 
 class OpenGate:
+    is_stopping = False
+
     def admit(self):
         return
 

@@ -82,7 +82,7 @@ class SessionQueries:
                 raise DeadlineExceeded(f"the client's deadline passed after {position} of {len(requests)} queries")
             if query.consistency == pb.STALE and query.staleness_max_ms and overdue is None:
                 await bound_age(self._group, query.staleness_max_ms / 1000, self._pass_gate)
-            elif not self._group.gate.lets_finish(requests):
+            elif not (self._group.gate.is_stopping and self._group.gate.lets_finish(requests)):
                 await self._pass_gate()
             if await self._until_drained():
                 continue  # time and buffer space must be available at the same moment

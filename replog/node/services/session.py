@@ -447,7 +447,7 @@ class ServedStream:
 
     async def _confirm(self, query: pb.Query) -> None:
         """Wait until the local state satisfies the query's consistency level."""
-        if self._group.gate.lets_finish(query.requests):
+        if self._group.gate.is_stopping and self._group.gate.lets_finish(query.requests):
             return
         self._group.gate.admit()
         timeout = _read_seconds(query.timeout_ms)
