@@ -80,6 +80,19 @@ def test_a_failed_command_fails_the_run_and_the_later_steps_still_run(tmp_path, 
     assert done.stdout.count("ran -m pytest") == 1
 
 
+@pytest.mark.parametrize("exit_code", [0, 1])
+def test_the_site_is_built_beside_the_type_check_and_its_failure_counts(tmp_path, exit_code):
+    os.mkfifo(pipe := tmp_path / "pipe")  # neither step can open it without the other
+    fakes = f"step_types() {{ echo met >{pipe}; }}; step_docs() {{ cat {pipe}; (exit {exit_code}); true; }}\n# -- Main"
+    (script := tmp_path / "run").write_text((ROOT / ".ci/run").read_text().replace("# -- Main", fakes))
+
+    done = ci("lint", "types", "docs", environment=fake_tools(tmp_path), script=script)
+
+    assert "== docs\nmet\n" in done.stdout
+    assert done.returncode == exit_code
+    assert set(re.findall(r"(?m)^(\S+) .* FAILED$", done.stdout)) == ({"docs", "total"} if exit_code else set())
+
+
 def test_a_step_over_its_budget_is_reported_and_passes(tmp_path):
     (script := tmp_path / "run").write_text(re.sub(r"lint:\d+", "lint:-1", (ROOT / ".ci/run").read_text()))
 
