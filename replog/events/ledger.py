@@ -32,10 +32,17 @@ class Batch:
 
     def __init__(self) -> None:
         self.records: list[protocol.PlainRecord | protocol.FullRecord] = []
-        self.counts: dict[str, int] = {}
-        """By stream."""
         self.ids: dict[bytes, tuple[int, int]] = {}
         """As the results of `IdTable.find`, by key."""
+        self._counts: dict[str, int] = {}
+        self._counted = 0
+
+    def count(self, stream: str) -> int:
+        """Return the number of records of `stream`. Most batches never need to count them."""
+        for record in self.records[self._counted :]:
+            self._counts[record[0]] = self._counts.get(record[0], 0) + 1
+        self._counted = len(self.records)
+        return self._counts.get(stream, 0)
 
 
 class Ledger:
@@ -81,7 +88,7 @@ class Ledger:
         """Put the command's new records into `batch`, and return its result. Raises `Refusal`."""
         result: int | list[int]
         records: Sequence[protocol.PlainRecord | protocol.FullRecord]
-        first_position, counts = self.head.last_position + len(batch.records) + 1, batch.counts
+        first_position = self.head.last_position + len(batch.records) + 1
         if isinstance(command, protocol.Append):
             result, records, ids = first_position, command.records, None
         else:
@@ -89,13 +96,11 @@ class Ledger:
         # A pure repeat would otherwise conflict with its own first attempt.
         if command.expected_versions and (records or not command.records):
             for stream, expected in command.expected_versions.items():
-                if (actual := self.newest(stream) + counts.get(stream, 0)) != expected:
+                if (actual := self.newest(stream) + batch.count(stream)) != expected:
                     raise Refusal(VersionConflict, stream, expected, actual)
         if ids:
             batch.ids |= ids
         batch.records += records
-        for record in records:
-            counts[record[0]] = counts.get(record[0], 0) + 1
         return result
 
     def _without_repeats(

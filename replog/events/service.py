@@ -91,22 +91,20 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
             except ValueError as error:
                 results.append(CommandError.of(error))
                 continue
-            # So does the first append with an id, since it creates the extension.
+            # The first append with an id needs its own entry too, since it creates the extension.
+            # So does one that would find more ids in the batch than the window has.
             if (
-                type(command) is protocol.Append or (type(command) is protocol.AppendFull and head.extension)
+                type(command) is protocol.Append
+                or (type(command) is protocol.AppendFull and head.extension and len(batch.ids) < ids.WINDOW)
             ) and command.commit is None:
                 try:
                     results.append(encode(ledger.accept(command, batch)))
                 except Refusal as refusal:
                     results.append(refusal.response)
-                if len(batch.ids) < ids.WINDOW:  # the ids of a batch never expire
-                    continue
-                ledger.add(batch, time)
             else:
                 ledger.add(batch, time)
-                entry = Entry(first_index + len(results), term, EntryKind.COMMAND, payload, time)
+                batch, entry = Batch(), Entry(first_index + len(results), term, EntryKind.COMMAND, payload, time)
                 results.append(self._execute(command, entry))
-            batch = Batch()
         ledger.add(batch, time)
         return results
 
