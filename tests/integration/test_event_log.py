@@ -1,11 +1,12 @@
 """The event log with processes, backups, roles, repair, full disks and the wrong service."""
 
 import asyncio
+import os
 from pathlib import Path
 
 import pytest
 
-from cluster.bench.events import growth, rates
+from cluster.bench.events import features, growth, rates
 from cluster.bench.tables import cells_of
 from replog import ThreadedNode, blocking, restore
 from replog.errors import DiskFull, PermissionDenied, ReplogError
@@ -42,6 +43,17 @@ def test_a_restore_keeps_earlier_cursors_and_refuses_those_beyond_its_point(tmp_
             next(log.subscribe(after=lost.cursor))
         with log.consumer("c", None) as consumer:
             assert next(consumer).data == b"new"
+
+
+def test_the_backup_of_a_small_log_leaves_out_its_expired_records(tmp_path):
+    with embedded_node(tmp_path / "data") as node:
+        log = blocking.EventLog(node)
+        log.set_retention(max_bytes=20_000)
+        log.append_batch(("a", os.urandom(1000)) for _ in range(1000))
+
+        node.create_backup(backup := tmp_path / "copy.rbk")
+
+    assert backup.stat().st_size < 40_000
 
 
 def test_a_reader_can_read_and_subscribe_but_changes_nothing(tmp_path):
@@ -176,5 +188,8 @@ async def test_the_benchmark_measures_every_figure(tmp_path):
     _, *rows = cells_of("\n".join([line async for line in rates(tmp_path, seconds=0.05, rounds=1, nats_server="")]))
     _, sizes = cells_of("\n".join([line async for line in growth(tmp_path, [5000])]))
 
+    _, *pairs = cells_of("\n".join([line async for line in features(tmp_path, seconds=0.05, rounds=1)]))
+
+    assert [float(each[-1]) > 0 for each in pairs] == [True] * 4
     assert (len(rows), sizes[0], len(sizes)) == (4, "5,000", 4)
     assert not any(rate.startswith("0") for _, rate in rows)

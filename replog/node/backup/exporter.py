@@ -98,9 +98,9 @@ class Exporter:
             fresh |= latest is not None and not latest.needs_files  # a whole one would share nothing
         first = await self._in_turn(self._open_first) if self._blank_type and with_log and not fresh else None
         try:
-            meta, checksum, body = first or await self._open_snapshot(fresh=fresh)
+            meta, checksum, body = first or await self._open_snapshot(fresh=fresh, shares_files=shares_files)
         except SnapshotCorrupt:  # it is corrupt, or was just pruned
-            meta, checksum, body = await self._open_snapshot(fresh=True)
+            meta, checksum, body = await self._open_snapshot(fresh=True, shares_files=shares_files)
         with body, ExitStack() as pinned:
             await self._check_snapshot_exact(meta, body)
             files: ExportedFiles | None = None
@@ -294,12 +294,15 @@ class Exporter:
         meta, body = found
         return meta, zlib.crc32(body), BytesIO(body)
 
-    async def _open_snapshot(self, *, fresh: bool) -> tuple[SnapshotMeta, int, BinaryIO]:
+    async def _open_snapshot(self, *, fresh: bool, shares_files: bool = False) -> tuple[SnapshotMeta, int, BinaryIO]:
         storage = self._replica.storage
         meta = None if fresh else self._usable_snapshot()
         # The log after an older snapshot could need two versions of the code for its replay.
         if meta is None or (meta.index < self.code_since and self._can_take_snapshot):
-            meta = await self._group.take_snapshot(may_list_files=True)
+            # One or two small files may be mostly expired data, and a copy of the rest is cheap.
+            sizes = [each.size_bytes for each in self._replica.application.listed_files() or ()]
+            is_large = len(sizes) > 2 or sum(sizes) > 32 * MIB
+            meta = await self._group.take_snapshot(may_list_files=shares_files or is_large)
         assert meta is not None, "a read barrier has passed, so an entry is applied"
         checksum = storage.snapshot_checksum(meta)
         opening = asyncio.get_running_loop().run_in_executor(None, storage.open_snapshot, meta)
