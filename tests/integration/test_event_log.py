@@ -86,10 +86,10 @@ def test_a_start_with_the_wrong_service_is_refused_and_loses_nothing(tmp_path, f
         assert first is KeyValueStore or blocking.EventLog(node).version("a") == 1
 
 
-def test_a_node_with_a_corrupt_record_stops_and_is_rebuilt_while_a_subscriber_continues(monkeypatch):
+def test_before_version_14_a_corrupt_record_stops_its_node_while_a_subscriber_continues(monkeypatch):
     async def main():
         async with (
-            VirtualCluster(EventLogService, node_options={"trailing_entries": 0}) as cluster,
+            VirtualCluster(EventLogService, node_options={"trailing_entries": 0, "cluster_version_max": 13}) as cluster,
             cluster.client() as client,
         ):
             log = EventLog(client)
