@@ -54,6 +54,7 @@ from replog.sqlite.functions import (
     reads_clock,
 )
 from replog.sqlite.hidden_keys import KEEPS_REFERENCES, HiddenKeys
+from replog.sqlite.library.registry import add_library
 from replog.sqlite.probe import IGNORED_TABLE, NO_ROWID, PROBE, Probe
 from replog.sqlite.recursion import INDEX_VALUE_BYTES, Trials, largest_parameter
 from replog.sqlite.rowids import TOO_LARGE, guard_rowids, has_large_sequence, unguard_rowids
@@ -221,7 +222,14 @@ def _own_write(sql: str, words: str, write: str) -> OwnWrite:
 class Database:
     """Runs SQL for a command or a query. Use it only in the call that it was passed to."""
 
-    def __init__(self, connection: sqlite3.Connection, path: str, is_cancelled: Callable[[], bool] = bool) -> None:
+    def __init__(
+        self,
+        connection: sqlite3.Connection,
+        path: str,
+        is_cancelled: Callable[[], bool] = bool,
+        *,
+        _has_library: bool = True,
+    ) -> None:
         self._is_cancelled = is_cancelled
         self._query_bytes_max: float = RESULT_BYTES_MAX
         self._memory_bytes = math.inf
@@ -236,6 +244,8 @@ class Database:
         self._is_nested = False
         """A statement that begins now comes from the parameters of an `executemany`."""
         self._refusal = ""
+        self._is_function_interrupted = False
+        """`sqlite3` reports that like any other exception of a function."""
         self._pragma: tuple[str, str] | None = None
         """The setting of foreign keys that the last statement has requested."""
         self._is_in_action = False
@@ -278,6 +288,9 @@ class Database:
             connection.create_function(name, -1, partial(replacement, name))
         for name in DATE_FUNCTIONS:
             replace_date_function(connection, name, self._plain, self._date)
+        self._has_library = _has_library
+        if _has_library:
+            add_library(connection, self)
 
     def execute(self, sql: str, parameters: Parameters = ()) -> Rows:
         """Run one statement, and return all of its rows.
@@ -671,6 +684,9 @@ class Database:
 
     def _check(self, error: Exception) -> None:
         """Raise `Aborted` if the transaction cannot continue after `error`."""
+        if self._is_function_interrupted:
+            self._is_function_interrupted, error.args = False, ("interrupted",)
+            vars(error).update(sqlite_errorcode=sqlite3.SQLITE_INTERRUPT, sqlite_errorname="SQLITE_INTERRUPT")
         if self._mode != "query" and getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_INTERRUPT:
             self._abort(error)  # only the budget decides whether that is its result
         if suggests_corruption(error) or depends_on_machine(error) or not self._connection.in_transaction:
@@ -818,13 +834,27 @@ class Database:
 
     def _blob_size(self, arguments: Sequence[object]) -> int:
         size: int = self._plain.execute("SELECT max(1, ifnull(CAST(? AS INTEGER), 1))", arguments).fetchone()[0]
+        self._reserve(size)
+        return size
+
+    def _random_bytes(self, size: int) -> bytes:
+        return bytes(self._volatile("randomblob", size))
+
+    def _current_time(self) -> datetime:
+        return datetime.fromisoformat(self._date("strftime", "%Y-%m-%d %H:%M:%f"))
+
+    def _charge(self, steps: int) -> None:
+        if self._on_tick(steps):
+            self._is_function_interrupted = True
+            raise InterruptedError
+
+    def _reserve(self, size: int) -> None:
         self._budget.steps += min(size, _BLOB_BYTES_MAX) // BYTES_PER_STEP
         is_too_long = self._mode == "query" and size > self._connection.getlimit(sqlite3.SQLITE_LIMIT_LENGTH)
         if size > _BLOB_BYTES_MAX or is_too_long or self._budget.must_stop:
             raise OverflowError  # SQLite reports "string or blob too big"
         if 2 * size > self._memory_bytes:  # SQLite copies it
             raise MemoryError
-        return size
 
     def _date(self, name: str, *given: object) -> Any:
         arguments = at_time(self._now, name, given) if self._now else given
@@ -833,7 +863,7 @@ class Database:
             self._refuse(f"{name}() of the local clock or time zone, which is not deterministic: {remedy}")
         return self._built_in(name, arguments)
 
-    def _refuse(self, reason: str) -> None:
+    def _refuse(self, reason: str) -> NoReturn:
         self._refusal = reason  # sqlite3 replaces the exception by one without a message
         raise RefusedSQL(reason)
 

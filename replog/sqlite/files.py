@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
-from replog.cluster_version import VERSION_5, VERSION_11
+from replog.cluster_version import VERSION_5, VERSION_11, VERSION_14
 from replog.errors import LocalFailure, SnapshotDamaged, StateCorrupt
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.sqlite.budget import CACHED_STATEMENTS, Budget
@@ -26,6 +26,7 @@ from replog.sqlite.database import RECORD_TABLE, Database
 from replog.sqlite.digest import count_rows, digest
 from replog.sqlite.failures import as_local_failure, first_fault, free_bytes_in, suggests_corruption, verify
 from replog.sqlite.functions import declare_functions
+from replog.sqlite.library.registry import add_library
 from replog.sqlite.memory import heap_bytes
 from replog.sqlite.rowids import unguard_rowids
 from replog.sqlite.space import PageUsage, is_full
@@ -137,7 +138,7 @@ class DatabaseFile:
             self.path, isolation_level=None, cached_statements=CACHED_STATEMENTS
         )
         self._cursor = connection.cursor()
-        self._database = Database(connection, str(self.path), self._is_cancelled)
+        self._database = Database(connection, str(self.path), self._is_cancelled, _has_library=False)
         self._database._limits_recursion = self._limits_recursion
         if not self.path.stat().st_size:  # it cannot be turned on later
             self._run("PRAGMA auto_vacuum = INCREMENTAL")
@@ -259,6 +260,16 @@ class DatabaseFile:
         except (sqlite3.Error, MemoryError) as error:
             self._database._abort(error)
 
+    def offer_library(self, cluster_version: int) -> None:
+        """Add the functions of cluster version 14. An earlier command must still not find them."""
+        database = self._database
+        if cluster_version >= VERSION_14 and not database._has_library:
+            with as_local_failure(self.path):
+                add_library(database._connection, database)
+                database._has_library = True
+                reload_schema(database._connection)  # it was parsed without them
+                self._run("SELECT 1 FROM sqlite_master LIMIT 0")
+
     def begin_batch(self, cluster_version: int) -> None:
         """Keep the previous batch. The commands from now on can be undone by `undo_batch`."""
         database = self._database
@@ -266,6 +277,7 @@ class DatabaseFile:
             if self._has_batch:
                 self._run("RELEASE batch")
             if database._cluster_version != cluster_version or not self._is_guarded:
+                self.offer_library(cluster_version)
                 if (database._cluster_version >= VERSION_11) != (cluster_version >= VERSION_11):
                     database._internally(unguard_rowids)
                 database._cluster_version, database._catalog = cluster_version, None

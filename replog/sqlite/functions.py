@@ -8,6 +8,7 @@ from datetime import datetime
 from hashlib import sha256, shake_256
 from typing import Final
 
+from replog.sqlite.library.registry import add_library
 from replog.types import Entry
 
 USE_ENTRY_TIME: Final = "pass the time in the command, or use entry.time"
@@ -27,6 +28,7 @@ _PRECISE_NOW: Final = ("subsec", "subsecond")
 
 def declare_functions(connection: sqlite3.Connection) -> None:
     """For a connection that only copies or checks pages. The schema may parse only with these."""
+    add_library(connection)
     for name in (*VOLATILE, *OF_CONNECTION, *DATE_FUNCTIONS):
         connection.create_function(name, -1, lambda *_: None, deterministic=True)
 

@@ -248,6 +248,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         self, work: Callable[[Database], _T], seconds: float, budget: Budget | None = None, bytes_max: float = math.inf
     ) -> _T:
         """Run `work`, which is not logged and so can be interrupted. With a budget it may write."""
+        self._file.offer_library(self._cluster_version)  # a query may precede the first batch
         self._file.fit_cache(self._replog_memory.measured().available_bytes)
         self._deadline = clock.monotonic() + seconds
         db = self._file._database

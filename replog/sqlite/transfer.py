@@ -23,6 +23,8 @@ from replog.sqlite.dbapi.channel import in_parts, statement_of
 from replog.sqlite.dbapi.connection import Connection
 from replog.sqlite.dbapi.script import keeps_orphans, with_line_numbers
 from replog.sqlite.foreign_keys import MISMATCH, orphans_by_table
+from replog.sqlite.library.registry import add_library
+from replog.sqlite.library.zones import definition_with_rules, without_rules
 from replog.sqlite.protocol import OWN_TABLES, UNCHECKED_DROP, ExportFile, Statement
 from replog.sqlite.rowids import quoted, rowid_of
 from replog.sqlite.statements import split, tokens
@@ -119,12 +121,14 @@ def _source(path: Path) -> Iterator[sqlite3.Connection]:
             with text_of(file) as lines:
                 _load_dump(lines, path)
         with closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True, isolation_level=None)) as source:
+            add_library(source)
             yield source
 
 
 def _load_dump(lines: Iterable[str], path: Path) -> None:
     with closing(sqlite3.connect(path, isolation_level=None)) as database:
         database.setlimit(sqlite3.SQLITE_LIMIT_ATTACHED, 0)  # a dump must not write other files
+        add_library(database)
         database.execute("PRAGMA synchronous = OFF")
         for statement in with_line_numbers(statements_in(lines)):
             try:
@@ -170,7 +174,7 @@ class _ImportPlan:
         self._kinds = {name: kind for _, name, kind, *_ in source.execute("PRAGMA main.table_list")}
         storage = _storage_of_virtual_tables(source, self._kinds)
         objects = [
-            (kind, name, sql)
+            (kind, name, definition_with_rules(sql))
             for kind, name, table, sql in source.execute("SELECT type, name, tbl_name, sql FROM sqlite_master")
             if sql and table not in OWN_TABLES and not name.startswith("sqlite_") and name not in storage
         ]
@@ -259,6 +263,15 @@ class _ImportPlan:
             yield statement_of(insert, part, keys_off=True)
 
 
+def _remove_zone_rules(path: Path) -> None:
+    """Let Django's own SQLite backend use the definitions that have a time zone."""
+    with closing(sqlite3.connect(path)) as copy, copy:
+        copy.execute("PRAGMA writable_schema = ON")  # it also tolerates the syntax of a newer SQLite
+        for rowid, sql in copy.execute("SELECT rowid, sql FROM sqlite_master WHERE sql LIKE '%django%'").fetchall():
+            if (plain := without_rules(sql)) != sql:
+                copy.execute("UPDATE sqlite_master SET sql = ? WHERE rowid = ?", [plain, rowid])
+
+
 def export_file(connection: Connection, path: Path) -> None:
     """Write the database as of one moment. The file appears only when it is complete."""
     channel = connection._open()
@@ -269,5 +282,6 @@ def export_file(connection: Connection, path: Path) -> None:
             file.writelines(piece for (piece,) in channel.rows(channel.query(ExportFile(channel.serial()))))
             file.flush()
             os.fsync(file.fileno())
+        _remove_zone_rules(partial)
         partial.rename(path)
     OS_FILE_SYSTEM.sync_dir(str(path.parent))

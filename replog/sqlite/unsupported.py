@@ -16,6 +16,7 @@ from itertools import pairwise, takewhile
 from typing import Any, Final
 
 from replog.sqlite.functions import DATE_FUNCTIONS, OF_CONNECTION
+from replog.sqlite.library.registry import add_library
 from replog.sqlite.rowids import quoted
 from replog.sqlite.statements import has_keyword, lazy_tokens, name_in, tokens
 from replog.sqlite.virtual_tables import Definition
@@ -34,7 +35,7 @@ def is_suspect(sql: str) -> bool:
     if _SUSPECT.search(sql) is None:
         return False
     words = tokens(sql)
-    if words[1:2] != ["view"] or "regexp" in words or "collate" in words:
+    if words[1:2] != ["view"] or "collate" in words:
         return True
     return any(after == "(" and word not in _built_in_functions() for word, after in pairwise(words))
 
@@ -43,6 +44,7 @@ def is_suspect(sql: str) -> bool:
 def _built_in_functions() -> frozenset[str]:
     """The names that a view may call. SQLite before 3.30 lists none."""
     with closing(sqlite3.connect(":memory:")) as plain:
+        add_library(plain)
         return frozenset(name for name, *_ in plain.execute("PRAGMA function_list")).difference(OF_CONNECTION)
 
 
@@ -78,6 +80,7 @@ def report(
     if not suspects:
         return
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as copy:
+        add_library(copy)
         for each in sorted(schema, key=lambda each: not each.sql.startswith("CREATE VIRTUAL")):
             if each.kind != "trigger":
                 with suppress(sqlite3.Error):  # such as a shadow table, which exists already

@@ -36,7 +36,8 @@ _TOKENS: Final = re.compile(
 )
 _COSTLY: Final = re.compile(
     r"""(?<!delete )(?<!distinct )(?<!["`\[])\bfrom\b|\bin [^(]"""
-    r"|(?<!into )(?<!table )\b(?:zeroblob|randomblob|printf|format|replace|instr) ?\("
+    r"|(?<!into )(?<!table )\b(?:zeroblob|randomblob|printf|format|replace|instr|repeat|[lr]pad) ?\("
+    r"|\bregexp\b"
 )
 _GROWS: Final = re.compile(
     r"\|\|(?! ?\?)|(?<!into )(?<!table )\b(?:hex|quote|concat\w*|jsonb?_(?:array|object|quote|pretty)"

@@ -18,7 +18,7 @@ ADDED = """
     nvarchar_types percent_schema_names reflect_table_options reflects_pk_names savepoints server_defaults
     skip_autocommit_rollback supports_bitwise_and supports_bitwise_not supports_bitwise_or supports_bitwise_shift
     table_ddl_if_exists timestamp_microseconds tuple_in update_from views window_functions window_range
-    window_range_numeric
+    window_range_numeric regexp_match
 """
 """The suite skips these by default."""
 EXCLUDED = """

@@ -15,6 +15,7 @@ SOUND = [
     "CREATE TABLE p (id INTEGER PRIMARY KEY, name, at DEFAULT (datetime('now')), zone DEFAULT ('utc'))",
     "CREATE TABLE changes (p REFERENCES p, size AS (length(p)))",
     "CREATE VIEW here AS SELECT datetime(at, 'localtime') FROM p",
+    "CREATE VIEW found AS SELECT md5(name) FROM p WHERE name REGEXP 'a'",
     "CREATE TRIGGER noted AFTER INSERT ON p BEGIN INSERT INTO changes (p) VALUES (date('now')); END",
 ]
 UNSOUND = {
@@ -22,7 +23,7 @@ UNSOUND = {
     "table token": "CREATE TABLE token (id DEFAULT (uuid()))",
     "table past": "CREATE TABLE past (day CHECK (day < date('now')))",
     "table by name": 'CREATE TABLE "by name" (name REFERENCES p (name))',
-    "view matches": "CREATE VIEW matches AS SELECT * FROM p WHERE name REGEXP 'a'",
+    "view matches": "CREATE VIEW matches AS SELECT * FROM p WHERE sounds_like(name, 'a')",
     "view sorted": "CREATE VIEW sorted AS SELECT * FROM p ORDER BY name COLLATE german",
     "trigger slug": "CREATE TRIGGER slug AFTER UPDATE OF name ON p BEGIN SELECT slugify(new.name); END",
     "trigger link": "CREATE TRIGGER link AFTER DELETE ON p BEGIN SELECT last_insert_rowid(); END",
