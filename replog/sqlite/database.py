@@ -18,7 +18,16 @@ from functools import lru_cache, partial
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
-from replog.cluster_version import VERSION_2, VERSION_6, VERSION_8, VERSION_10, VERSION_11, VERSION_12, VERSION_13
+from replog.cluster_version import (
+    VERSION_2,
+    VERSION_6,
+    VERSION_8,
+    VERSION_10,
+    VERSION_11,
+    VERSION_12,
+    VERSION_13,
+    VERSION_14,
+)
 from replog.sqlite.budget import (
     BYTES_PER_STEP,
     CACHED_STATEMENTS,
@@ -55,6 +64,7 @@ from replog.sqlite.functions import (
 )
 from replog.sqlite.hidden_keys import KEEPS_REFERENCES, HiddenKeys
 from replog.sqlite.library.registry import add_library
+from replog.sqlite.planner import STATISTICS_TABLE, Analysis, Statistics, analysis_in
 from replog.sqlite.probe import IGNORED_TABLE, NO_ROWID, PROBE, Probe
 from replog.sqlite.recursion import INDEX_VALUE_BYTES, Trials, largest_parameter
 from replog.sqlite.rowids import TOO_LARGE, guard_rowids, has_large_sequence, unguard_rowids
@@ -156,6 +166,8 @@ class _Statement(NamedTuple):
 
     adds_column: bool = False
     """From cluster version 11 on: an `ADD COLUMN` that cannot hide a name of the rowid."""
+    analysis: Analysis | None = None
+    """From cluster version 14 on, for `ANALYZE` and `PRAGMA optimize`."""
 
     @property
     def outdates_guards(self) -> bool:
@@ -186,6 +198,8 @@ def _screen(sql: str, cluster_version: int, *, is_schema: bool) -> _Statement:
         raise RefusedSQL(f"refused a reference to {RECORD_TABLE}: it would block checkpoints")
     if change and cluster_version >= VERSION_8 and calls(sql, "fts3_tokenizer"):
         raise RefusedSQL(f"refused {_TOKENIZER}")  # the authorizer misses some definitions of columns
+    if cluster_version >= VERSION_14 and (analysis := analysis_in(sql)):
+        return _Statement(is_pragma=True, analysis=analysis)
     target = target_table(sql) if cluster_version >= VERSION_10 else ""
     if write := write_verb(words):
         is_uncounted = not re.match(r"(?i)[ \t\n]*(?:INSERT|REPLACE|UPDATE|DELETE)", sql)
@@ -280,6 +294,7 @@ class Database:
         self._tick = TICK_STEPS
         self._cluster_version = VERSION_2
         self._settings = IndexSettings()
+        self._statistics = Statistics()
         self._plain = sqlite3.connect(":memory:", check_same_thread=False)
         """It still has the built-in functions."""
         connection.set_authorizer(self._authorize)
@@ -535,15 +550,35 @@ class Database:
             self._count_distinct(sql)
             if self._keys.are_hidden and (statement.is_definition or statement.is_pragma):
                 raise RefusedSQL("refused a schema change or a pragma in the parameters of this executemany")
+            if statement.analysis:
+                run = partial(self._analyze, statement.analysis)
+        elif "optimize" in str(sql).lower() and (analysis := analysis_in(sql)) and not analysis.writes:
+            sql, parameters = self._listing(analysis), ()
         rows = self._run_statement(run, sql, parameters, statement)
         if self._pragma is not None:
             apply = partial(self._keys.apply_pragma, *self._pragma, self._catalog, keeps_orphans=self._keeps_orphans)
             self._internally(apply)
         return rows
 
+    def _analyze(self, analysis: Analysis, *_: object) -> Rows:
+        """Its steps are not charged: they differ between builds, and the data bounds them."""
+        if self._is_nested:
+            raise RefusedSQL("refused ANALYZE in the parameters of an executemany")
+        return Rows(self._internally(partial(self._statistics.analyze, analysis)))
+
+    def _listing(self, analysis: Analysis) -> str:
+        """Return a query for the rows of a `PRAGMA optimize` that only lists its work."""
+        rows = self._internally(partial(self._statistics.analyze, analysis))
+        values = "".join(f", ({self._built_in('quote', row)})" for row in rows)
+        return f"SELECT column1 AS optimize FROM (VALUES (NULL){values}) WHERE column1 NOT NULL"  # noqa: S608 - quoted
+
     @property
     def _keeps_orphans(self) -> bool:
         return self._cluster_version >= VERSION_12
+
+    @property
+    def _replicates_statistics(self) -> bool:
+        return self._mode == "command" and self._cluster_version >= VERSION_14
 
     def _prepare(self, sql: str, statement: _Statement) -> None:
         self._sql, self._statement, self._refusal = sql, statement, ""
@@ -605,6 +640,9 @@ class Database:
                 self._check_definition()
             if self._settings.written and self._mode == "command" and self._failure is None:
                 self._internally(self._settings.after_statement)
+            may_change_plans = statement.is_definition or self._statistics.is_written
+            if may_change_plans and self._replicates_statistics and self._failure is None:
+                self._or_abort(self._statistics.after_statement)
             if statement.writes_sequences and self._failure is None and self._internally(has_large_sequence):
                 self._abort(RefusedSQL(f"refused {TOO_LARGE}"))
         return rows
@@ -733,6 +771,7 @@ class Database:
                 self._columns.add((first or "", second if action == sqlite3.SQLITE_READ else None))
             if action in _WRITES:
                 self._settings.compiling_write(first or "")
+                self._statistics.is_written |= name == STATISTICS_TABLE and self._replicates_statistics
             return sqlite3.SQLITE_OK
         self._refusal = self._refusal or reason
         return sqlite3.SQLITE_DENY

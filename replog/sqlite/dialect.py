@@ -116,10 +116,10 @@ class ReplogDialect(SQLiteDialect):
     def on_connect(self) -> Callable[[Any], None]:
         """Applications run `VACUUM` and `ANALYZE` because the dialect's name is `sqlite`."""
 
-        def skip_maintenance(connection: Any) -> None:
-            connection._settings.skips_maintenance = True
+        def tolerate_maintenance(connection: Any) -> None:
+            connection._settings.tolerates_maintenance = True
 
-        return skip_maintenance
+        return tolerate_maintenance
 
     def _get_server_version_info(self, connection: Connection) -> tuple[int, ...]:
         return tuple(map(int, connection.exec_driver_sql("SELECT sqlite_version()").scalar_one().split(".")))

@@ -28,6 +28,7 @@ from replog.sqlite.failures import as_local_failure, first_fault, free_bytes_in,
 from replog.sqlite.functions import declare_functions
 from replog.sqlite.library.registry import add_library
 from replog.sqlite.memory import heap_bytes
+from replog.sqlite.planner import load_afresh
 from replog.sqlite.rowids import unguard_rowids
 from replog.sqlite.space import PageUsage, is_full
 from replog.sqlite.virtual_tables import reload_schema
@@ -267,8 +268,7 @@ class DatabaseFile:
             with as_local_failure(self.path):
                 add_library(database._connection, database)
                 database._has_library = True
-                reload_schema(database._connection)  # it was parsed without them
-                self._run("SELECT 1 FROM sqlite_master LIMIT 0")
+                load_afresh(database._connection)  # the schema was parsed without them
 
     def begin_batch(self, cluster_version: int) -> None:
         """Keep the previous batch. The commands from now on can be undone by `undo_batch`."""
@@ -286,6 +286,7 @@ class DatabaseFile:
             self._run("SAVEPOINT batch")
             database._internally(partial(database._settings.begin_batch, reloads=cluster_version >= VERSION_5))
         self._has_batch, database._is_schema_changed = True, False
+        database._statistics.is_changed_in_batch = False
 
     def may_be_large(self, seconds: float) -> bool:
         """Whether the changes of work that took this long may have outgrown the cache.
@@ -306,6 +307,7 @@ class DatabaseFile:
         if self._database._is_schema_changed:
             self._database._catalog = None
         self._database._internally(self._database._settings.after_rollback)
+        self._database._internally(self._database._statistics.after_rollback)
 
     def digest(self, sweep: int, clock: Callable[[], float], cluster_version: int) -> Digest:
         return self.inspect(lambda connection: digest(connection, sweep, clock, cluster_version))

@@ -21,10 +21,12 @@ from replog.filesystem import OS_FILE_SYSTEM
 from replog.sqlite import unsupported
 from replog.sqlite.dbapi.channel import in_parts, statement_of
 from replog.sqlite.dbapi.connection import Connection
+from replog.sqlite.dbapi.maintenance import replicates_statistics
 from replog.sqlite.dbapi.script import keeps_orphans, with_line_numbers
 from replog.sqlite.foreign_keys import MISMATCH, orphans_by_table
 from replog.sqlite.library.registry import add_library
 from replog.sqlite.library.zones import definition_with_rules, without_rules
+from replog.sqlite.planner import STATISTICS_TABLE
 from replog.sqlite.protocol import OWN_TABLES, UNCHECKED_DROP, ExportFile, Statement
 from replog.sqlite.rowids import quoted, rowid_of
 from replog.sqlite.statements import split, tokens
@@ -84,6 +86,9 @@ def import_file(connection: Connection, path: Path) -> int:
             for sql in plan.before + plan.after:
                 connection.execute(sql)
             present = {name for (name,) in connection.execute("SELECT lower(name) FROM sqlite_master")}
+            if plan.statistics and not replicates_statistics(connection._run):
+                plan.statistics = []
+                _log.warning("the file's statistics need cluster version 14; upgrade all nodes, and run ANALYZE")
             if orphans and not keeps_orphans(connection):
                 raise sqlite3.IntegrityError(
                     "the file has references to missing rows, which need cluster version 12; upgrade all"
@@ -103,7 +108,7 @@ def import_file(connection: Connection, path: Path) -> int:
         unsupported.report(source.execute(unsupported.SCHEMA_QUERY))
         if orphans:
             _log.warning("imported references to missing rows: %d; `PRAGMA foreign_key_check` lists them", orphans)
-        return max(0, reply.rowcount)
+        return max(0, reply.rowcount - len(plan.statistics))
 
 
 def _count_orphans(source: sqlite3.Connection) -> int:
@@ -191,6 +196,8 @@ class _ImportPlan:
         counters = "SELECT name, max(CAST(seq AS INTEGER)) FROM sqlite_sequence WHERE seq NOT NULL GROUP BY name"
         rows = source.execute(counters).fetchall() if "sqlite_sequence" in self._kinds else []
         self.sequences = {name: value for name, value in rows if name in self._tables}
+        rows = source.execute(f"SELECT * FROM {STATISTICS_TABLE}").fetchall() if STATISTICS_TABLE in self._kinds else []
+        self.statistics = [row for row in rows if row[0] in self._tables]
 
     def statements(self, present: set[str]) -> Iterator[Statement]:
         """`present` has the names of the service's and the file's objects, in lower case."""
@@ -202,6 +209,9 @@ class _ImportPlan:
             yield from self._inserts(table)
         for sql in (*(drop for _, drop in scaffolding), *self.after):
             yield statement_of(sql, [[]], keys_off=True)
+        if self.statistics:
+            yield statement_of("ANALYZE sqlite_master", [[]], keys_off=True)  # this only creates their table
+            yield statement_of(f"INSERT INTO {STATISTICS_TABLE} VALUES (?, ?, ?)", self.statistics, keys_off=True)
 
     def _keys(self, table: str) -> Iterator[_Key]:
         sql = 'SELECT id, lower("table"), "from", lower("to") FROM pragma_foreign_key_list(?) ORDER BY id, seq'

@@ -25,6 +25,7 @@ def result_of(service, index, time, command):
     [
         *(("sql-service-1.jsonl", version) for version in range(VERSION_2, NEWEST_VERSION + 1)),
         ("sql-service-rules-8.jsonl", NEWEST_VERSION),
+        ("sql-service-rules-14.jsonl", NEWEST_VERSION),
     ],
 )
 def test_format_1(fixture, version, tmp_path):

@@ -129,7 +129,11 @@ class SQLChannel:
 
     def in_this_process(self) -> SQLChannel:
         """A forked child needs a new channel, since the lock and the sockets are its parent's."""
-        return self if self._pid == os.getpid() else type(self)(self._get_client, self._timeout)
+        return self if self._pid == os.getpid() else self.sibling()
+
+    def sibling(self) -> SQLChannel:
+        """Return a channel with the same options, which shares neither the lock nor a snapshot."""
+        return type(self)(self._get_client, self._timeout)
 
     def greet(self) -> None:
         """Another state machine must never get a command of this one."""

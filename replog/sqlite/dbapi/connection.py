@@ -21,8 +21,8 @@ from replog.sqlite import unsupported
 from replog.sqlite.database import Parameters
 from replog.sqlite.dbapi import conversion, schema_copy
 from replog.sqlite.dbapi.channel import SQLChannel, in_parts, statement_of
-from replog.sqlite.dbapi.dumps import is_maintenance
 from replog.sqlite.dbapi.emulation import LAST_ROWID, defers_keys, legacy_rename, with_last_rowid
+from replog.sqlite.dbapi.maintenance import is_maintenance, maintain
 from replog.sqlite.dbapi.parsing import bindings_of, classify
 from replog.sqlite.dbapi.script import Script
 from replog.sqlite.dbapi.settings import ConnectionSettings
@@ -468,10 +468,11 @@ class Connection:
     def _execute(self, sql: str, bindings: Bindings) -> SQLReply:
         kind, argument = classify(sql)
         self._traced(sql)
+        is_tolerant = self._is_in_script or (kind == "definition" and self._settings.tolerates_maintenance)
+        if kind == "optimize" or (is_tolerant and is_maintenance(sql)):
+            return maintain(sql, self._run_aside)
         if kind not in ("read", "write", "definition", "drop_table"):
             return self._control(kind, argument)
-        if kind == "definition" and self._settings.skips_maintenance and is_maintenance(sql):
-            return SQLReply()
         sql = self._prepared(sql, kind)
         if kind == "definition" and self._settings.switches["legacy_alter_table"] and renames_table(sql):
             return self._rename_as_legacy(sql)
@@ -488,6 +489,13 @@ class Connection:
             self._definitions.append(sql)
             self._report_schema(is_complete=False)
         return reply
+
+    def _run_aside(self, sql: str, kind: str, bindings: Bindings) -> SQLReply:
+        """Run a statement in the transaction that has the write lock, or else outside of any."""
+        sql = self._prepared(sql, kind)
+        if self._transaction is not None and self._transaction._locks:
+            return self._run(sql, kind, bindings)
+        return Connection(self._open().sibling())._run(sql, kind, bindings)
 
     def _rename_as_legacy(self, sql: str) -> SQLReply:
         def execute(sql: str, bindings: Bindings) -> list[Any]:
@@ -623,12 +631,17 @@ class Cursor:
         detect_types = connection._settings.detect_types
         if not reply.columns or not (detect_types or connection.text_factory is not str):
             return
-        has_types = detect_types & sqlite3.PARSE_DECLTYPES and reply.rows and classify(sql)[0] == "read"
-        declared = schema_copy.declared_types(connection._schema(), sql) if has_types else ()
+        declared = self._declared_types(sql) if reply.rows and classify(sql)[0] == "read" else ()
         converters = conversion.converters_of(reply.columns, declared, detect_types)
-        self._convert = partial(conversion.converted, converters, connection.text_factory)
+        if any(converters) or connection.text_factory is not str:
+            self._convert = partial(conversion.converted, converters, connection.text_factory)
         if detect_types & sqlite3.PARSE_COLNAMES:
             reply.columns = tuple(map(conversion.without_type, reply.columns))
+
+    def _declared_types(self, sql: str) -> tuple[str, ...]:
+        if self.connection._settings.detect_types & sqlite3.PARSE_DECLTYPES:
+            return schema_copy.declared_types(self.connection._schema(), sql)
+        return ()
 
     @_exclusive
     def executemany(self, sql: str, parameters: Iterable[Parameters], /) -> Self:

@@ -1,4 +1,4 @@
-"""The statements with which `sqlite3 .dump` restores statistics and virtual tables."""
+"""The statements with which `sqlite3 .dump` restores virtual tables."""
 
 # ruff: noqa: S608 - all names are quoted
 from __future__ import annotations
@@ -9,7 +9,7 @@ from itertools import islice
 from typing import Any, Final
 
 from replog.sqlite.rowids import quoted
-from replog.sqlite.statements import lazy_tokens, name_in, without_prefix
+from replog.sqlite.statements import lazy_tokens, without_prefix
 from replog.sqlite.virtual_tables import Definition, shadows
 
 _VIRTUAL_TABLE: Final = re.compile(
@@ -17,18 +17,6 @@ _VIRTUAL_TABLE: Final = re.compile(
     r"\('table','((?:[^']|'')*)','\1',0,'(CREATE VIRTUAL TABLE (?:[^']|'')*)'\);+\s*"
 )
 _STORED: Final = "SELECT name, sql FROM sqlite_master WHERE type = 'table' AND name = ? COLLATE NOCASE"
-
-
-def is_maintenance(sql: str) -> bool:
-    """Whether a statement only compacts the file or sets statistics, which changes no row."""
-    match [*islice(lazy_tokens(sql), 5)]:
-        case ["analyze", *_]:
-            return True
-        case ["vacuum", *rest]:
-            return "into" not in rest
-        case ["insert", "into", *rest] | ["delete", "from", *rest]:
-            return name_in(rest).startswith("sqlite_stat")
-    return False
 
 
 def prepares_schema(sql: str) -> bool:

@@ -25,6 +25,7 @@ _CONTROL: Final = {
     "savepoint": rf"SAVEPOINT\b\s*{_NAME}",
     "release": rf"RELEASE\b(?:\s+SAVEPOINT\b)?\s*{_NAME}",
     "rollback_to": rf"ROLLBACK(?:\s+TRANSACTION)?\s+TO\b(?:\s+SAVEPOINT\b)?\s*{_NAME}",
+    "optimize": rf"{_PRAGMA}optimize(?:\s*[=(][^;]*)?",
     "nothing": "",
 }
 _SETTINGS: Final = (

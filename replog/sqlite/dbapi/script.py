@@ -136,7 +136,7 @@ class Script:
         elif kind in ("begin", "commit", "rollback"):
             self._create_virtual_tables()
             self._control(kind, statement)
-        elif not (dumps.is_maintenance(statement.sql) or dumps.prepares_schema(statement.sql)):
+        elif not dumps.prepares_schema(statement.sql):
             with self._noting(statement):
                 try:
                     self._execute_despite_keys(statement)

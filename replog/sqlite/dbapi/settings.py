@@ -47,7 +47,7 @@ TUNING: Final[dict[str, int | str]] = {
     "wal_autocheckpoint": 0,
 }
 """The pragmas that have no effect, with what they report until a number is assigned."""
-MAINTENANCE: Final = ("optimize", "shrink_memory", "incremental_vacuum", "wal_checkpoint")
+MAINTENANCE: Final = ("shrink_memory", "incremental_vacuum", "wal_checkpoint")
 """The nodes do this work by themselves."""
 _ECHOED: Final = {
     *("analysis_limit", "busy_timeout", "journal_mode", "journal_size_limit"),
@@ -78,8 +78,8 @@ class ConnectionSettings:
         self.detect_types = 0
         self.requires_keys = False
         """The program itself has turned foreign keys on. In SQLite they are off by default."""
-        self.skips_maintenance = False
-        """`VACUUM` and `ANALYZE` do nothing, instead of being refused."""
+        self.tolerates_maintenance = False
+        """`VACUUM` and `ANALYZE` follow the rules of `maintenance`, as they do in a script."""
         self._tuning = dict(TUNING)
 
     @property

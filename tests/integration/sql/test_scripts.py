@@ -141,7 +141,7 @@ def test_a_legacy_rename_does_not_redirect_foreign_keys(auto):
     assert not auto.in_transaction
 
 
-def test_sqlalchemy_skips_maintenance_but_not_a_copy(node):
+def test_sqlalchemy_accepts_maintenance_but_not_a_copy(node):
     engine = sa.create_engine(f"sqlite+replog://{node.bound_address}", connect_args={"tls": ""}, poolclass=sa.NullPool)
     with engine.connect() as connection:
         for sql in ("vacuum;", "ANALYZE main"):

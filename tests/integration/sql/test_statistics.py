@@ -1,0 +1,79 @@
+"""`ANALYZE`, `PRAGMA optimize`, an import and a dump give the plans of SQLite."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+import sqlalchemy as sa
+
+from replog.cluster_version import VERSION_13
+from replog.sqlite import dbapi
+from replog.sqlite.transfer import import_file
+from tests.integration.sql.conftest import column, sql_node
+from tests.integration.sql.test_scripts import shell_dump
+from tests.unit.sqlite.test_planner import BY_DAY, BY_STATUS, FIRST_FOUND, ORDERS
+
+
+@pytest.fixture
+def analyzed(tmp_path):
+    with closing(sqlite3.connect(tmp_path / "shop.db")) as local:
+        local.executescript(f"{ORDERS}; ANALYZE; DROP TABLE IF EXISTS sqlite_stat4")
+    return tmp_path / "shop.db"
+
+
+def test_an_import_keeps_the_statistics(auto, analyzed):
+    assert import_file(auto, analyzed) == 500
+    assert column(auto, FIRST_FOUND) == [BY_DAY]
+
+
+def test_a_dump_keeps_the_statistics(auto, analyzed):
+    with closing(sqlite3.connect(analyzed)) as local:
+        local.execute("DELETE FROM orders WHERE day > 10")
+        auto.executescript(shell_dump(local))
+    assert column(auto, FIRST_FOUND) == [BY_DAY]
+
+
+@pytest.mark.parametrize("sql", ["ANALYZE", "PRAGMA optimize"])
+def test_upkeep_needs_no_commit_and_keeps_no_lock(sql, auto, node):
+    auto.executescript(ORDERS)
+    engine = sa.create_engine(f"sqlite+replog://{node.bound_address}", connect_args={"tls": ""}, poolclass=sa.NullPool)
+    with engine.connect() as connection:
+        assert connection.exec_driver_sql(FIRST_FOUND).scalar() == BY_STATUS
+        connection.exec_driver_sql(sql)
+        auto.execute("INSERT INTO other VALUES (1)")
+        assert column(auto, FIRST_FOUND) == [BY_DAY]
+
+
+def test_a_rollback_takes_the_statistics_back(auto):
+    auto.executescript(f"{ORDERS}; BEGIN IMMEDIATE; ANALYZE")
+    assert column(auto, FIRST_FOUND) == [BY_DAY]
+    auto.rollback()
+    assert column(auto, FIRST_FOUND) == [BY_STATUS]
+
+
+def test_the_reused_connections_of_snapshots_get_new_statistics(auto, connect):
+    auto.executescript(ORDERS)
+    reader = connect()
+    for sql, expected in [("ANALYZE", BY_DAY), ("DELETE FROM sqlite_stat1", BY_STATUS), ("ANALYZE", BY_DAY)]:
+        auto.execute(sql)
+        with reader:
+            column(reader)
+            auto.execute("INSERT INTO other VALUES (1)")
+            assert column(reader, FIRST_FOUND) == [expected]
+
+
+def test_optimize_takes_no_lock_while_no_table_is_due(auto, connect, caplog):
+    auto.executescript(f"{ORDERS}; ANALYZE; BEGIN IMMEDIATE")
+    assert connect().execute("PRAGMA optimize").fetchall() == []
+    assert "not updated" not in caplog.text
+
+
+def test_upkeep_only_warns_before_version_14(analyzed, tmp_path, caplog):
+    with (
+        sql_node(tmp_path / "n1", cluster_version_max=VERSION_13) as node,
+        closing(dbapi.connect(node.bound_address, tls="", isolation_level=None)) as db,
+    ):
+        assert import_file(db, analyzed) == 500
+        db.executescript("PRAGMA optimize; ANALYZE sqlite_master")
+        assert column(db, "SELECT name FROM sqlite_master WHERE name = 'sqlite_stat1'") == []
+    assert caplog.text.count("need cluster version 14") == 3
