@@ -33,6 +33,7 @@ nav:
       - Storage engines: engines.md
       - Event log: events.md
       - SQL service: sql.md
+      - Django: django.md
       - SQLite and state on disk: state-on-disk.md
       - State machines: state-machines.md
       - Testing: testing.md

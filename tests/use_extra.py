@@ -58,6 +58,10 @@ def main(extra):
             import sqlalchemy
 
             assert sqlalchemy.make_url("sqlite+replog://").get_dialect().__module__.startswith("replog.")
+        case "django":
+            from django.db.utils import load_backend
+
+            assert load_backend("replog.django").DatabaseWrapper.vendor == "sqlite"
         case "s3":
             os.environ.update(AWS_ACCESS_KEY_ID="test", AWS_SECRET_ACCESS_KEY="test")
             with suppress(replog.errors.BackupNotFound):

@@ -207,7 +207,8 @@ def _metric(family: Metric) -> tuple[str, ...]:
 
 def errors() -> Iterator[str]:
     for module in pkgutil.walk_packages(replog.__path__, "replog."):
-        if not module.name.endswith(("__main__", ".generate")):
+        # Django's backend has no errors, and importing it would change the adapters of `sqlite3`.
+        if not (module.name.endswith(("__main__", ".generate")) or module.name.startswith("replog.django.")):
             import_module(module.name)
     public: dict[type, str] = {}
     for package in ("replog", "replog.errors", *PACKAGES):

@@ -1,0 +1,89 @@
+"""The module in which Django looks for the backend's `DatabaseWrapper`."""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import Any, Final
+
+from django.core.exceptions import ImproperlyConfigured
+from django.db.backends.sqlite3 import base as sqlite
+from django.db.backends.sqlite3 import features, introspection
+from django.utils.asyncio import async_unsafe
+
+from replog.django import pool
+from replog.django.client import DatabaseClient
+from replog.django.creation import DatabaseCreation
+from replog.django.cursor import FormatCursor
+from replog.django.operations import DatabaseOperations
+from replog.django.options import connect_options, transaction_mode
+from replog.errors import ConfigError
+from replog.sqlite.dbapi import Connection
+from replog.sqlite.protocol import OWN_TABLES
+
+_sqlite_versions: Final[dict[str, tuple[int, ...]]] = {}
+"""The version on the nodes of each `HOST`. Django makes a wrapper for each thread or task."""
+
+
+class DatabaseFeatures(features.DatabaseFeatures):
+    """The base class goes by the SQLite and the Python of this process, which run no query."""
+
+    minimum_database_version = (3, 37)
+    can_alter_table_drop_column = True
+    can_return_columns_from_insert = True
+    supports_json_field = True  # the base class would take the write lock to find out
+    supports_uuid7_function = True
+
+    @cached_property
+    def supports_aggregate_order_by_clause(self) -> bool:
+        return bool(self.connection.get_database_version() >= (3, 44))
+
+    @cached_property
+    def max_query_params(self) -> int:
+        """This process's SQLite may be built with more than the default, unlike a node's."""
+        return int(min(super().max_query_params, 32_766))
+
+
+class DatabaseIntrospection(introspection.DatabaseIntrospection):
+    def get_table_list(self, cursor: Any) -> list[Any]:
+        tables = super().get_table_list(cursor)
+        return [each for each in tables if each.name not in OWN_TABLES and not each.name.startswith("sqlite_")]
+
+
+class DatabaseWrapper(sqlite.DatabaseWrapper):
+    """Its `vendor` stays `sqlite`, so that applications choose their SQL for SQLite."""
+
+    client_class = DatabaseClient
+    creation_class = DatabaseCreation
+    features_class = DatabaseFeatures
+    introspection_class = DatabaseIntrospection
+    ops_class = DatabaseOperations
+
+    def get_connection_params(self) -> dict[str, Any]:
+        self.transaction_mode = transaction_mode(self.settings_dict)
+        return connect_options(self.settings_dict)
+
+    @async_unsafe
+    def get_new_connection(self, conn_params: dict[str, Any]) -> Connection:
+        try:
+            connection = pool.connect(**conn_params)
+        except ConfigError as error:
+            raise ImproperlyConfigured(f"DATABASES[{self.alias!r}]: {error}") from error
+        connection.execute("PRAGMA foreign_keys = ON")
+        if script := self.settings_dict["OPTIONS"].get("init_command"):
+            connection.executescript(script)
+        return connection
+
+    def create_cursor(self, name: str | None = None) -> FormatCursor:  # noqa: ARG002
+        self.connection.cursors.add(cursor := FormatCursor(self.connection))
+        return cursor
+
+    def get_database_version(self) -> tuple[int, ...]:
+        if (cluster := connect_options(self.settings_dict)["cluster"]) not in _sqlite_versions:
+            self.ensure_connection()
+            with self.wrap_database_errors:
+                ((text,),) = self.connection.execute("SELECT sqlite_version()")
+            _sqlite_versions[cluster] = tuple(map(int, text.split(".")))
+        return _sqlite_versions[cluster]
+
+    def is_in_memory_db(self) -> bool:
+        return False

@@ -1,0 +1,1 @@
+"""A Django project with one application, which `test_django.py` runs in other processes."""

@@ -1,0 +1,93 @@
+"""Django's commands on the backend. `.ci/run django-lts django-newest` runs Django's own suite."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from django.core.exceptions import ImproperlyConfigured
+
+from replog.django.options import connect_options, transaction_mode
+from tests.integration.sql.conftest import AMPLE_SECONDS, column
+
+OPTIONS = {
+    "tls": "",
+    "timeout": AMPLE_SECONDS,
+    "statement_timeout": AMPLE_SECONDS,
+    "init_command": "PRAGMA journal_mode=WAL;",
+}
+DAYS = "SELECT day FROM django_project_order"
+
+
+@pytest.fixture
+def manage(node, tmp_path):
+    def manage(*arguments, **settings):
+        options = {} if "ENGINE" in settings else OPTIONS
+        database = {"ENGINE": "replog.django", "HOST": node.bound_address, "OPTIONS": options, **settings}
+        environment = os.environ | {
+            "DATABASE": json.dumps(database),
+            "DJANGO_SETTINGS_MODULE": "django_project.settings",
+            "PYTHONPATH": str(Path(__file__).parent),
+        }
+        command = [sys.executable, "-m", "django", *arguments]
+        done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=280)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout + done.stderr
+
+    order = {"model": "django_project.order", "fields": {"at": "2020-01-01T20:00:00Z"}}
+    (tmp_path / "order.json").write_text(json.dumps([order]))
+    return manage
+
+
+@pytest.mark.long
+def test_the_commands_work(manage, auto):
+    manage("migrate", "--run-syncdb")
+    manage("loaddata", "order.json")
+    assert "2020-01-02" in manage("dbshell", "--", f"ANALYZE; {DAYS}")
+    tables = re.findall(r"table (?:= )?'(\w+)'", manage("inspectdb"))  # also those that it cannot describe
+    assert tables == ["django_project_order", "other", "t"]
+    manage("flush", "--noinput")
+    assert column(auto, DAYS) == []
+
+
+@pytest.mark.long
+def test_a_file_whose_schema_has_time_zones_moves_in_and_out(manage, auto):
+    local = {"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sqlite3"}
+    manage("migrate", "--run-syncdb", **local)
+    manage("loaddata", "order.json", **local)
+    assert manage("dbshell", "--", "--import", "db.sqlite3").startswith("imported 1 row")
+    manage("loaddata", "order.json")
+    assert column(auto, DAYS) == ["2020-01-02"] * 2
+    manage("dbshell", "--", "--export", "copy.sqlite3")
+    manage("loaddata", "order.json", **local | {"NAME": "copy.sqlite3"})
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("processes", [1, 2])
+def test_tests_leave_the_real_database_alone(processes, manage, auto):
+    version = column(auto, "SELECT version FROM _replog_sql_version")
+    assert "Ran 6 tests" in manage("test", "django_project.cases", f"--parallel={processes}")
+    assert column(auto, "SELECT version FROM _replog_sql_version") == version
+
+
+@pytest.mark.long
+def test_a_named_test_database_can_be_kept(manage, tmp_path):
+    def creates_tables(*options):
+        return "Creating table d" in manage("test", "django_project.cases.Values", "-v2", *options, TEST={"NAME": "t"})
+
+    assert [creates_tables("--keepdb"), creates_tables("--keepdb"), creates_tables()] == [True, False, True]
+    assert not (tmp_path / "t.replog").exists()
+
+
+def test_settings_are_translated_or_explained():
+    settings = {"NAME": Path("db.sqlite3"), "HOST": "a, b:1,[::1]", "PORT": 7, "OPTIONS": {"uri": True, "timeout": 5}}
+    assert connect_options(settings) == {"cluster": "a:7,b:1,[::1]:7", "timeout": 5}
+    with pytest.raises(ImproperlyConfigured, match="HOST is missing"):
+        connect_options(settings | {"HOST": ""})
+    with pytest.raises(ImproperlyConfigured, match="unknown option 'sslmode'"):
+        connect_options(settings | {"OPTIONS": {"sslmode": "require"}})
+    with pytest.raises(ImproperlyConfigured, match="transaction_mode"):
+        transaction_mode({"OPTIONS": {"transaction_mode": "later"}})
