@@ -1,0 +1,1 @@
+"""Runs the test suite of Django itself on the backend, with SQLite as the control."""
