@@ -14,7 +14,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final, TypeVar
 
-from cluster.bench import beside_etcd, bytecodes, compare, delays, events, sql, sql_reports
+from cluster.bench import beside_etcd, bytecodes, compare, delays, django_admin, events, sql, sql_reports
 from cluster.bench.audit import audit
 from cluster.bench.backup import backup
 from cluster.bench.backup_growth import WEEK_SECONDS, backup_growth
@@ -193,6 +193,10 @@ async def _sql_reports(run: Run) -> Lines:
     yield await sql_reports.table(Path(run.directory), seconds=run.pick(15, 0.2))
 
 
+async def _django(run: Run) -> Lines:
+    yield await django_admin.table(Path(run.directory), pages=run.pick(200, 5))
+
+
 def _events(run: Run, sync_ms: float = 0) -> Lines:
     return events.rates(
         Path(run.directory), seconds=2 * run.seconds, rounds=run.rounds, nats_server="nats-server", sync_ms=sync_ms
@@ -242,6 +246,7 @@ SECTIONS: Final = {
     "restart": Section(_restart, 300, [_recent_etcd, _disk_engine]),
     "sql": Section(_sql, 240),
     "sql-reports": Section(_sql_reports, 75),
+    "django": Section(_django, 60),
     "events": Section(_events, 90, [_nats]),
     "event-features": Section(_event_features, 90),
     "events-slower-disk": Section(lambda run: _events(run, sync_ms=2), 90, [_nats, _COMPILER]),
