@@ -18,7 +18,7 @@ from replog.sqlite.library.caller import Caller
 
 _parser: Final = import_module("re._parser")
 _compiler: Final = import_module("re._compiler")
-_COMPARISONS_MAX: Final = 1 << 27
+_COMPARISONS_MAX: Final = 1 << 26
 _STEPS_PER_STATE: Final = 25
 _STATES_PER_CHARGE: Final = 256
 _STATES_MAX: Final = 1 << 18
@@ -42,7 +42,11 @@ def regexp(caller: Caller, pattern: str, value: object) -> bool:
 @lru_cache(maxsize=256)
 def _plan(pattern: str, length_max: int) -> re.Pattern[str] | _Program:
     compiled, tree = re.compile(pattern), _parser.parse(pattern)
-    comparisons = length_max * _count_paths(tree, length_max) * max(1, tree.getwidth()[0])
+    items = [*tree]
+    is_anchored = items[:1] == [(_parser.AT, _parser.AT_BEGINNING)] and not compiled.flags & re.MULTILINE
+    if items and items[-1][0] is _parser.MAX_REPEAT and _count_paths(items[-1][1][2], length_max) == 1:
+        items.pop()  # nothing can fail after it, so it never backtracks
+    comparisons = (1 if is_anchored else length_max) * _count_paths(items, length_max) * max(1, tree.getwidth()[0])
     return compiled if comparisons < _COMPARISONS_MAX else _Program(tree)
 
 
@@ -151,7 +155,8 @@ class _Program:
                     following = min(count + 1, least) if most == _parser.MAXREPEAT else count + 1
                     stay = [(first, at, (*outer, following), marks)] if count < most else []
                     leave = [(then, at, outer, marks)] if count >= least else []
-                    pending += leave + stay if is_greedy else stay + leave
+                    # Any match of the whole pattern will do, and leaving first keeps less pending.
+                    pending += leave + stay if is_greedy and start != self._start else stay + leave
                 case "enter", then:
                     pending.append((then, at, (*counts, 0), marks))
                 case "fork", branches:

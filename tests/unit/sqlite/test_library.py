@@ -141,6 +141,12 @@ def test_a_pattern_with_exponential_backtracking_gets_its_answer(machine):
     assert rows(machine, r"SELECT repeat('some words ', 20) || '!' REGEXP '^(\w+ ?)*$'") == "[(0,)]"
 
 
+@pytest.mark.parametrize("pattern", ["^[a-z]+$", "a.*", "a.*a.*$"])
+def test_an_ordinary_pattern_matches_a_long_text_in_little_memory(pattern, machine, monkeypatch):
+    monkeypatch.setattr(regexp, "_STATES_MAX", 1000)
+    assert rows(machine, f"SELECT repeat('a', 9000) REGEXP '{pattern}'") == "[(1,)]"
+
+
 def test_an_endless_search_fails_alone(machine, monkeypatch):
     shrink_limits(monkeypatch)
     with pytest.raises(sqlite3.OperationalError, match="SQL steps"):
