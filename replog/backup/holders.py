@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 from replog.backup.archive import SUFFIX
 from replog.backup.interface import BackupStore
@@ -23,13 +23,13 @@ def describe_holders(
     for folder in (own := folders_of(folders, cluster_id)):
         where, snapshots = store.describe(folder), list_snapshots(store, folder)
         if folder != (current or own[0]):
-            lines.append(f"The earlier backup {where} may still hold them.")
+            lines.append(f"The earlier backup {where} may still hold them, and does not expire by itself.")
         elif snapshots and snapshots[0].last_index <= index:
             began = datetime.fromtimestamp(snapshots[0].unix_ms / 1000, UTC)
             lines.append(
                 f"The continuous backup {where} still holds them, in its points from {began:%Y-%m-%dT%H:%M:%SZ} "
-                f"until the erasure. Points are kept for at least {retention_seconds / 3600:.4g} hours; "
-                "`replog events erase` without a stream shows whether those have expired."
+                f"until the erasure. They can expire {timedelta(seconds=round(retention_seconds))} after it. "
+                "Run `replog events erase` without a stream then, until it confirms that they have."
             )
         else:
             lines.append(f"The continuous backup {where} no longer holds them.")

@@ -19,7 +19,6 @@ from replog.cli.exit_codes import NegativeAnswer
 from replog.cli.groups import Commands
 from replog.cli.options import Request
 from replog.cli.output import Form, emit, format_size, print_result, say, write_data
-from replog.client.admin import AdminClient
 from replog.errors import CommandFailed, QueryFailed, RecordsRemoved
 
 if TYPE_CHECKING:
@@ -205,9 +204,9 @@ def erase(
             if not found.max_expired_streams or found.first_position == 1:
                 raise NegativeAnswer(f"there is no stream {stream!r}; nothing was deleted")
             say(f"warning: there is no stream {stream!r}; check its name, unless it expired long ago", stderr=True)
-        for stream in streams or ():
-            log.delete_stream(stream)
-    report = ask(request, lambda calls: calls.at_leader(AdminClient.erase_deleted, repeatable=True))
+    report = ask(
+        request, lambda calls: calls.at_leader(lambda admin: admin.erase_deleted(*streams or ()), repeatable=True)
+    )
     print_result(request.as_json, {"done": report}, *report.splitlines())
 
 

@@ -173,13 +173,13 @@ class AdminClient:
         """
         return await self._do(methods.SCRUB, pb.ScrubRequest())
 
-    async def erase_deleted(self) -> str:
-        """Erase the event log's deleted records from the files of all members. Any member will do.
+    async def erase_deleted(self, *streams: str) -> str:
+        """Delete `streams` of the event log, and erase all deleted records on all members.
 
         It reads the whole log, so give the client a long `timeout`. Returns a summary, which names
         the backups that still hold the records. Raises `Unavailable` if a member has not finished.
         """
-        return await self._do(methods.ERASE, pb.EraseRequest())
+        return await self._do(methods.ERASE, pb.EraseRequest(streams=streams))
 
     async def create_backup(
         self,

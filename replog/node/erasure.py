@@ -8,13 +8,13 @@ the operator has reached asks the others, since their addresses may work only in
 from __future__ import annotations
 
 import asyncio
-from typing import Final
+from typing import Any, Final
 
 from msgspec.msgpack import Decoder
 
 from replog.errors import ConfigError, ReplogError, StorageFailed, TryLater, Unavailable
 from replog.events import protocol
-from replog.events.requests import Access, outcome_of
+from replog.events.requests import Access, check_name, outcome_of
 from replog.filesystem import OS_FILE_SYSTEM, list_if_present
 from replog.node.backup.shipper import Shipper
 from replog.node.deadlines import within
@@ -51,13 +51,17 @@ class Erasure:
         if (kind := self._group.state_machine._replog_kind) is not MachineKind.EVENT_LOG:
             raise ConfigError("the cluster's state machine", kind.value, MachineKind.EVENT_LOG.value)
         if not request.node:
+            for stream in request.streams:
+                check_name("stream", stream)
+            for stream in request.streams:
+                await self._propose(protocol.DeleteStream(stream, None, None))
             return pb.AdminReply(message=await self._everywhere())
         if request.node != self._group.config.node_id:
             raise Unavailable(f"the node at that address is {self._group.config.node_id}")
         return pb.AdminReply(message="erased", index=await self._here(request.erasure))
 
     async def _everywhere(self) -> str:
-        number = await outcome_of(self._node.propose(protocol.pack(protocol.Erase()), timeout=self._left_seconds))
+        number = await self._propose(protocol.Erase())
         results: dict[NodeId, Index | ReplogError] = {}
         # A node that joins meanwhile may have received the log or the files before their erasure.
         while members := sorted(self._replica.core.membership.members.keys() - results.keys()):
@@ -67,7 +71,16 @@ class Erasure:
         indexes = {node: each for node, each in results.items() if not isinstance(each, ReplogError)}
         done = f"The deleted records are erased on {', '.join(indexes) or 'no member'}."
         if failures := [f"{node}: {each}." for node, each in results.items() if node not in indexes]:
-            raise Unavailable(" ".join(["the erasure is not complete.", done, *failures, "Then repeat the command"]))
+            raise Unavailable(
+                " ".join(
+                    [
+                        "the records are deleted, but their erasure is not complete.",
+                        done,
+                        *failures,
+                        "Then repeat the command",
+                    ]
+                )
+            )
         index = indexes.get(self._replica.core.leader or "", max(indexes.values()))  # the leader uploads
         backups = await self._shipper.describe_up_to(index) if self._shipper is not None else []
         manual = "Any backup or snapshot export that you have made earlier still holds them."
@@ -84,6 +97,9 @@ class Erasure:
                 return (await member.call(methods.ERASE, pb.EraseRequest(node=node, erasure=number))).index
         except ReplogError as error:
             return error
+
+    async def _propose(self, command: protocol.Command) -> Any:
+        return await outcome_of(self._node.propose(protocol.pack(command), timeout=self._left_seconds))
 
     @property
     def _left_seconds(self) -> float:
@@ -103,8 +119,9 @@ class Erasure:
             leftovers = directory._replog_leftovers()
         except OSError as error:
             raise StorageFailed(f"{directory.directory}: {error}") from error
-        if self._shipper is not None and self._shipper.lacks_snapshot_after(index):
-            await self._node.propose(protocol.pack(protocol.Append([], {}, None)))  # the log may be idle at `index`
+        if self._shipper is not None and self._replica.core.is_leader:
+            # Earlier points expire only behind later snapshots, and the log may be idle at `index`.
+            await self._propose(protocol.Append([], {}, None))
             self._shipper.request_snapshot()
         if leftovers:
             raise Unavailable(

@@ -114,12 +114,14 @@ class ScrubRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class EraseRequest(_message.Message):
-    __slots__ = ("node", "erasure")
+    __slots__ = ("node", "erasure", "streams")
     NODE_FIELD_NUMBER: _ClassVar[int]
     ERASURE_FIELD_NUMBER: _ClassVar[int]
+    STREAMS_FIELD_NUMBER: _ClassVar[int]
     node: str
     erasure: int
-    def __init__(self, node: _Optional[str] = ..., erasure: _Optional[int] = ...) -> None: ...
+    streams: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, node: _Optional[str] = ..., erasure: _Optional[int] = ..., streams: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class BackupBeginRequest(_message.Message):
     __slots__ = ("fresh", "copies_manifest")

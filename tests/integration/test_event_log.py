@@ -8,7 +8,8 @@ import pytest
 
 from cluster.bench.events import features, growth, rates
 from cluster.bench.tables import cells_of
-from replog import ThreadedNode, blocking, restore
+from replog import Node, ThreadedNode, blocking, restore
+from replog.client import AdminClient
 from replog.errors import DiskFull, PermissionDenied, ReplogError
 from replog.events import EventLog, EventLogService, PositionUnknown
 from replog.kv import KeyValueStore
@@ -54,6 +55,24 @@ def test_the_backup_of_a_small_log_leaves_out_its_expired_records(tmp_path):
         node.create_backup(backup := tmp_path / "copy.rbk")
 
     assert backup.stat().st_size < 40_000
+
+
+async def test_an_erasure_names_the_backup_until_its_points_expire_also_in_an_idle_log(tmp_path):
+    options = {"backup_to": str(tmp_path / "backup"), "backup_retention_seconds": 5, "backup_interval_seconds": 0.1}
+    async with (
+        embedded_node(tmp_path / "data", node=Node, **options) as node,
+        AdminClient(node.bound_address, timeout=100) as admin,
+    ):
+        await EventLog(node).append("a", b"secret")
+        while not node.status().backup.index:
+            await asyncio.sleep(0.1)
+        await EventLog(node).delete_stream("a")
+
+        assert "still holds them, in its points" in await admin.erase_deleted()
+        async with asyncio.timeout(100):
+            while "no longer holds" not in await admin.erase_deleted():
+                await asyncio.sleep(1)
+        assert node.status().backup.gaps == 0
 
 
 def test_a_reader_can_read_and_subscribe_but_changes_nothing(tmp_path):

@@ -163,10 +163,6 @@ class Shipper:
             return self._group.started().replica.core.is_leader
         return self._tenure.hurry(index) or self._tenure.index < index
 
-    def lacks_snapshot_after(self, index: Index) -> bool:
-        """Whether this node uploads, and retention cannot delete the points up to `index`."""
-        return self._tenure is not None and self._tenure.lacks_snapshot_after(index)
-
     def request_snapshot(self) -> None:
         if self._tenure is not None:
             self._tenure._request_snapshot()
@@ -345,9 +341,6 @@ class _Tenure:
             return False
         self._is_due.set()
         return True
-
-    def lacks_snapshot_after(self, index: Index) -> bool:
-        return self._snapshot < layout.snapshot_name(self._folder, index + 1, 0)
 
     def follow_code(self) -> None:
         """Upload a snapshot after a change of code, so that the new code alone can restore."""

@@ -3,11 +3,14 @@
 import io
 import json
 from itertools import islice
+from pathlib import Path
 
 import pytest
 
 from replog import blocking
 from replog.kv import KeyValueStore
+from replog.security.identity import ClientRole
+from tests.certificates import Authority
 from tests.unit.events.support import embedded_node, holders_of
 
 pytestmark = pytest.mark.slow
@@ -110,3 +113,15 @@ def test_ids_prefixes_deletion_and_erasure(replog, node, tmp_path):
 
     assert replog("events", "read", "--data-only").out == "two\n"
     assert holders_of("secret", tmp_path) == []
+
+
+def test_an_erasure_that_is_refused_deletes_nothing(replog, tmp_path):
+    authority = Authority(tmp_path)
+    with embedded_node(tmp_path / "data", certificates=str(Path(authority.node("n1").certificate).parent)) as node:
+        (log := blocking.EventLog(node)).append("a", b"kept")
+        writer = Path(authority.client("ann", ClientRole.WRITER).certificate).parent
+
+        outcome = replog("events", "erase", "a", "-e", node.bound_address, "--certificates", writer)
+
+        assert "role admin" in outcome.err
+        assert [each.data for each in log.read()] == [b"kept"]
