@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from replog.errors import AlreadyCommitted, ConfigError, LeaseLost
 from replog.events import protocol
 from replog.events.head import ConsumerState
@@ -14,7 +16,8 @@ from replog.events.protocol import CONSUMER_HEADER, Refusal
 from replog.events.streams import NO_DELETION, Deletion, key_of
 from replog.events.values import ConsumerInfo
 
-OFFER_RECORDS = 128
+OFFER_RECORDS: Final = 128
+_OFFER_PAGES_MAX: Final = 8
 _NOBODY: Final = protocol.NUMBER_MAX
 """A holder's number that no client draws."""
 
@@ -210,7 +213,11 @@ class Holds:
         """Answer `GetOffer`."""
         if (scan := self.next_scan(source)) is None or scan.start is None:
             return self.pools[source.consumer].has_free_lane
-        entries, following, _ = self._ledger.pager(scan).entries()
+        following = scan.start
+        for _ in range(_OFFER_PAGES_MAX):  # passing other streams costs a command for each offer
+            entries, following, last = self._ledger.pager(replace(scan, start=following)).entries()
+            if entries or following > last:
+                break
         if following == scan.start:
             return False
         records = []

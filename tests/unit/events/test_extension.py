@@ -292,3 +292,10 @@ def test_an_earlier_client_crosses_a_long_gap_in_several_requests(driver):
     with pytest.raises(Unavailable, match="deleted records"):
         driver.read()
     assert [each.data for each in driver.read()] == [b"kept"]
+
+
+def test_an_offer_passes_several_pages_of_other_streams(driver):
+    driver.append(*[("other", b"")] * 300, ("s1", b""))
+    driver.apply(protocol.Join("pool", 1, 300, None, None, "s1", True))
+
+    assert [number for number, _ in driver.ask(protocol.GetOffer(SOURCE))[3]] == [301]
