@@ -28,8 +28,8 @@ class IdConflict(ReplogError):
     def __init__(self, index: int, position: int) -> None:
         self.index, self.position = index, position
         super().__init__(
-            f"id conflict: record {index} of the append has the id of the record at position {position}, "
-            "but other data; nothing was stored"
+            f"id conflict: record {index} of the append repeats an id with other data "
+            f"(the first use has, or would have had, position {position}); nothing was stored"
         )
 
 
@@ -64,11 +64,13 @@ class RecordsRemoved(ReplogError):
 class PositionUnknown(ReplogError):
     """A cursor, position or version is not from this event log.
 
-    A number may simply lie beyond the end. If it was valid earlier, the cluster was recreated or
+    A number may simply lie beyond the end, or its record be deleted.
+    Otherwise, if it was valid earlier, the cluster was recreated or
     restored to an earlier point, or it is another cluster. Then rebuild what you derived from the
     records, by reading from the beginning.
     """
 
     def __init__(self, what: str) -> None:
         self.what = what
-        super().__init__(f"{what}; if it was valid earlier, this is another cluster, or a recreated or restored one")
+        hint = "; if it was valid earlier, this is another cluster, or a recreated or restored one"
+        super().__init__(what if what.endswith("deleted") else what + hint)

@@ -10,7 +10,7 @@ from typing import Any, Final, Self
 from msgspec.msgpack import Decoder
 from msgspec.structs import replace
 
-from replog.errors import AlreadyCommitted, LeaseLost, PositionUnknown, ProposalTooLarge, RecordsRemoved
+from replog.errors import AlreadyCommitted, ConfigError, LeaseLost, PositionUnknown, ProposalTooLarge, RecordsRemoved
 from replog.events import protocol
 from replog.events.consumer import Consumer
 from replog.events.protocol import Delivery, Offer, Scan, pack
@@ -49,6 +49,8 @@ class Worker(Consumer):
         check_number("max_attempts", max_attempts, 1, protocol.NUMBER_MAX)
         if dead_letter_stream is not None:
             check_name("dead_letter_stream", dead_letter_stream)
+            if dead_letter_stream == read.stream:
+                raise ConfigError("dead_letter_stream", dead_letter_stream, "another stream than the consumer's")
         self._max_attempts, self._dead_letter_stream = max_attempts, dead_letter_stream
         self._source = protocol.Source(name, read.stream, read.prefix)
         self._ticket = 1

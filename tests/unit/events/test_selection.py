@@ -48,6 +48,8 @@ async def test_wrong_arguments_are_named():
             log.read("a", prefix="a")
         with pytest.raises(ConfigError, match="max_attempts"):
             log.consumer("c", "a", max_attempts=2)
+        with pytest.raises(ConfigError, match="dead_letter_stream"):
+            log.consumer("c", "a", shared=True, dead_letter_stream="a")
 
 
 @virtual
@@ -119,7 +121,7 @@ async def test_readers_and_consumers_pass_a_gap():
         async with log.consumer("c", "a", idle_timeout=1) as consumer:
             assert await data_of(consumer) == [b"3"]
         for position in (2, 302, 603):
-            with pytest.raises(PositionUnknown, match="deleted"):
+            with pytest.raises(PositionUnknown, match=r"deleted$"):
                 await log.record_at(position)
         assert [each async for each in log.streams()] == [("a", 3)]
         assert (await log.record_at(await log.append("other", b""))).version == 601
