@@ -704,7 +704,9 @@ class Cursor:
         rows, factory = self._open(), self.row_factory
         try:
             row = next(rows)
-        except (sqlite3.Error, KeyboardInterrupt):
+        except StopIteration:
+            raise
+        except BaseException:
             self.close()  # or the result would seem complete at the next call
             raise
         if self._convert is not None:

@@ -1,5 +1,6 @@
 """The rows of a large result are produced as they are fetched."""
 
+import asyncio
 import sqlite3
 from contextlib import closing
 
@@ -137,3 +138,15 @@ def test_a_lost_result_continues_only_if_it_is_the_same(is_partial, changed, con
     else:
         with pytest.raises(sqlite3.OperationalError, match="run the query again"):
             cursor.fetchall()
+
+
+def test_a_cancelled_fetch_does_not_make_the_result_seem_complete(auto, monkeypatch):
+    def cancelled(*_):
+        raise asyncio.CancelledError
+
+    cursor = auto.execute(LARGE)
+    monkeypatch.setattr(results.RemoteResult, "_fetch", cancelled)
+    with pytest.raises(asyncio.CancelledError):
+        cursor.fetchall()
+    with pytest.raises(sqlite3.ProgrammingError, match="closed cursor"):
+        cursor.fetchall()
