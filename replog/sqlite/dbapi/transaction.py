@@ -204,8 +204,11 @@ class ClientTransaction:
         self._complete_digests()
         node = Affinity()
         after, self._after = self._after, None
-        began, deadline = time.monotonic(), None
+        began, deadline, replay_seconds = time.monotonic(), None, 2 * self._seconds
         while True:
+            if not after:  # a transaction that has run longer than the timeout could otherwise never resume
+                self._channel.statement_ends_at += replay_seconds
+                replay_seconds = 0
             for part in [steps] if after else in_parts(self._steps + steps):
                 query = Speculate(self._channel.serial(), part, after, self._has_had_lock)
                 reply = self._channel.query(query, "stale" if after else "linearizable", node=node)

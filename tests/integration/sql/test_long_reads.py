@@ -4,6 +4,7 @@ import asyncio
 import os
 import sqlite3
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
@@ -14,7 +15,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from replog.cluster_version import VERSION_14
 from replog.sqlite import SQLService, protocol
 from replog.sqlite.dbapi.channel import statement_of
-from replog.sqlite.service import lanes, lock, machine, readers
+from replog.sqlite.service import lanes, lock, machine, readers, speculation
 from tests.integration.sql.conftest import AMPLE_SECONDS, ENDLESS, column, states, wait_until
 
 pytestmark = pytest.mark.long
@@ -135,3 +136,13 @@ def test_a_long_read_has_a_low_priority_that_no_later_read_inherits(node, auto, 
     wait_until(lambda: os.getpriority(os.PRIO_PROCESS, child.process.pid) == min(os.nice(0) + 10, 19))
     assert len(rows.fetchall()) == 200
     assert child.process.poll() is not None
+
+
+def test_a_timeout_allows_for_running_the_earlier_statements_again(auto, connect, monkeypatch):
+    write = speculation.Speculation._write
+    monkeypatch.setattr(speculation.Speculation, "_write", lambda *arguments: time.sleep(3) or write(*arguments))
+    db = connect()
+    db.execute(INSERT, [1])
+    db._channel.unlock()  # the node drops the transaction's statements, as after a timeout
+    db.statement_timeout = 2.5
+    assert column(db) == [1]
