@@ -19,6 +19,10 @@ SHORT_READS_MAX: Final = 4
 _PROCESSES_MAX: Final = 32
 _BYTES_PER_PROCESS: Final = 128 << 20
 """A process takes about a quarter of this before it has read anything."""
+_THREADS_MIN: Final = 16
+_BYTES_PER_THREAD: Final = 32 << 20
+"""A read that sorts a large result takes about a quarter of this."""
+_RECHECK_SECONDS: Final = 0.1
 _LONG_SECONDS: Final = 0.25
 _PREEMPTION_SECONDS: Final = 0.5
 
@@ -109,3 +113,32 @@ class Lanes:
     @property
     def has_only_long_reads(self) -> bool:
         return bool(self._long) and not self._short
+
+
+class ThreadLane:
+    """Limits the reads that run in the node's own process, where they cannot be evicted."""
+
+    def __init__(self, free_bytes: Callable[[], float]) -> None:
+        self._free_bytes = free_bytes
+        self._changed = Condition()
+        self._running = 0
+        self.waiting = 0
+
+    def _has_room(self) -> bool:
+        return self._running < _THREADS_MIN or self._running * _BYTES_PER_THREAD < self._free_bytes()
+
+    @contextmanager
+    def place(self, is_cancelled: Callable[[], bool]) -> Iterator[None]:
+        """Wait for a place, or until the read is cancelled."""
+        with self._changed:
+            while not (self._has_room() or is_cancelled()):
+                self.waiting += 1
+                self._changed.wait(_RECHECK_SECONDS)
+                self.waiting -= 1
+            self._running += 1
+        try:
+            yield
+        finally:
+            with self._changed:
+                self._running -= 1
+                self._changed.notify()

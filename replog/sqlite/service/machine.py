@@ -826,7 +826,7 @@ class SQLService(SQLiteStateMachine):
         unsupported.report(self._submit(read).result())
 
     def _start_readers(self) -> None:
-        # Each job may have a thread. `Lanes` limits the processes, and `Snapshots` the connections.
+        # Each job may have a thread. `Lanes` and `ThreadLane` limit how many of them read.
         self._readers = ThreadPoolExecutor(2 * _READS_MAX, "replog-sql-read")
         self._exporters = ThreadPoolExecutor(_EXPORTS_MAX, "replog-sql-export")
 

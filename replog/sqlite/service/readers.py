@@ -23,7 +23,7 @@ from typing import IO, Final, cast
 from replog.sqlite.database import Database
 from replog.sqlite.memory import OUT_OF_MEMORY, MemoryShare, SpareMemory
 from replog.sqlite.protocol import SQLReply, SQLStep, describe
-from replog.sqlite.service.lanes import SHORT_READS_MAX, Lanes, Ticket
+from replog.sqlite.service.lanes import SHORT_READS_MAX, Lanes, ThreadLane, Ticket
 from replog.sqlite.service.reader_process import EVICTED, GREETING, PROGRAM, PROGRESS, Margin, send
 from replog.sqlite.service.reads import WAL_BYTES_MAX, SlowRead, read
 from replog.sqlite.service.spools import ROW_COPIES, Spools
@@ -96,6 +96,7 @@ class ReaderPool:
         self._starting = Lock()
         self._is_starting_spare = False
         self.lanes = Lanes(lambda: memory.measured().free_bytes)
+        self.threads = ThreadLane(lambda: memory.measured().free_bytes)
         self.priority = Lock()
         """Held by the one read that may take the memory of the others."""
 

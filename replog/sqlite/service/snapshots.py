@@ -271,8 +271,9 @@ class SnapshotRead(IsolatedRead):
                     return reply
                 if reply and reply.more:  # the child has opened a later checkpoint
                     self._pool.spools.delete(reply.more[0])
-                db._memory_bytes = self._pool.memory.measured().share_bytes()
-                return self._work(db)
+                with self._pool.threads.place(lambda: self.is_cancelled):
+                    db._memory_bytes = self._pool.memory.measured().share_bytes()
+                    return self._work(db)
 
     def _may_stream(self, version: str) -> bool:
         if not self._is_in_thread:
@@ -282,7 +283,8 @@ class SnapshotRead(IsolatedRead):
         return super()._may_stream(version)
 
     def _is_in_the_way(self, pinned_bytes: int) -> bool:
-        return (self._is_in_thread and self._snapshot.is_contended) or super()._is_in_the_way(pinned_bytes)
+        is_awaited = self._snapshot.is_contended or self._pool.threads.waiting > 0
+        return (self._is_in_thread and is_awaited) or super()._is_in_the_way(pinned_bytes)
 
     def poll(self, pinned_bytes: int) -> None:
         super().poll(pinned_bytes)

@@ -9,6 +9,7 @@ import pytest
 from replog.cluster_version import VERSION_14
 from replog.sqlite import dbapi
 from replog.sqlite.dbapi import results
+from replog.sqlite.memory import Measurement
 from replog.sqlite.service import machine, readers, snapshots, streams
 from tests.integration.sql.conftest import AMPLE_SECONDS, column, states, wait_until
 
@@ -150,3 +151,16 @@ def test_a_cancelled_fetch_does_not_make_the_result_seem_complete(auto, monkeypa
         cursor.fetchall()
     with pytest.raises(sqlite3.ProgrammingError, match="closed cursor"):
         cursor.fetchall()
+
+
+def test_the_reads_of_outdated_snapshots_take_turns_unless_memory_is_ample(node, auto, connect, monkeypatch):
+    monkeypatch.setattr(node.state_machine._replog_memory, "measured", lambda *_: Measurement(400 << 20, 400 << 20))
+    connections = [connect() for _ in range(18)]
+    for db in connections:
+        column(db)
+    auto.execute("INSERT INTO t VALUES (1, 'new')")
+    cursors = [db.execute(ROWS.format(40)) for db in connections]
+    wait_until(lambda: "running" not in states(node))
+    assert len(states(node)) <= 16
+    for cursor in cursors:
+        assert [row[1] for row in cursor] == [None] * 40
