@@ -123,6 +123,8 @@ class SQLChannel:
         self.progress_handler: Callable[[], object] | None = None
         self.statement_ends_at = math.inf
         """When the present statement times out."""
+        self.waits_for_lock = True
+        """If false, a query gives up after one poll, which the node holds for half a second."""
         self.is_closed = False
         self._abandoned: list[tuple[bytes, Affinity]] = []
         """Spools to delete later, because the garbage collector must not block."""
@@ -290,6 +292,8 @@ class SQLChannel:
                 node.address = ""  # the lock moves with the leader
             reply = self._query(query, consistency, self._timeout, node)
             self._holder = reply.error if reply.status is Status.LOCKED else ""
+            if reply.status is Status.LOCKED and not self.waits_for_lock:
+                deadline = -math.inf
             if reply.status in (Status.LOCKED, Status.UNKNOWN_WRITER):
                 self.check(deadline)
             elif reply.status is not Status.RUNNING:

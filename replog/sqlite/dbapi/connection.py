@@ -470,7 +470,8 @@ class Connection:
         self._traced(sql)
         is_tolerant = self._is_in_script or (kind == "definition" and self._settings.tolerates_maintenance)
         if kind == "optimize" or (is_tolerant and is_maintenance(sql)):
-            return maintain(sql, self._run_aside)
+            # Hooks run the pragma for each connection, even while their own thread holds the lock.
+            return maintain(sql, partial(self._run_aside, waits_for_lock=kind != "optimize"))
         if kind not in ("read", "write", "definition", "drop_table"):
             return self._control(kind, argument)
         sql = self._prepared(sql, kind)
@@ -490,12 +491,14 @@ class Connection:
             self._report_schema(is_complete=False)
         return reply
 
-    def _run_aside(self, sql: str, kind: str, bindings: Bindings) -> SQLReply:
+    def _run_aside(self, sql: str, kind: str, bindings: Bindings, *, waits_for_lock: bool) -> SQLReply:
         """Run a statement in the transaction that has the write lock, or else outside of any."""
         sql = self._prepared(sql, kind)
         if self._transaction is not None and self._transaction._locks:
             return self._run(sql, kind, bindings)
-        return Connection(self._open().sibling())._run(sql, kind, bindings)
+        channel = self._open().sibling()
+        channel.statement_ends_at, channel.waits_for_lock = self._open().statement_ends_at, waits_for_lock
+        return Connection(channel)._run(sql, kind, bindings)
 
     def _rename_as_legacy(self, sql: str) -> SQLReply:
         def execute(sql: str, bindings: Bindings) -> list[Any]:

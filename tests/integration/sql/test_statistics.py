@@ -1,6 +1,7 @@
 """`ANALYZE`, `PRAGMA optimize`, an import and a dump give the plans of SQLite."""
 
 import sqlite3
+import time
 from contextlib import closing
 
 import pytest
@@ -77,3 +78,13 @@ def test_upkeep_only_warns_before_version_14(analyzed, tmp_path, caplog):
         db.executescript("PRAGMA optimize; ANALYZE sqlite_master")
         assert column(db, "SELECT name FROM sqlite_master WHERE name = 'sqlite_stat1'") == []
     assert caplog.text.count("need cluster version 14") == 3
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("sql", "seconds"), [("PRAGMA optimize", None), ("ANALYZE", 0.3)])
+def test_upkeep_gives_up_behind_an_open_transaction(sql, seconds, auto, connect, caplog):
+    auto.executescript(f"{ORDERS}; BEGIN IMMEDIATE")
+    db, began = connect(timeout=20, statement_timeout=seconds), time.monotonic()
+    db.executescript(sql)
+    assert time.monotonic() - began < 20
+    assert "not updated" in caplog.text
