@@ -83,7 +83,7 @@ class Extension(Struct, array_like=True):
     id_count: int = 0
     prefixes: dict[str, str] = {}
     pools: dict[str, Pool] = {}
-    """Both by consumer."""
+    """The prefixes and the pools are keyed by the name of their consumer."""
     ever_shared: list[str] = []
     """The consumers that may have left dead letters, including deleted ones."""
     erasure: Erasure = Erasure()

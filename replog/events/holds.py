@@ -148,7 +148,7 @@ class Holds:
         self.next_expiry = time if self.next_expiry is None else min(self.next_expiry, time)
 
     def describe(self) -> list[ConsumerInfo]:
-        """Reads only memory, since metrics may be collected in any thread."""
+        """Return each consumer's progress from memory, since metrics may run in any thread."""
         found = []
         for name, each in sorted(self._consumers.copy().items()):
             committed, seen, waiting, is_held = each.committed, each.committed, 0, each.holder is not None
@@ -193,7 +193,7 @@ class Holds:
     # -- a shared consumer ------------------------------------------------------------------------
 
     def _shared(self, source: protocol.Source) -> tuple[ConsumerState, Pool]:
-        """The consumer may have been deleted, and created again for other streams."""
+        """Find a worker's consumer, unless it was deleted or now has other streams."""
         name = source.consumer
         if name not in self.pools or source != protocol.Source(
             name, self._consumers[name].stream, self._prefixes.get(name, "")

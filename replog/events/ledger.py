@@ -33,7 +33,7 @@ class Batch:
     def __init__(self) -> None:
         self.records: list[protocol.PlainRecord | protocol.FullRecord] = []
         self.ids: dict[bytes, tuple[int, int]] = {}
-        """As the results of `IdTable.find`, by key."""
+        """The CRC of the data and the position, by the key of each new id."""
         self._counts: dict[str, int] = {}
         self._counted = 0
 

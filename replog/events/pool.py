@@ -33,7 +33,7 @@ class Pool(Struct, array_like=True):
     next_number: int
     """Each earlier record is finished, or is in a lane."""
     lanes: dict[bytes, Lane] = {}
-    """By `key_of` the stream. No lane is empty. Metrics copy it, as they run in any thread."""
+    """The lanes by their stream's key; none is empty. Metrics copy the dict, in any thread."""
 
     @property
     def first_unfinished(self) -> int:

@@ -54,7 +54,7 @@ class Buffer:
     """The version of each of those streams after its last record here."""
     ids: bytearray = field(default_factory=bytearray)
     deletions: dict[bytes, tuple[str, Deletion]] = field(default_factory=dict)
-    """By the key of the stream."""
+    """The name and the latest deletion of each stream, by its key."""
     memory_bytes: int = 0
     """An estimate, which includes Python's overhead."""
     is_flushed: bool = False
