@@ -70,11 +70,15 @@ def keygen(cluster: Cluster, path: str) -> None:
     if (directory := host.real_path(parent or ".")) is None:
         raise Failure(f"the directory {parent} does not exist")
     command = ("--entrypoint", "python3", "certificates", "-c", _GENERATE)
-    key = cluster.offline(*command, streams=Streams.CAPTURED).checked()
+    output = cluster.offline(*command, streams=Streams.CAPTURED).checked()
+    # If the image does not exist yet, Compose prints its build first.
+    _, heading, key = output.rpartition("# public key: ")
+    if not heading:
+        raise Failure("the container has printed no key; nothing was changed")
     _keep_out_of_git(host, directory, name)
     _keep_out_of_the_image(cluster, f"{directory}/{name}")
-    host.create_private(path, key)
-    host.say(key.partition("# public key: ")[2].partition("\n")[0])
+    host.create_private(path, heading + key)
+    host.say(key.partition("\n")[0])
 
 
 def _as_pattern(path: str) -> str:
