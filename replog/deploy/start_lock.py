@@ -6,19 +6,27 @@ node cannot start, whichever command starts its container, so the lock renames t
 
 from __future__ import annotations
 
+from typing import Final
+
 from replog.deploy.cluster import FIVE, Cluster
 from replog.deploy.project_name import check_owner
+
+_RENAME: Final = "for key in node*/tls.key; do [ ! -e $key ] || mv $key $key.locked; done"
+_NO_KEYS: Final = "replog-has-no-keys"
 
 
 def lock(cluster: Cluster) -> None:
     """Lock and stop all nodes."""
     cluster.remedy = "correct the cause and repeat the command; until then, the nodes cannot start"
-    cluster.with_keys("for key in node*/tls.key; do [ ! -e $key ] || mv $key $key.locked; done")
+    found = cluster.with_keys(f"{_RENAME}; ls node*/tls.key.locked >/dev/null 2>&1 || echo {_NO_KEYS}")
     cluster.compose("stop", *FIVE)
+    if _NO_KEYS in found:  # the volumes are new, as after `down --volumes`
+        cluster.compose("run", "--rm", "-T", "certificates")
+        cluster.with_keys(_RENAME)
 
 
 def is_locked(cluster: Cluster) -> bool:
-    return bool(cluster.with_keys("find . -name tls.key.locked").strip())
+    return "tls.key.locked" in cluster.with_keys("find . -name tls.key.locked")  # a build may print too
 
 
 def unlock(cluster: Cluster, nodes: str = "node*") -> None:

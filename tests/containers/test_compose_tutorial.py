@@ -164,7 +164,7 @@ def test_from_a_class_to_a_restore(clones):
     check_a_second_clone(first, second)
 
     first.shell("replog compose backup create /backups/last.rbk && docker compose down --volumes")
-    first.shell("docker compose run --rm -T certificates && replog compose restore /backups/last.rbk")
+    first.shell("replog compose restore /backups/last.rbk")
     assert first.visit("home") == 5
 
 

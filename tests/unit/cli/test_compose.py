@@ -12,7 +12,9 @@ echo "$*" >> calls
 case "$*" in
     *"ps --all --quiet node4 node5") ;;
     *"ps --all"*) echo container ;;
-    *pyrage*) echo "# public key: age1" ;;
+    *pyrage*) echo "Step 1/9 : FROM base"; echo "# public key: age1"; echo AGE-SECRET-KEY-1 ;;
+    *"-T certificates") mkdir -p node1 && touch node1/tls.key ;;
+    *"cd /store/certificates; "*) all=$*; sh -euc "${all#*/store/certificates; }" ;;
     *"member list"*) echo '{"voters":["node1","node2","node3","node4","node5"]}' ;;
 esac
 """
@@ -86,3 +88,18 @@ def test_a_backup_key_stays_out_of_a_repository_that_does_not_exist_yet(compose,
     assert compose("keygen", "prod.key")[0].code == 0
 
     assert "/prod.key" in Path(".gitignore").read_text().split()
+
+
+def test_the_output_of_a_first_build_stays_out_of_the_key(compose):
+    compose("keygen", "backup.key")
+
+    assert Path("backup.key").read_text() == "# public key: age1\nAGE-SECRET-KEY-1\n"
+
+
+def test_a_restore_into_new_volumes_issues_the_certificates_while_the_nodes_are_stopped(compose):
+    (first, calls), (_, later_calls) = compose("restore", "/backups"), compose("restore", "/backups")
+
+    steps = calls.index(" stop node1"), calls.index("-T certificates\n"), calls.rindex("mv $key $key.locked")
+    assert (first.code, Path("node1/tls.key").exists()) == (0, True)
+    assert steps[0] < steps[1] < steps[2] < calls.index("--initial-members")
+    assert "-T certificates\n" not in later_calls
