@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from importlib.util import find_spec
 from pathlib import Path
@@ -76,10 +77,11 @@ def init(
     if name != former:
         _avoid_taken_ports(host, local)
     for module in module_names(hosted):
-        if not _exists(module.partition(".")[0]):
-            print_warning(f"the module {module} is not in this directory, in src, or installed")
+        if doubt := _doubt_about(module, hosted):
+            print_warning(doubt)
 
-    endpoint = f"127.0.0.1:{env_file.recorded(host, local).get('REPLOG_PORT_1', _FIRST_PORT)}"
+    port = host.variable("REPLOG_PORT_1") or env_file.recorded(host, local).get("REPLOG_PORT_1", _FIRST_PORT)
+    endpoint = f"127.0.0.1:{port}"
     certificates = str(home / layout.CLIENT)
     hint = "To host your own class instead, run `replog init MODULE:CLASS` before the first start."
     print_result(
@@ -93,10 +95,22 @@ def init(
     )
 
 
-def _exists(package: str) -> bool:
-    """Nothing is imported, because the project's dependencies may exist only in the image."""
-    places = (Path(parent, package + suffix) for parent in (".", "src") for suffix in ("", ".py"))
-    return any(map(Path.exists, places)) or package in sys.modules or find_spec(package) is not None
+def _doubt_about(module: str, hosted: str) -> str:
+    """Look for a typo. Nothing is imported, since the dependencies may exist only in the image."""
+    package = module.partition(".")[0]
+    if not (found := _local_paths(module)):
+        is_installed = not _local_paths(package) and (package in sys.modules or find_spec(package) is not None)
+        return "" if is_installed else f"the module {module} is not in this directory, in src, or installed"
+    for source in (path.read_text(encoding="utf-8", errors="replace") for path in found if path.is_file()):
+        for name in re.findall(rf"(?<![\w.]){re.escape(module)}:(\w+)", hosted):
+            if not re.search(rf"\b{name}\b|import \*|__getattr__", source):
+                return f"the module {module} does not mention {name}"
+    return ""
+
+
+def _local_paths(module: str) -> list[Path]:
+    names = [module.replace(".", "/") + suffix for suffix in ("", ".py", "/__init__.py")]
+    return [path for parent in (".", "src") for name in names if (path := Path(parent, name)).exists()]
 
 
 def _avoid_taken_ports(host: Host, path: str) -> None:

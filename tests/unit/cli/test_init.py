@@ -73,6 +73,7 @@ def test_an_invalid_application_writes_nothing(init, replog, app):
 def test_a_missing_module_is_named(init, replog):
     Path("src/shop").mkdir(parents=True)
 
+    Path("src/shop/orders.py").write_text("class Orders: ...")
     assert replog("init", "shop.orders:Orders").err == ""
     assert "shpo" in replog("init", "shpo.orders:Orders").err
 
@@ -191,3 +192,17 @@ def test_the_wheel_replaces_a_former_one_and_is_reproducible(tmp_path):
     assert parse_wheel_filename(wheel.name)[1] == Version(__version__)
     with zipfile.ZipFile(wheel) as archive:
         assert archive.read("replog_program.py") == (ROOT / "replog_program.py").read_bytes()
+
+
+@pytest.mark.parametrize(
+    ("machine", "warning"),
+    [("depot.model:Depot", ""), ("depot.modle:Depot", "depot.modle"), ("depot.model:Depo", "Depo")],
+)
+def test_a_mistyped_module_or_class_is_noticed_without_an_import(replog, tmp_path, monkeypatch, machine, warning):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "src/depot").mkdir(parents=True)
+    (tmp_path / "src/depot/model.py").write_text("import only_in_the_image\nclass Depot: ...")
+
+    done = replog("init", machine)
+
+    assert (done.code, warning in done.err, bool(done.err)) == (0, True, bool(warning))
