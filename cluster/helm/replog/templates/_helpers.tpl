@@ -94,7 +94,7 @@ priorityClassName: {{ quote . }}
 {{- end -}}
 
 {{- define "replog.image" -}}
-{{- $repository := required "image.repository is required: build cluster/Dockerfile and push it to your registry" .Values.image.repository -}}
+{{- $repository := required "image.repository is required: build the image of your nodes and push it to your registry" .Values.image.repository -}}
 {{- $tagged := printf "%s:%s" $repository (.Values.image.tag | default .Chart.AppVersion | toJson | trimAll "\"") -}}
 {{ list $tagged .Values.image.digest | compact | join "@" }}
 {{- end -}}
