@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from contextlib import suppress
 from types import TracebackType
 from typing import Any, Final, Self
@@ -10,7 +11,15 @@ from typing import Any, Final, Self
 from msgspec.msgpack import Decoder
 from msgspec.structs import replace
 
-from replog.errors import AlreadyCommitted, ConfigError, LeaseLost, PositionUnknown, ProposalTooLarge, RecordsRemoved
+from replog.errors import (
+    AlreadyCommitted,
+    ConfigError,
+    LeaseLost,
+    PositionUnknown,
+    ProposalTooLarge,
+    RecordsRemoved,
+    ReplogError,
+)
 from replog.events import protocol
 from replog.events.consumer import Consumer
 from replog.events.protocol import Delivery, Offer, Scan, pack
@@ -28,6 +37,9 @@ from replog.events.values import NewRecord, Record
 from replog.validation.arguments import check_number
 
 ATTEMPTS_DEFAULT: Final = 5
+_PROMPT_SECONDS: Final = 0.02
+_NEARBY_RECORDS: Final = 64
+_NEARBY_BYTES: Final = 32 << 10
 _DELIVERY: Final = Decoder(Delivery | None)
 _OFFER: Final = Decoder(Offer | bool)
 
@@ -56,6 +68,14 @@ class Worker(Consumer):
         self._ticket = 1
         """It changes only when a record reaches the caller, so a cancelled wait loses none."""
         self._taking = asyncio.Lock()
+        self._committed_at = self._ahead_until = -math.inf
+        self._nearby: dict[int, Record] = {}
+        """A cache of the records that follow the last one read, by number."""
+        self._nearby_history = 0
+        self._is_prompt = False
+        """Whether the caller has last asked for a record directly after a commit."""
+        self._ahead: asyncio.Task[Delivery | None] | None = None
+        """The `Take` that went out with the last commit, so that both share one round and sync."""
 
     async def __aenter__(self) -> Self:
         await self._claim(is_shared=True)
@@ -65,11 +85,16 @@ class Worker(Consumer):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         holder, self._holder = self._holder, None
+        if (ahead := self._ahead) is not None:
+            self._ahead = None
+            ahead.cancel()
+            await asyncio.wait([ahead])
         if holder is not None:
             await self._give_back(protocol.Leave(self.name, holder, self._ticket, isinstance(error, Exception)))
 
     async def _next(self) -> Record | None:
         async with self._taking:
+            self._is_prompt = asyncio.get_running_loop().time() < self._committed_at + _PROMPT_SECONDS
             while (delivery := await self._take()) is not None:
                 if (record := await self._record_of(delivery)) is None:
                     continue
@@ -83,6 +108,11 @@ class Worker(Consumer):
     async def _take(self) -> Delivery | None:
         """Wait until a record is this worker's. Returns None after `idle_timeout`."""
         idle_at = None if self._idle_timeout is None else asyncio.get_running_loop().time() + self._idle_timeout
+        if (ahead := self._ahead) is not None:
+            await asyncio.wait([ahead])
+            self._ahead = None
+            if asyncio.get_running_loop().time() < self._ahead_until and (delivery := ahead.result()) is not None:
+                return delivery  # otherwise the repeat of its ticket sets a new deadline
         offer: Offer | bool = True
         while offer:
             if (delivery := await self._try_to_take(offer if isinstance(offer, Offer) else None)) is not None:
@@ -105,6 +135,11 @@ class Worker(Consumer):
         delivery: Delivery | None = await through_outages(lambda: outcome_of(self._access.propose(take), _DELIVERY))
         return delivery
 
+    async def _take_ahead(self) -> Delivery | None:
+        with suppress(ReplogError):  # the next `Take` meets the same error
+            return await self._try_to_take(None)
+        return None
+
     async def _offer(self, *, waits: bool) -> Offer | bool:
         self._held()
         ask, request = self._access.long_poll if waits else self._access.query, pack(protocol.GetOffer(self._source))
@@ -113,14 +148,19 @@ class Worker(Consumer):
 
     async def _record_of(self, delivery: Delivery) -> Record | None:
         """Returns None if the record has gone since. The next `Take` decides what that means."""
-        stream = self._source.stream
-        # A record never changes, so any node that has the anchor may answer.
-        reader = Reader(self._access, Scan(stream, delivery.number, None, False, 1, delivery.anchor, ""), "stale")
-        with suppress(RecordsRemoved, PositionUnknown):
-            for record in await through_outages(reader.next_page):
-                if (record.version if stream else record.position) == delivery.number:
-                    return record
-        return None
+        # A number keeps its record within one history, so the cache or any node may answer.
+        if delivery.number not in self._nearby or delivery.anchor.history != self._nearby_history:
+            stream, largest = self._source.stream, max((len(each.data) for each in self._nearby.values()), default=0)
+            limit = max(1, min(_NEARBY_RECORDS, _NEARBY_BYTES // (largest + 1)))
+            reader = Reader(
+                self._access, Scan(stream, delivery.number, None, False, limit, delivery.anchor, ""), "stale"
+            )
+            self._nearby, self._nearby_history = {}, delivery.anchor.history
+            with suppress(RecordsRemoved, PositionUnknown):
+                page = await through_outages(reader.search_page)
+                self._nearby = {each.version if stream else each.position: each for each in page}
+        record = self._nearby.get(delivery.number)
+        return None if record is None else replace(record, headers=dict(record.headers))  # a handler may change them
 
     async def _give_up(self, record: Record, attempts: int) -> None:
         """Commit `record` together with its dead letter, which is therefore stored exactly once."""
@@ -148,8 +188,13 @@ class Worker(Consumer):
 
     async def _commit(self, command: protocol.Append | protocol.AppendFull) -> None:
         assert command.commit is not None
+        # If the process dies now, the next record loses an attempt, which must not be its only one.
+        if self._is_prompt and self._ahead is None and self._max_attempts > 1 and not self._taking.locked():
+            self._ahead = asyncio.create_task(self._take_ahead(), name=f"replog-worker-{self.name}")
+            self._ahead_until = asyncio.get_running_loop().time() + self._ttl / 10
         try:
             await self._store(command)
+            self._committed_at = asyncio.get_running_loop().time()
         except (AlreadyCommitted, PositionUnknown) as error:
             raise LeaseLost(protocol.describe_hold(command.commit)) from error
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -10,7 +11,7 @@ from cluster.bench.events import features, growth, rates
 from cluster.bench.tables import cells_of
 from replog import Node, ThreadedNode, blocking, restore
 from replog.client import AdminClient
-from replog.errors import DiskFull, PermissionDenied, ReplogError
+from replog.errors import DiskFull, LeaseLost, PermissionDenied, ReplogError
 from replog.events import EventLog, EventLogService, PositionUnknown
 from replog.kv import KeyValueStore
 from replog.kv.commands import encode_put
@@ -73,6 +74,25 @@ async def test_an_erasure_names_the_backup_until_its_points_expire_also_in_an_id
             while "no longer holds" not in await admin.erase_deleted():
                 await asyncio.sleep(1)
         assert node.status().backup.gaps == 0
+
+
+def test_a_worker_that_runs_through_a_restore_gets_the_new_record_at_a_position(tmp_path):
+    old = embedded_node(tmp_path / "old")
+    with old, blocking.ReplogClient([old.bound_address]) as client:
+        log = blocking.EventLog(client)
+        with log.consumer("c", "a", shared=True) as consumer:
+            old.create_backup(backup := tmp_path / "backup")
+            log.append("a", b"undone")
+            undone = next(consumer)
+            old.stop()
+            config = replace(old.config, data_dir=str(tmp_path / "new"))
+            restore.restore_node(restore.plan_restore(backup), old.cluster, config)
+            with blocking.Node(old.cluster, config, EventLogService()) as new:
+                blocking.EventLog(new).append("a", b"new")
+
+                assert next(consumer).data == b"new"
+                with pytest.raises(LeaseLost):
+                    consumer.commit(undone)
 
 
 def test_a_reader_can_read_and_subscribe_but_changes_nothing(tmp_path):

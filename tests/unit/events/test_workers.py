@@ -174,3 +174,16 @@ async def test_a_new_pool_notices_a_record_that_expired_before_its_first_commit(
 
             with pytest.raises(RecordsRemoved):
                 await anext(consumer)
+
+
+@virtual
+async def test_a_record_that_was_taken_with_a_commit_keeps_its_attempts_when_the_worker_leaves():
+    async with event_log() as (_, log):
+        await log.append_batch([("a", b"%d" % each) for each in range(4)])
+        async with worker(log) as consumer:
+            for _ in range(3):
+                await consumer.commit(await anext(consumer))
+            assert (await log.consumers())[0].is_held
+
+        async with worker(log, max_attempts=1, idle_timeout=0.5) as consumer:
+            assert await data_of(consumer) == [b"3"]
