@@ -80,7 +80,7 @@ def init(
         if doubt := _doubt_about(module, hosted):
             print_warning(doubt)
 
-    port = host.variable("REPLOG_PORT_1") or env_file.recorded(host, local).get("REPLOG_PORT_1", _FIRST_PORT)
+    port = host.variable("REPLOG_PORT_1") or env_file.recorded(host, local).get("REPLOG_PORT_1", str(_FIRST_PORT))
     endpoint = f"127.0.0.1:{port}"
     certificates = str(home / layout.CLIENT)
     hint = "To host your own class instead, run `replog init MODULE:CLASS` before the first start."
