@@ -283,6 +283,8 @@ def test_the_event_log_samples_run():
                 "update_view": lambda data, cursor: handled.append(data),
                 "send_mail": lambda data: asyncio.sleep(0, handled.append(data)),
                 "invoice_for": bytes.upper,
+                "make_invoice": lambda data: asyncio.sleep(0, data.upper()),
+                "outbox": [SimpleNamespace(stream="account-4", data=b"", number=each) for each in range(900)],
             }
             for source in (first.replace("127.0.0.1:7000", cluster.addresses["n1"]), *others):
                 with contextlib.suppress(TimeoutError):  # subscriptions never end
@@ -293,7 +295,15 @@ def test_the_event_log_samples_run():
                     await log.append("orders", b"teapot")
 
             assert handled == [b"teapot"] * 2
-            assert [each.data async for each in log.read("invoices")] == [b"17", b"TEAPOT"]
-            assert await log.version("order-17") == 3
+            assert [each.data async for each in log.read("invoices")] == [
+                b"17",
+                b"TEAPOT",
+                b"PLACED",
+                b"PAID",
+                b"SHIPPED",
+                b"PAID",
+            ]
+            assert (await log.version("order-17"), [each async for each in log.read("order-17")]) == (4, [])
+            assert [each.version async for each in log.read("account-4")] == [900]
 
     run(main(), seed=1)
