@@ -50,7 +50,7 @@ class DatabaseIntrospection(introspection.DatabaseIntrospection):
 
 
 class DatabaseWrapper(sqlite.DatabaseWrapper):
-    """Its `vendor` stays `sqlite`, so that applications choose their SQL for SQLite."""
+    """The backend keeps the `vendor` `sqlite`, so that applications choose their SQL for SQLite."""
 
     client_class = DatabaseClient
     creation_class = DatabaseCreation

@@ -13,7 +13,7 @@ from replog.sqlite.library.zones import with_rules, without_rules
 
 
 class _ZoneName(str):
-    """It prints as a name, and gains its rules when it is bound or written into a definition."""
+    """A time zone's name, which gains its rules when it is bound or written into a definition."""
 
     __slots__ = ()
 

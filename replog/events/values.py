@@ -105,6 +105,6 @@ class ConsumerInfo(Struct, frozen=True, array_like=True):
     is_held: bool
     """Whether a client holds it, or one of its records, now."""
     prefix: str = ""
-    """It consumes only the streams whose names begin with this."""
+    """The consumer reads only the streams whose names begin with this prefix."""
     is_shared: bool = False
     """Whether several workers share it."""

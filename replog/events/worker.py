@@ -66,7 +66,7 @@ class Worker(Consumer):
         self._max_attempts, self._dead_letter_stream = max_attempts, dead_letter_stream
         self._source = protocol.Source(name, read.stream, read.prefix)
         self._ticket = 1
-        """It changes only when a record reaches the caller, so a cancelled wait loses none."""
+        """The ticket changes only when the caller gets a record, so a cancelled wait loses none."""
         self._taking = asyncio.Lock()
         self._committed_at = self._ahead_until = -math.inf
         self._nearby: dict[int, Record] = {}

@@ -30,7 +30,7 @@ _READS_BETWEEN_PAUSES: Final = 64
 _HANDOVER_TIMEOUTS: Final = 3
 """In maximum election timeouts. It allows for an election, and fits the 10 s that Docker grants."""
 _READERS_SECONDS_MAX: Final = 8.0
-"""It must leave time for the rest of a stop, for which the Compose files allow 15 s."""
+"""A stopping node serves its readers this long. The Compose files allow 15 s for the whole stop."""
 _SUCCESSOR_SECONDS_MAX: Final = 20.0
 """How long the last node with the exact state delays its stop while no transfer advances."""
 

@@ -561,7 +561,7 @@ class Database:
         return rows
 
     def _analyze(self, analysis: Analysis, *_: object) -> Rows:
-        """Its steps are not charged: they differ between builds, and the data bounds them."""
+        """Run `ANALYZE` without charging steps, which differ by build; the data bounds them."""
         if self._is_nested:
             raise RefusedSQL("refused ANALYZE in the parameters of an executemany")
         return Rows(self._internally(partial(self._statistics.analyze, analysis)))

@@ -40,7 +40,7 @@ class Origin:
 
     @property
     def id(self) -> str:
-        """It differs from that of the connection's next statement, which a late kill must spare."""
+        """Each statement has its own id, so that a late kill spares the connection's next one."""
         return sha256(b"%b %a" % (self.connection, self.began_at)).digest()[: protocol.ACTIVITY_ID_BYTES].hex()
 
 

@@ -36,7 +36,7 @@ _ROW_BYTES: Final = 64
 ROW_COPIES: Final = 5
 """The most that a row needs on its way to the client."""
 encode_into: Final = msgpack.Encoder().encode_into
-"""It raises `MemoryError` where `encode` would crash the process."""
+"""This encoder raises `MemoryError` where `encode` would crash the process."""
 
 
 OnPage = Callable[[SQLReply], None]
