@@ -5,6 +5,7 @@ site_dir: build/site
 strict: true
 hooks: [docs/docsite/hooks.py]
 exclude_docs: /docsite/
+not_in_nav: /chaos.md # forwards a link that released help texts print
 watch: [replog, examples]
 
 validation:
@@ -74,7 +75,7 @@ nav:
           - replog.sqlite.dbapi: reference/api/replog.sqlite.dbapi.md
           - replog.wal: reference/api/replog.wal.md
           - replog.raft: reference/api/replog.raft.md
-      - Limits: limits.md
+      - Limits: reference/limits.md
       - Applications:
           - Replicated objects: reference/objects.md
           - HTTP API: reference/http.md
@@ -85,7 +86,7 @@ nav:
           - SQLite commands: reference/sqlite.md
           - State machines: reference/state-machines.md
           - Testing tools: reference/testing.md
-          - WAL tools: wal-cli.md
+          - WAL tools: reference/wal-cli.md
       - Operations:
           - Node behaviour: reference/nodes.md
           - Membership: reference/membership.md
@@ -94,20 +95,20 @@ nav:
           - Monitoring: reference/monitoring.md
           - Backups: reference/backups.md
       - Faults:
-          - One cluster, one history: history.md
-          - Corruption and repair: repair.md
-          - Replay and divergence: divergence.md
+          - One cluster, one history: reference/history.md
+          - Corruption and repair: reference/repair.md
+          - Replay and divergence: reference/divergence.md
       - Upgrade reference: reference/upgrades.md
       - Changelog: changelog.md
   - Internals:
-      - Architecture: architecture.md
-      - Storage: storage.md
+      - Architecture: internals/architecture.md
+      - Storage: internals/storage.md
       - Write-ahead log: internals/wal.md
       - SQL service: internals/sql.md
       - Safety beyond Raft: internals/safety.md
       - Verification: internals/verification.md
-      - Chaos testing: chaos.md
-      - Benchmarks: benchmarks.md
+      - Chaos testing: internals/chaos.md
+      - Benchmarks: internals/benchmarks.md
       - Contributing: contributing.md
       - Security policy: security-policy.md
 

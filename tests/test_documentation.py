@@ -12,9 +12,10 @@ import pytest
 
 from replog.text.source import parse_source
 from tests import ROOT
+from tests.compat.releases import RELEASES
 
 PAGES = (*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md")))
-ARCHITECTURE = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
+ARCHITECTURE = (ROOT / "docs" / "internals" / "architecture.md").read_text(encoding="utf-8")
 
 
 def anchors(page: Path) -> set[str]:
@@ -51,6 +52,25 @@ def test_every_link_leads_somewhere(page: Path) -> None:
         path, _, anchor = link.partition("#")
         target = (page.parent / path).resolve() if path else page
         if not target.exists() or (anchor and anchor not in anchors(target)):
+            broken.append(link)
+
+    assert broken == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("commits", [(), RELEASES], ids=["working tree", "releases"])
+def test_every_link_in_a_message_or_an_alert_leads_somewhere(commits: tuple[str, ...]) -> None:
+    """A page that a release names must stay, at least as a page that forwards the reader."""
+    pattern = r"docs/[a-z/-]+\.md(#[a-z0-9_-]+)?"
+    command = ["git", "grep", "-ohE", pattern, *commits, "--", "replog", "cluster", "examples", ":!*.md"]
+    links = set(subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout.split())
+    if commits:  # only internal docstrings and the benchmark's output path named these pages
+        links -= {"docs/benchmarks.md", "docs/history.md"}
+
+    broken = []
+    for link in sorted(links):
+        path, _, anchor = link.partition("#")
+        if not (ROOT / path).exists() or (anchor and anchor not in anchors(ROOT / path)):
             broken.append(link)
 
     assert broken == []

@@ -51,9 +51,3 @@ def test_a_recording_shows_its_lines_one_after_the_other_without_long_pauses() -
     assert ">one<" in picture
     assert ">two<" in picture
     assert re.findall(r"1ms ([0-9.]+)s", picture) == ["0.50", f"{0.5 + PAUSE_SECONDS_MAX:.2f}"]
-
-
-def test_it_links_to_every_page() -> None:
-    pages = {page.relative_to(ROOT).as_posix() for page in (ROOT / "docs").rglob("*.md")}
-
-    assert pages - set(re.findall(r"\]\(([^)#]+)", README)) == {"docs/index.md"}

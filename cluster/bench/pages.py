@@ -15,8 +15,8 @@ from cluster.bench.compare import COMPARABLE
 from cluster.bench.tables import cells_of, header, row
 from replog.errors import OperatorError
 
-PAGE: Final = Path("docs/benchmarks.md")
-CHART: Final = Path("docs/benchmarks/comparison.svg")
+PAGE: Final = Path("docs/internals/benchmarks.md")
+CHART: Final = Path("docs/images/comparison.svg")
 README: Final = Path("README.md")
 NOT_MEASURED: Final = "**Not measured.**"
 _BLOCK: Final = re.compile(r"<!-- bench: ([\w-]+) -->((?:(?!<!-- bench:).)*?)<!-- /bench -->", re.DOTALL)

@@ -112,8 +112,8 @@ def _describe(directory: str) -> str:
 def _copy_pages(root: Path) -> Path:
     """The figures of a quick run are meaningless, so they go to a copy."""
     copy = root / "build" / "bench"
-    (copy / CHART).parent.mkdir(parents=True, exist_ok=True)
     for path in (PAGE, CHART, README):
+        (copy / path).parent.mkdir(parents=True, exist_ok=True)
         shutil.copyfile(root / path, copy / path)
     return copy
 

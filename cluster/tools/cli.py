@@ -182,7 +182,7 @@ def chaos(
         float, typer.Option("--rate", min=0.1, max=1000, help="Maximum operations per second per client.")
     ] = 60.0,
     faults: Annotated[
-        str, typer.Option("--faults", help="Comma-separated fault kinds; default: all (see docs/chaos.md).")
+        str, typer.Option("--faults", help="Comma-separated fault kinds; default: all (see docs/internals/chaos.md).")
     ] = "",
     directory: Annotated[
         str | None,

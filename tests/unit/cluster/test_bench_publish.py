@@ -28,6 +28,7 @@ sys.exit(name == "fails")
 
 def prepare(root, *names):
     """Write pages with old figures, and return `publish` for them. The first section draws."""
+    (root / PAGE).parent.mkdir(parents=True)
     (root / CHART).parent.mkdir(parents=True)
     (root / CHART).write_text("old chart")
     block = "prose\n<!-- bench: {} -->\n| old |\n<!-- /bench -->\n".format
