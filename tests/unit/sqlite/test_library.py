@@ -14,7 +14,7 @@ from django.db.backends.sqlite3._functions import register
 from replog.cluster_version import VERSION_14
 from replog.errors import QueryFailed
 from replog.sqlite import RefusedSQL
-from replog.sqlite.library import regexp, zones
+from replog.sqlite.library import matcher, zones
 from replog.sqlite.library.registry import _LocalCaller, add_library
 from tests.unit.sqlite.test_containment import opened, shrink_limits
 from tests.unit.sqlite.test_sqlite_machine import checkpoint, rows, run
@@ -132,19 +132,48 @@ def test_the_interruptible_search_agrees_with_re():
     random = Random(1)
     for _ in range(400):
         pattern = f"(a|b+)?(?:{random_pattern(random, 3)})$"
-        program = regexp._Program(re._parser.parse(pattern))
+        program = matcher.Matcher(re._parser.parse(pattern))
         for text in ("".join(random.choices("aab B\n", k=length)) for length in range(7)):
             assert program.occurs_in(text, _LocalCaller()) == bool(re.search(pattern, text)), (pattern, text)
+
+
+def plain_pattern(random, depth):
+    if not depth:
+        return random.choice(["a", "é", r"\w", r"\s", ".", r"\n", r"\b", r"\B", "^", "$", r"\A", r"\Z"])
+    forms = ["%s%s", "%s|%s", "(a%s)*%s", "(%s)+?%s", "(%s){1,2}%s", "(%s)?%s", "(?i:%s)%s", "(?m:%s)%s"]
+    return random.choice(forms) % (plain_pattern(random, depth - 1), plain_pattern(random, random.randrange(depth)))
+
+
+@pytest.mark.parametrize("cached_max", [5, 10_000])
+def test_cached_moves_change_neither_results_nor_steps(cached_max, monkeypatch):
+    monkeypatch.setattr(matcher, "_CACHED_MAX", cached_max)
+    random, caller, steps = Random(cached_max), _LocalCaller(), []
+    caller._charge = steps.append
+    for _ in range(200):
+        pattern = random.choice(["", "(?a)", "(?s)"]) + plain_pattern(random, 3)
+        program = matcher.Matcher(re._parser.parse(pattern))
+        for text in ("".join(random.choices("aaéÉ_ \n", k=random.randrange(7))) for _ in range(20)):
+            steps.clear()
+            assert program.occurs_in(text, caller) == bool(re.search(pattern, text)), (pattern, text)
+            assert sum(steps) == len(text)
 
 
 def test_a_pattern_with_exponential_backtracking_gets_its_answer(machine):
     assert rows(machine, r"SELECT repeat('some words ', 20) || '!' REGEXP '^(\w+ ?)*$'") == "[(0,)]"
 
 
-@pytest.mark.parametrize("pattern", ["^[a-z]+$", "a.*", "a.*a.*$"])
+@pytest.mark.parametrize("pattern", ["^[a-z]+$", "a.*", "a.*a.*$", "(?=a)a.*a.*$"])
 def test_an_ordinary_pattern_matches_a_long_text_in_little_memory(pattern, machine, monkeypatch):
-    monkeypatch.setattr(regexp, "_STATES_MAX", 1000)
+    monkeypatch.setattr(matcher, "_STATES_MAX", 1000)
     assert rows(machine, f"SELECT repeat('a', 9000) REGEXP '{pattern}'") == "[(1,)]"
+
+
+@pytest.mark.parametrize("pattern", [r"\w+@\w+\.com", ".*foo.*bar", r"(?i)\b(\w+ ){2,5}end$"])
+def test_a_write_can_search_many_long_texts(pattern, machine):
+    numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 3000) SELECT i FROM n"
+    texts = "repeat('some words ', 100) || CASE i WHEN 77 THEN 'foo@bar.com at the END' ELSE i END"
+    run(machine, f"INSERT INTO t SELECT i FROM ({numbers}) WHERE {texts} REGEXP '{pattern}'")
+    assert rows(machine, "SELECT * FROM t") == "[(77,)]"
 
 
 def test_an_endless_search_fails_alone(machine, monkeypatch):
