@@ -65,6 +65,8 @@ def write_project(host: Host, home: Path, choices: Choices) -> tuple[str, dict[s
         outcomes[str(path)] = "kept" if os.path.lexists(path) else "created"
         if outcomes[str(path)] == "created":
             host.append(str(path), text)
+    if former not in (None, app):
+        outcomes[str(settings)] = "replaced"
     _write_local_files(host, home)
     return app, outcomes
 

@@ -102,7 +102,7 @@ def test_a_repetition_keeps_every_edit(init, replog):
 
 def test_the_application_changes_only_in_unedited_settings(init, replog):
     init()
-    init("events")
+    assert json.loads(replog("init", "events", "--json").out)["files"]["replog.env"] == "replaced"
     assert variables("replog.env")["REPLOG_APP"] == "events"
     Path("replog.env").write_text("REPLOG_APP=events\nREPLOG_LOG_LEVEL=debug\n")
     before = files()
