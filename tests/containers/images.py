@@ -1,9 +1,8 @@
-"""A base image with Python for the tests: pulled where a registry can be reached, else made from
-Debian's packages.
-"""
+"""Base images for the tests. They are built from Debian's packages, and pulled on other systems."""
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 import sys
@@ -67,17 +66,16 @@ def compose_command() -> list[str]:
 
 
 def base_images(workdir: Path) -> dict[str, str]:
-    """The compose file's variables for the images that its own begin with; none where those can be
-    pulled.
+    """Return the compose file's variables for its base images, or none if its defaults are present.
 
     Raises `NoImage`.
     """
     if succeeds("docker", "image", "inspect", PULLED):
         return {}
     if not succeeds("docker", "image", "inspect", BUILT):
-        if succeeds("docker", "pull", PULLED, seconds=120):
+        if not can_bootstrap() and succeeds("docker", "pull", PULLED, seconds=120):
             return {}
-        print(f"{PULLED} cannot be pulled; building a base image from Debian's packages", file=sys.stderr)
+        print("building a base image from Debian's packages", file=sys.stderr)
         build_base_image(workdir)
     return {"REPLOG_BASE_IMAGE": BUILT, "REPLOG_PATRONI_BASE_IMAGE": BUILT}
 
@@ -106,13 +104,20 @@ def systemd_image(workdir: Path) -> str:
     packages = ("python3", "python3-venv", "procps", "systemd")
     if succeeds("docker", "image", "inspect", image):
         return image
-    if succeeds("docker", "pull", debian, seconds=120):
+    if not can_bootstrap() and succeeds("docker", "pull", debian, seconds=120):
         install = f"apt-get update && apt-get install -y --no-install-recommends {' '.join(packages)}"
         (workdir / "Dockerfile").write_text(f"FROM {debian}\nRUN {install}\n")
         run("docker", "build", "--tag", image, str(workdir), seconds=600)
     else:
         bootstrap(image, workdir, f"--include={','.join(packages)}")
     return image
+
+
+def can_bootstrap() -> bool:
+    try:
+        return os.geteuid() == 0 and shutil.which("mmdebstrap") is not None and bool(debian_mirror())
+    except NoImage:
+        return False
 
 
 def bootstrap(image: str, workdir: Path, *more: str) -> None:
@@ -133,7 +138,7 @@ def bootstrap(image: str, workdir: Path, *more: str) -> None:
     try:
         run("mmdebstrap", *options, suite, files, mirror, seconds=600)
     except AssertionError as error:
-        raise NoImage(f"{PULLED} cannot be pulled, and Debian's packages cannot be had: {error}") from None
+        raise NoImage(f"Debian's packages cannot be had: {error}") from None
     run("docker", "import", files, image, seconds=300)
     Path(files).unlink()
 
