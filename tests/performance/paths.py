@@ -18,6 +18,7 @@ from replog.cluster_version import NEWEST_VERSION
 from replog.config import ClusterConfig, NodeConfig
 from replog.kv import commands
 from replog.kv.store import KeyValueStore
+from replog.net import scheduling
 from replog.node.node import Node
 from replog.replica.application import Application, hooks
 from replog.replica.effects import Append, Persist, Send
@@ -180,7 +181,8 @@ async def _together(calls: Sequence[Coroutine[Any, Any, object]], counter: CallC
     has ended.
     """
     tasks = [asyncio.ensure_future(call) for call in calls]
-    with counter:
+    # On a busy machine, the loop's time slices would end early and make more calls.
+    with patch.multiple(scheduling, TASKS_SECONDS_MAX=3600.0, DECODING_SECONDS_MAX=3600.0), counter:
         await asyncio.gather(*tasks)
 
 
