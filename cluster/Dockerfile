@@ -35,9 +35,11 @@ RUN [ -e /app/requirements.txt ] || exit 0; export PIP_NO_CACHE_DIR=1 PIP_DISABL
 
 # Few instructions: on some machines each of them takes seconds.
 FROM ${BASE_IMAGE}
+# Python's images have no bytecode, so each health check would compile the modules that it imports.
 RUN groupadd --gid 10001 replog \
  && useradd --uid 10001 --gid replog --no-create-home --home-dir /var/lib/replog --shell /usr/sbin/nologin replog \
- && install -d -o replog -g replog -m 0700 /var/lib/replog
+ && install -d -o replog -g replog -m 0700 /var/lib/replog \
+ && python3 -c "import compileall, sysconfig; compileall.compile_dir(sysconfig.get_path('stdlib'), quiet=2)"
 COPY --from=build /opt/replog /opt/replog
 ENV PATH=/opt/replog/bin:$PATH PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1 \
     REPLOG_DATA_DIR=/var/lib/replog REPLOG_BIND_ADDRESS=0.0.0.0:7000 \

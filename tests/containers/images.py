@@ -16,6 +16,8 @@ BUILT = "replog-test-base"
 BUILD = ("env", "DOCKER_BUILDKIT=0", "docker", "build", "--network=none", "--tag")
 EARLIER = "ef75da4a"
 """The release that deployments are upgraded from."""
+HAS_BYTECODE = "import http.client, importlib.util, os; os.stat(importlib.util.cache_from_source(http.client.__file__))"
+"""This program fails in an image that compiles the standard library at each start."""
 _SUITES = ("bookworm", "trixie")
 """Debian releases whose python3 is new enough."""
 _UNUSED = (
@@ -95,6 +97,8 @@ def build_base_image(workdir: Path) -> None:
         '--essential-hook=echo create_main_cluster = false >"$1"/etc/postgresql-common/createcluster.conf',
         '--customize-hook=rm -f "$1"/etc/ssl/private/*',
         '--customize-hook=rm -r "$1"/usr/share/perl "$1"/usr/lib/*/perl',  # only packages needed it
+        # Python's official images have no bytecode for the standard library either.
+        '--customize-hook=find "$1"/usr/lib/python3.* -name "*.pyc" -delete',
     )
 
 

@@ -76,6 +76,10 @@ def test_the_nodes_run_as_an_ordinary_user_and_show_metrics_and_readiness(compos
                     assert answer.status == 200
 
 
+def test_a_health_check_compiles_nothing(compose: Compose) -> None:
+    assert compose.inside("node1", "python3", "-c", images.HAS_BYTECODE) == ""
+
+
 def test_each_node_has_its_own_key_alone(compose: Compose) -> None:
     keys = {node: compose.inside(node, "cat", "/certificates/tls.key") for node in NODES}
     assert len(set(keys.values())) == 3

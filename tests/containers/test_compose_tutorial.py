@@ -142,6 +142,7 @@ def test_from_a_class_to_a_restore(clones):
     assert first.visit("home") == 1
     installed = first.shell("docker compose exec -T node1 pip list --format=freeze")
     assert {"visits", "python-slugify", "replog"} <= set(re.findall(r"(?m)^[\w-]+", installed))
+    first.shell(f"docker compose exec -T node1 python3 -c '{images.HAS_BYTECODE}'")
 
     with traffic(first, "change"):
         first.follow("Deploy a change")
