@@ -64,6 +64,7 @@ STEPS = {
             "fault/operations/test_objects_of_earlier_releases.py",
             "fault/operations/test_rolling_upgrade.py",
             "fault/operations/test_sqlite_upgrade.py",
+            "fault/operations/test_upgrade_of_each_kind.py",
         ],
         "third-party": ["deployment/", "fault/programs/", "fault/test_backup_s3.py"],
         "sql-applications": ["fault/sql_applications/"],
