@@ -54,7 +54,7 @@ _WORKLOADS: Final[dict[str, tuple[Callable[[], Any], Callable[[replog.Node, Any]
 }
 
 
-async def audit(where: str, *, seconds: float, items_max: int, pairs: int = 7) -> Lines:
+async def digest_costs(items_max: int) -> Lines:
     yield header("State", "Items", "Longest pause, ms", "Total, ms", "Whole state compared every")
     for name, measure in (
         ("object: `dict` of numbers", partial(_digest_object, Prices)),
@@ -65,7 +65,9 @@ async def audit(where: str, *, seconds: float, items_max: int, pairs: int = 7) -
             pause, total, share = min(measure(size) for _ in range(_ROUNDS))
             interval = interval_between(total) / share
             yield f"| {name} | {size:,} | {1000 * pause:,.1f} | {1000 * total:,.1f} | {interval:,.1f} s |"
-    yield ""
+
+
+async def digest_overhead(where: str, *, seconds: float, pairs: int) -> Lines:
     yield header("Throughput relative to no digests", "1 caller", "256 callers")
     loop = asyncio.get_running_loop()
     with ProcessPoolExecutor(2, mp_context=get_context("spawn")) as pool:

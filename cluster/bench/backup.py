@@ -1,24 +1,20 @@
-"""What a backup costs in memory and in write throughput.
+"""What a backup costs in memory.
 
-Memory is measured without writes, which would add to it. Automatic snapshots are off, because one
-would distort whichever interval it fell in. Continuous backup is paused by making its folder
-inaccessible, so that all intervals use the same processes.
+Writes and automatic snapshots would add to the memory, so there are none. The continuous backup is
+held back by making its folder inaccessible, so that both measurements use the same processes.
 """
 
 from __future__ import annotations
 
 import asyncio
 import sys
-import time
 from collections.abc import Awaitable, Callable
-from functools import partial
 from pathlib import Path
 from typing import Final
 
 from cluster.bench.large_store import fill
 from cluster.bench.processes import rss_bytes
 from cluster.bench.tables import Lines, header, row
-from cluster.chaos.writers import Writers
 from replog.client.admin import AdminClient
 from replog.config import MIB
 from replog.kv.client import KeyValueClient
@@ -56,13 +52,8 @@ class _Backups:
             while ((await leader.status())["backup"]["index"]) < index:  # noqa: ASYNC110 - another process
                 await asyncio.sleep(0.2)
 
-    def pause_continuous(self) -> None:
-        self._folder.rename(f"{self._folder}-paused")
-        self._folder.touch()
 
-
-async def backup(where: str, *, keys: int, seconds: float = 9.0) -> Lines:
-    """Each rate is measured for `seconds`. A continuous backup uploads every three."""
+async def backup(where: str, *, keys: int) -> Lines:
     folder = Path.cwd() / where / "backups"
     node = {"backup_to": str(folder), "snapshot_entries": 0, "snapshot_bytes": 0}
     with LocalCluster.create(where, 3, cluster_id="backup", node=node, process={"log_level": "error"}) as local:
@@ -79,19 +70,9 @@ async def backup(where: str, *, keys: int, seconds: float = 9.0) -> Lines:
 
         added = [await _memory_during(local, work) for work in (backups.create, backups.start_continuous)]
         command = f"{backups.command_bytes / MIB:.0f}"
-        wait = partial(asyncio.sleep, seconds)
-        async with Writers(local.client) as writers:
-            await asyncio.sleep(1)
-            continuous = await _throughput(writers, wait)
-            backups.pause_continuous()
-            before = await _throughput(writers, wait)
-            created = await _throughput(writers, backups.create)
-            after = await _throughput(writers, wait)
-        plain = (before + after) / 2
-        yield header(f"Backup of {keys:,} keys", "Added to a node, MiB", "The whole command, MiB", "Puts/s")
-        yield row("None", "", "", f"{plain:,.0f}")
-        yield row("`backup create`", f"{added[0] / MIB:.0f}", command, f"{created:,.0f}")
-        yield row("Continuous", f"{added[1] / MIB:.0f}", "", f"{continuous:,.0f}")
+        yield header(f"Backup of {keys:,} keys", "Added to a node, MiB", "The whole command, MiB")
+        yield row("`backup create`", f"{added[0] / MIB:.0f}", command)
+        yield row("Continuous", f"{added[1] / MIB:.0f}", "")
         await asyncio.to_thread(local.stop_all)
         await local.disconnect()
 
@@ -110,11 +91,3 @@ async def _memory_during(local: LocalCluster, work: Callable[[], Awaitable[None]
         await asyncio.sleep(_SAMPLE_SECONDS)
     running.result()
     return added
-
-
-async def _throughput(writers: Writers, work: Callable[[], Awaitable[None]]) -> float:
-    """The acknowledged writes per second during `work`."""
-    began, count = time.perf_counter(), len(writers.record.acknowledged_at)
-    await work()
-    seconds = time.perf_counter() - began
-    return (len(writers.record.acknowledged_at) - count) / seconds

@@ -129,7 +129,7 @@ async def backup_growth(
     where: str, *, state_bytes: int, seconds: int = WEEK_SECONDS, batch: int = _WRITES_PER_UPLOAD
 ) -> Lines:
     """One row for each engine. Raises `RuntimeError` after the table if one exceeds the limit."""
-    yield header("Engine", "State, MiB", "Log, MiB", "Stored, MiB", "Limit, MiB", "Uploaded, MiB", "Files")
+    yield header("Engine", "State, MiB", "Log, MiB", "Stored, MiB", "Uploaded, MiB", "Files")
     exceeded = []
     for engine in ENGINES:
         directory = Path(where, "backup-growth")
@@ -138,9 +138,7 @@ async def backup_growth(
             sizes, limit = _stored(directory), 2 * state + 3 * log
         finally:
             shutil.rmtree(directory, ignore_errors=True)
-        yield row(
-            engine, *(f"{each / MIB:,.0f}" for each in (state, log, sum(sizes), limit, uploaded)), f"{len(sizes):,}"
-        )
+        yield row(engine, *(f"{each / MIB:,.0f}" for each in (state, log, sum(sizes), uploaded)), f"{len(sizes):,}")
         if seconds >= WEEK_SECONDS and sum(sizes) > limit:
             exceeded.append(engine)
     if exceeded:

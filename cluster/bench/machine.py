@@ -10,6 +10,8 @@ import subprocess
 from importlib import metadata
 from pathlib import Path
 
+import replog
+
 
 def machine(directory: str) -> dict[str, str]:
     """What a figure depends on."""
@@ -31,6 +33,14 @@ def machine(directory: str) -> dict[str, str]:
         or "none found",
         "data sync": "on, at every node, before a write is acknowledged",
     }
+
+
+def server_versions(etcd: str) -> str:
+    """Name the versions of replog and of the installed servers that it is compared with."""
+    versions = {"replog": replog.__version__}
+    for name, program in (("etcd", etcd), ("nats-server", "nats-server")):
+        versions[name] = _first_line(program, "--version").rpartition(" ")[2].removeprefix("v")
+    return ", ".join(f"{name} {version}" for name, version in versions.items() if version)
 
 
 def _processor() -> str:

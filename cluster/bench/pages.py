@@ -1,4 +1,4 @@
-"""Writes the generated blocks of the benchmarks page, its chart, and the README's figures.
+"""Writes the generated blocks of the benchmarks page, its charts, and the README's figures.
 
 A block lies between ``<!-- bench: NAME -->`` and ``<!-- /bench -->``. The README's block is derived
 from the page, so the two agree after any section is measured again.
@@ -17,6 +17,7 @@ from replog.errors import OperatorError
 
 PAGE: Final = Path("docs/internals/benchmarks.md")
 CHART: Final = Path("docs/images/comparison.svg")
+LATENCY_CHART: Final = Path("docs/images/latency.svg")
 README: Final = Path("README.md")
 NOT_MEASURED: Final = "**Not measured.**"
 _BLOCK: Final = re.compile(r"<!-- bench: ([\w-]+) -->((?:(?!<!-- bench:).)*?)<!-- /bench -->", re.DOTALL)
@@ -58,27 +59,14 @@ def headline(blocks: Mapping[str, str]) -> str:
     for name, load, column in (
         ("Mixed requests/s for a minute, with TLS, 64 in flight", "64 in flight", "Requests/s"),
         ("The same at 2,000 requests/s: p99, ms", "2,000 requests/s", "p99,"),
-        ("The same at 2,000 requests/s: p99.9, ms", "2,000 requests/s", r"p99\.9"),
     ):
         lines.append(row(name, *(cell("sustained", f"{load};{each}[^;]*", column) for each in ("replog", "etcd")), ""))
-    for name, labels in (
-        ("Mixed requests/s with 2 ms added to each sync, 64 in flight", "2 ms;64 in flight"),
-        ("The same with 8 ms added", "8 ms;64 in flight"),
-    ):
-        figures = (cell("slower-disks", f"{labels};{each}[^;]*", "Requests/s") for each in ("replog", "etcd"))
-        lines.append(row(name, *figures, ""))
-    for name, labels in (
-        ("Peak puts/s to the leader, 1 in flight", "put;1"),
-        ("Peak puts/s, 1,024 in flight", "put;1,024"),
-        ("Peak linearizable reads/s, 1,024 in flight", "range;1,024"),
-    ):
-        lines.append(row(name, *(cell("etcd", labels, f"{each}.*requests/s") for each in ("replog", "etcd")), ""))
+    rates = (cell("slower-disks", f"2 ms;64 in flight;{each}[^;]*", "Requests/s") for each in ("replog", "etcd"))
+    lines.append(row("Mixed requests/s with 2 ms added to each sync, 64 in flight", *rates, ""))
+    peaks = (cell("etcd", "put;1,024", f"{each}.*requests/s") for each in ("replog", "etcd"))
+    lines.append(row("Peak puts/s, 1,024 in flight", *peaks, ""))
     pauses = (cell("failover", f"{each}[^;]*;etcd client", "Median") for each in ("replog", "etcd"))
     lines.append(row("Writes resume after the leader's process dies", *pauses, ""))
-    for name, section in (
-        ("Embedded writes/s, 1,024 in flight", "libraries"),
-        ("The same with 1 ms per round trip and per fsync", "delays"),
-    ):
-        ours, theirs = (cell(section, f"{re.escape(each)};1,024", "Operations/s") for each in (COMPARABLE, "openraft"))
-        lines.append(row(name, ours, "", theirs))
+    ours, theirs = (cell("libraries", f"{re.escape(each)};1,024", "Operations/s") for each in (COMPARABLE, "openraft"))
+    lines.append(row("Embedded writes/s, 1,024 in flight", ours, "", theirs))
     return "\n".join(lines)

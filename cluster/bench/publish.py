@@ -17,7 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from cluster.bench.machine import machine
+from cluster.bench.machine import machine, server_versions
 from cluster.bench.pages import CHART, NOT_MEASURED, PAGE, README, read_blocks, write_blocks
 from cluster.bench.picture import picture
 from cluster.bench.processes import Stolen
@@ -42,30 +42,35 @@ def publish(
     sections: Mapping[str, Section] = SECTIONS,
     command: Sequence[str] = (sys.executable, "-m", "cluster.bench.sections"),
 ) -> list[str]:
-    """Measure the named sections, or all if none is named. Returns those that failed.
+    """Measure the named sections, or else all published ones. Returns those that failed.
 
     Raises `OperatorError` before it measures if a tool is missing, or if the sections that stay
-    were measured on another machine.
+    were measured on another machine or with other versions.
     """
     for name in names:
         check_choice("section", name, tuple(sections))
-    pending = {name: sections[name] for name in names or sections}
+    published = [name for name, section in sections.items() if section.is_published]
+    pending = {name: sections[name] for name in names or published}
+    replaced = [name for name in pending if name in published]
     _check_tools(pending, etcd)
     if directory:
         os.makedirs(directory, exist_ok=True)
-    description = _describe(directory or tempfile.gettempdir())
+    description = _describe(directory or tempfile.gettempdir(), etcd)
     if quick:
         root = _copy_pages(root)
-    else:
+    elif replaced:
         blocks = read_blocks(root / PAGE)
         keeps_figures = any(cells_of(blocks.get(name, "")) for name in sections.keys() - pending.keys())
         if keeps_figures and blocks.get("machine") != description:
-            raise OperatorError(f"{PAGE} describes another machine; measure all sections, without --section")
+            raise OperatorError(
+                f"{PAGE} describes another machine or other versions; measure all sections, without --section"
+            )
 
     # Old figures go first, so that none survives a failure or an interruption.
-    write_blocks(root, {"machine": description} | dict.fromkeys(pending, NOT_MEASURED))
-    if any(section.draws_chart for section in pending.values()):
-        (root / CHART).write_text(picture(Comparison(), "Not measured"), encoding="utf-8")
+    if replaced:
+        write_blocks(root, {"machine": description} | dict.fromkeys(replaced, NOT_MEASURED))
+    for chart in filter(None, (section.chart for section in pending.values())):
+        (root / chart).write_text(picture(Comparison(), "Not measured"), encoding="utf-8")
 
     failed, deadline = [], time.monotonic() + seconds_max
     for name, section in list(pending.items()):
@@ -77,15 +82,17 @@ def publish(
         with tempfile.TemporaryDirectory(prefix="replog-bench-", dir=directory, ignore_cleanup_errors=True) as where:
             try:
                 tables = _output([*command, name, where, etcd, "quick" if quick else "full"], limit)
-                if section.draws_chart:
-                    shutil.copyfile(Path(where, CHART.name), root / CHART)
+                if section.chart:
+                    shutil.copyfile(Path(where, section.chart.name), root / section.chart)
             except (OperatorError, OSError) as error:
                 failed.append(name)
                 progress(f"== {name}: FAILED: {error}")
                 continue
-        write_blocks(root, {name: tables})
+        if section.is_published:
+            write_blocks(root, {name: tables})
         progress(f"== {name}: done in {time.monotonic() - began:.0f} s, with {stolen.share():.0%} steal time")
-    progress(f"== wrote {root / PAGE}")
+    if replaced:
+        progress(f"== wrote {root / PAGE}")
     if failed:
         progress(f"== not measured; repeat with {' '.join(f'--section {name}' for name in failed)}")
     return failed
@@ -103,10 +110,10 @@ def _check_tools(sections: Mapping[str, Section], etcd: str) -> None:
         raise OperatorError(f"nothing was measured: {'; '.join(problems)}")
 
 
-def _describe(directory: str) -> str:
+def _describe(directory: str, etcd: str) -> str:
     facts = machine(directory)
     lines = (row(name.capitalize(), facts[name]) for name in _PUBLISHED_FACTS)
-    return "\n".join([header("Machine", "", labels=2), *lines])
+    return "\n".join([header("Machine", "", labels=2), *lines, row("Versions", server_versions(etcd))])
 
 
 def _copy_pages(root: Path) -> Path:

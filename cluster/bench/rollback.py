@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 import replog
-from cluster.bench.rejections import rejections
 from cluster.bench.tables import Lines, header
 from replog.cluster_version import NEWEST_VERSION
 from replog.objects import Queue, Set
@@ -131,10 +130,6 @@ async def rollback(items: int = LARGE_ITEMS) -> Lines:
         }
         small, large = (_microseconds(machine, case) for machine in hosted.values())
         yield f"| {case.name} | {small:,.1f} | {large:,.1f} |"
-    hosted.clear()
-    yield ""
-    async for line in rejections(items):
-        yield line
 
 
 def _host(instance: replog.Replicated) -> ObjectMachine:

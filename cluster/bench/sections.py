@@ -1,4 +1,4 @@
-"""The published benchmarks, with their parameters. Each fills one block of the benchmarks page.
+"""The benchmarks, with their parameters. A published one fills one block of the benchmarks page.
 
 `publish` runs this module once per section, with the arguments ``NAME DIRECTORY ETCD quick|full``.
 """
@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from cluster.bench import beside_etcd, bytecodes, compare, delays, django_admin, events, sql, sql_reports
-from cluster.bench.audit import audit
+from cluster.bench.audit import digest_costs, digest_overhead
 from cluster.bench.backup import backup
 from cluster.bench.backup_growth import WEEK_SECONDS, backup_growth
 from cluster.bench.catch_up import catch_up
@@ -23,9 +23,10 @@ from cluster.bench.disk_engine import Workload, engines
 from cluster.bench.etcd_cluster import etcd_version
 from cluster.bench.fast_paths import fast_paths
 from cluster.bench.outages import failover
-from cluster.bench.pages import CHART
+from cluster.bench.pages import CHART, LATENCY_CHART
 from cluster.bench.peers import OPENRAFT, PEERS, Peer
 from cluster.bench.picture import picture
+from cluster.bench.rejections import rejections
 from cluster.bench.restart import restart
 from cluster.bench.restore import restore
 from cluster.bench.rollback import LARGE_ITEMS, rollback
@@ -75,13 +76,16 @@ class Run:
 
 @dataclass(frozen=True, slots=True)
 class Section:
-    """One block of the page."""
+    """One benchmark, which runs in a process of its own."""
 
     measure: Callable[[Run], Lines]
     seconds: int
     """The usual duration on two cores, which sets the section's share of the time limit."""
     needs: Sequence[Check] = ()
-    draws_chart: bool = False
+    chart: Path | None = None
+    """The page's chart, if the section writes a file of that name into its directory."""
+    is_published: bool = True
+    """If false, the section runs only when it is named, and its tables are only printed."""
 
 
 # --- Tools
@@ -104,6 +108,11 @@ def _program(name: str, package: str) -> Check:
 def _disk_engine(_: str) -> None:
     if find_spec("rocksdict") is None:
         raise OperatorError("rocksdict is not installed (replog's extra `disk` has it)")
+
+
+def _django_installed(_: str) -> None:
+    if find_spec("django") is None:
+        raise OperatorError("Django is not installed (replog's extra `django` has it)")
 
 
 def _nats(etcd: str) -> None:
@@ -172,6 +181,10 @@ async def _bytecodes(run: Run) -> Lines:
     yield bytecodes.table(run.directory)
 
 
+def _silent_leader(run: Run) -> Lines:
+    return failover(run.directory, times=run.pick(40, 1), etcd=run.etcd, freezes=True)
+
+
 def _engines(run: Run) -> Lines:
     work = Workload(run.keys, 100, run.seconds, rounds=run.rounds, restarts=run.rounds, skipped=["catch-up"])
     return engines(Path(run.directory), work, storages=("memory", "disk"), etcd=run.etcd)
@@ -190,7 +203,7 @@ def _event_features(run: Run) -> Lines:
 
 
 async def _sql_reports(run: Run) -> Lines:
-    yield await sql_reports.table(Path(run.directory), seconds=run.pick(15, 0.2))
+    yield await sql_reports.table(Path(run.directory), seconds=run.pick(8, 0.2))
 
 
 async def _django(run: Run) -> Lines:
@@ -236,17 +249,16 @@ async def _wal(run: Run) -> Lines:
 
 SECTIONS: Final = {
     "sustained": Section(_sustained, 280, [_recent_etcd]),
-    "slower-disks": Section(_slower_disks, 260, [_recent_etcd, _COMPILER]),
+    "slower-disks": Section(_slower_disks, 450, [_recent_etcd, _COMPILER], chart=LATENCY_CHART),
     "etcd": Section(_etcd, 120, [_recent_etcd, _program("h2load", "nghttp2-client")]),
-    "libraries": Section(_libraries, 180, [*_BUILDS.values()], draws_chart=True),
+    "libraries": Section(_libraries, 180, [*_BUILDS.values()], chart=CHART),
     "delays": Section(_delays, 100, [_BUILDS[OPENRAFT], _COMPILER]),
-    "bytecodes": Section(_bytecodes, 15),
     "failover": Section(lambda run: failover(run.directory, times=run.pick(15, 1), etcd=run.etcd), 55, [_recent_etcd]),
+    "silent-leader": Section(_silent_leader, 200, [_recent_etcd]),
     "engines": Section(_engines, 210, [_recent_etcd, _disk_engine]),
-    "restart": Section(_restart, 300, [_recent_etcd, _disk_engine]),
     "sql": Section(_sql, 240),
     "sql-reports": Section(_sql_reports, 75),
-    "django": Section(_django, 60),
+    "django": Section(_django, 60, [_django_installed]),
     "events": Section(_events, 90, [_nats]),
     "events-slower-disk": Section(lambda run: _events(run, sync_ms=2), 90, [_nats, _COMPILER]),
     "event-features": Section(_event_features, 90),
@@ -255,7 +267,7 @@ SECTIONS: Final = {
     "wal": Section(_wal, 25),
     "workloads": Section(lambda run: workloads(run.directory, rounds=run.rounds, seconds=0.7 * run.seconds), 85),
     "watches": Section(lambda run: watches(run.directory, seconds=3 * run.seconds, rate=run.pick(5_000, 200)), 20),
-    "backup": Section(lambda run: backup(run.directory, keys=run.keys, seconds=6 * run.seconds), 50),
+    "backup": Section(lambda run: backup(run.directory, keys=run.keys), 50),
     "backup-growth": Section(
         lambda run: backup_growth(
             run.directory, state_bytes=run.pick(200, 2) * MIB, seconds=run.pick(WEEK_SECONDS, 300)
@@ -264,12 +276,18 @@ SECTIONS: Final = {
     ),
     "restore": Section(lambda run: restore(run.directory, files=run.pick(4_096, 20)), 100),
     "rollback": Section(lambda run: rollback(run.pick(LARGE_ITEMS, 1_000)), 90),
-    "audit": Section(
-        lambda run: audit(run.directory, seconds=run.seconds, items_max=run.pick(LARGE_ITEMS, 1_000), pairs=run.rounds),
-        60,
-    ),
+    "audit": Section(lambda run: digest_costs(run.pick(LARGE_ITEMS, 1_000)), 30),
     "rollout": Section(lambda run: rollout(run.directory, state_bytes=run.pick(STATE_BYTES, 100_000)), 300),
-    "fast-paths": Section(lambda run: fast_paths(run.directory, seconds=1.6 * run.seconds), 55),
+    "fast-paths": Section(lambda run: fast_paths(run.directory, seconds=1.6 * run.seconds), 55, is_published=False),
+    "bytecodes": Section(_bytecodes, 15, is_published=False),
+    "restart": Section(_restart, 300, [_recent_etcd, _disk_engine], is_published=False),
+    "sql-statements": Section(
+        lambda run: sql.statement_costs(Path(run.directory), runs=run.pick(7, 1)), 20, is_published=False
+    ),
+    "rejections": Section(lambda run: rejections(run.pick(LARGE_ITEMS, 1_000)), 60, is_published=False),
+    "digest-overhead": Section(
+        lambda run: digest_overhead(run.directory, seconds=run.seconds, pairs=run.rounds), 50, is_published=False
+    ),
 }
 
 

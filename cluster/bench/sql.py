@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from cluster.bench.processes import cpu_seconds, rss_bytes
+from cluster.bench.tables import Lines, header
 from replog.cluster_version import NEWEST_VERSION
 from replog.kv import KeyValueClient
 from replog.server.local import LocalCluster
@@ -101,6 +102,11 @@ def _local(directory: Path, seconds: float) -> str:
     with closing(sqlite3.connect(directory / "local.db", isolation_level=None, check_same_thread=False)) as db:
         db.executescript(f"PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; {_TABLE}")
         return _Meter().row("Local `sqlite3` inserts", _in_threads([partial(db.execute, _INSERT, [_VALUE])], seconds))
+
+
+async def statement_costs(directory: Path, *, runs: int) -> Lines:
+    yield header("Statement", "`sqlite3` CPU, ms", "Node CPU, ms", "Ratio")
+    yield await asyncio.to_thread("\n".join, _executions(directory / "executions", runs))
 
 
 def _executions(directory: Path, runs: int) -> Iterator[str]:
@@ -241,8 +247,6 @@ async def tables(directory: Path, seconds: float = 3, import_mib: int = 1024) ->
             await asyncio.to_thread(lines.extend, _inserts(cluster, seconds))
             await asyncio.to_thread(lines.extend, _read_transactions(cluster, seconds))
             await asyncio.to_thread(lines.extend, _backfills(directory, cluster, int(seconds * 200_000)))
-        lines += ["", "| Statement | `sqlite3` CPU, ms | Node CPU, ms | Ratio |", "|---|--:|--:|--:|"]
-        await asyncio.to_thread(lines.extend, _executions(directory / "executions", min(1 + int(3 * seconds), 99)))
     if import_mib:
         lines += ["", "| Import | Time | Peak memory added to a node |", "|---|--:|--:|"]
         async with serving_cluster(directory / "import", "sql") as cluster:

@@ -2,7 +2,7 @@
 
 Half of the requests are puts, and half are linearizable reads. Each system runs alone, first with
 a fixed number of requests in flight and then at a fixed rate. `slower_disks` repeats that with
-time added to every sync.
+time added to every sync, and draws latency against load.
 """
 
 from __future__ import annotations
@@ -27,6 +27,8 @@ from cluster.bench import slow_syncs
 from cluster.bench.disk_engine import Workload
 from cluster.bench.etcd_cluster import EtcdCluster, etcd_version
 from cluster.bench.outages import GrpcClient
+from cluster.bench.pages import LATENCY_CHART
+from cluster.bench.picture import latency_picture
 from cluster.bench.plain_etcd import SILENT_SECONDS_MAX, PlainConnection, field, put_request
 from cluster.bench.processes import cpu_seconds
 from cluster.bench.tables import Lines, alternating, header, progress, row, with_range
@@ -40,6 +42,10 @@ RATE: Final = 2_000
 """About half of what etcd sustains on two cores. Near that limit, latency only shows a queue."""
 SLOW_DISK_RATE: Final = 500
 ADDED_SYNC_MS: Final = (0, 2, 8)
+_CHART_SYNC_MS: Final = (0, 2)
+_CHART_IN_FLIGHT: Final = (6, 24, IN_FLIGHT, 256)
+"""The chart's loads. Unlike fixed rates, these cannot overload a system on a slow machine."""
+_CHART_TITLE: Final = "Latency against load: three nodes with TLS, half puts and half linearizable reads"
 _CONNECTIONS_PER_NODE: Final = 2
 _SNAPSHOTS_METRIC: Final = b"replog_snapshots_taken_total"
 _SNAPSHOT_ENTRIES: Final = 100_000
@@ -61,6 +67,13 @@ class _Latencies(NamedTuple):
 
     puts: array[float]
     reads: array[float]
+
+
+class _Load(NamedTuple):
+    """A fixed rate or, if that is 0, a fixed number of requests in flight."""
+
+    rate: int = 0
+    in_flight: int = IN_FLIGHT
 
 
 class _Client:
@@ -100,7 +113,7 @@ def _context(tls: CertificateFiles, protocol: str) -> ssl.SSLContext:
     return context
 
 
-def _drive(system: _System, work: Workload, rate: int) -> _Latencies:
+def _drive(system: _System, work: Workload, rate: int, in_flight: int = IN_FLIGHT) -> _Latencies:
     """Run the load. With `rate` 0, each response releases the next request."""
     context, latencies = _context(system.tls, "h2"), _Latencies(array("d"), array("d"))
     # Unlike epoll, select has timeouts below a millisecond, which the schedule needs.
@@ -129,7 +142,7 @@ def _drive(system: _System, work: Workload, rate: int) -> _Latencies:
                         break
                 clients[number % len(clients)].send([due])
         else:
-            for number in range(IN_FLIGHT):
+            for number in range(in_flight):
                 clients[number % len(clients)].send([began])
             while time.monotonic() < began + work.seconds:
                 for client in ready(SILENT_SECONDS_MAX):
@@ -251,32 +264,54 @@ async def sustained(where: str, *, keys: int, seconds: float, etcd: str, rate: i
         yield "\n".join(lines)
 
 
-async def _measure_apart(system: _System, work: Workload, rate: int, sync_ms: float) -> list[float]:
+async def _measure_apart(system: _System, work: Workload, load: _Load, sync_ms: float) -> list[float]:
     """Returns the requests per second, and then the p50 and p99 of puts and of reads."""
     began = time.monotonic()
-    puts, reads = await asyncio.to_thread(_drive, system, work, rate)
+    puts, reads = await asyncio.to_thread(_drive, system, work, load.rate, load.in_flight)
     throughput = (len(puts) + len(reads)) / (time.monotonic() - began)
     slow_syncs.check_applied(system.name, system.pids, sync_ms, min(puts))
     return [throughput, *_percentiles_ms(puts, 0.5, 0.99), *_percentiles_ms(reads, 0.5, 0.99)]
 
 
 async def slower_disks(where: str, *, keys: int, seconds: float, rounds: int, etcd: str) -> Lines:
-    """For each added time, the systems alternate on new clusters. Each run lasts `seconds`."""
+    """For each added time, the systems alternate on new clusters. Each run lasts `seconds`.
+
+    The chart is written into `where`.
+    """
     work = Workload(keys, 100, seconds, rounds=1, restarts=0, skipped=())
     latencies = (f"{kind} {name}, ms" for kind in ("Put", "Read") for name in ("p50", "p99"))
     yield header("Added to each sync", "Load", "System", "Requests/s", *latencies, labels=3)
+    table_loads = [_Load(), _Load(rate=SLOW_DISK_RATE)]
+    curves: dict[str, dict[str, list[tuple[float, float, float]]]] = defaultdict(lambda: defaultdict(list))
     for sync_ms in ADDED_SYNC_MS:
-        runs: dict[int, dict[str, list[list[float]]]] = {0: defaultdict(list), SLOW_DISK_RATE: defaultdict(list)}
+        chart_loads = [_Load(in_flight=each) for each in _CHART_IN_FLIGHT if sync_ms in _CHART_SYNC_MS]
+        runs: dict[_Load, dict[str, list[list[float]]]] = {
+            load: defaultdict(list) for load in table_loads + chart_loads
+        }
         for name in alternating(("replog", "etcd"), rounds):
             with tempfile.TemporaryDirectory(dir=where) as directory:
                 local = _local_cluster(directory)
                 local.command_prefixes = dict.fromkeys(local.nodes, slow_syncs.command_prefix(Path(where), sync_ms))
                 async with _replog(local) if name == "replog" else _etcd(etcd, Path(directory), local) as system:
                     await _fill(system, work)
-                    for rate, by_system in runs.items():
-                        by_system[system.name].append(await _measure_apart(system, work, rate, sync_ms))
-        for rate, by_system in runs.items():
-            for name, figures in by_system.items():
+                    for load, by_system in runs.items():
+                        by_system[system.name].append(await _measure_apart(system, work, load, sync_ms))
+        for load in table_loads:
+            for name, figures in runs[load].items():
                 throughputs, *percentiles = zip(*figures, strict=True)
                 cells = (f"{median(each):,.1f}" for each in percentiles)
-                yield row(f"{sync_ms} ms", _load_name(rate), name, with_range(throughputs), *cells)
+                yield row(f"{sync_ms} ms", _load_name(load.rate), name, with_range(throughputs), *cells)
+        for load in chart_loads:
+            for name, figures in runs[load].items():
+                throughput, put_p50, put_p99, read_p50, read_p99 = map(median, zip(*figures, strict=True))
+                curves[f"Put latency, ms, with {sync_ms} ms added to each sync"][name].append(
+                    (throughput, put_p50, put_p99)
+                )
+                curves[f"Read latency, ms, with {sync_ms} ms added to each sync"][name].append(
+                    (throughput, read_p50, read_p99)
+                )
+    chart = latency_picture(curves, _CHART_TITLE)
+    await asyncio.to_thread(Path(where, LATENCY_CHART.name).write_text, chart, encoding="utf-8")
+    *fewer, most = map(str, _CHART_IN_FLIGHT)
+    yield f"\nIn the chart, the points of each line have {', '.join(fewer)} and {most} requests in flight."
+    yield f"\n![{_CHART_TITLE}](../images/{LATENCY_CHART.name})"

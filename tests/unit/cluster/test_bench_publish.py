@@ -1,5 +1,6 @@
 """`bench --publish` writes each section when it ends, and leaves no old figure behind."""
 
+import re
 import sys
 from functools import partial
 
@@ -7,6 +8,7 @@ import pytest
 
 from cluster.bench import beside_etcd, compare
 from cluster.bench.pages import CHART, NOT_MEASURED, PAGE, README, headline, read_blocks, write_blocks
+from cluster.bench.picture import latency_picture
 from cluster.bench.publish import publish
 from cluster.bench.rows import Comparison
 from cluster.bench.sections import SECTIONS, WAL_ROWS, Section
@@ -34,7 +36,10 @@ def prepare(root, *names):
     block = "prose\n<!-- bench: {} -->\n| old |\n<!-- /bench -->\n".format
     (root / PAGE).write_text("".join(map(block, ["machine", *names])))
     (root / README).write_text(block("headline"))
-    sections = {name: Section(None, 1 if name == "hangs" else 10**6, draws_chart=name == names[0]) for name in names}
+    sections = {
+        name: Section(None, 1 if name == "hangs" else 10**6, chart=CHART if name == names[0] else None)
+        for name in names
+    }
     command = [sys.executable, "-Sc", _SECTION, str(root / PAGE)]
     return partial(publish, etcd="", quick=False, seconds_max=3600, root=root, sections=sections, command=command)
 
@@ -75,6 +80,24 @@ def test_one_section_is_repeated_only_on_the_same_machine(tmp_path):
     assert read_blocks(tmp_path / PAGE) == before | {"a": "| new a | full | after 1 |"}
 
 
+def test_an_unpublished_section_runs_only_when_named_and_changes_no_page(tmp_path):
+    run, before = prepare(tmp_path, "a"), contents(tmp_path)
+    sections = {"a": Section(None, 1)} | dict.fromkeys(["b", "fails"], Section(None, 1, is_published=False))
+
+    assert run(["b", "fails"], sections=sections) == ["fails"]
+    assert contents(tmp_path) == before
+    assert run([], sections=sections) == []
+
+
+def test_the_latency_chart_has_both_percentiles_on_an_axis_that_covers_all_loads():
+    systems = {"replog": [(700, 1, 3), (5000, 8, 20)], "etcd": [(600, 1, 2), (4000, 9, 30)]}
+
+    chart = latency_picture({"Puts": systems}, "Title")
+
+    assert re.findall(r'"middle">([\d,]+)<', chart) == ["500", "1,000", "2,000", "5,000"]
+    assert re.findall(r">(\w+, p\d+)<", chart) == ["replog, p50", "replog, p99", "etcd, p50", "etcd, p99"]
+
+
 def test_a_quick_run_writes_to_a_copy(tmp_path):
     run, before = prepare(tmp_path, "a"), contents(tmp_path)
 
@@ -106,16 +129,15 @@ def test_a_block_without_its_end_does_not_swallow_the_next(tmp_path):
 
 def test_the_headline_takes_its_medians_from_the_tables():
     ours, etcd, found = beside_etcd.System("replog", [], []), beside_etcd.System("etcd 3.5", [], []), Comparison()
-    ours.rates = ours.cpu_us = {("put", 1024): [7000], ("put", 1): [1, 2, 9]}
+    ours.rates = ours.cpu_us = {("put", 1024): [1, 7000, 9000], ("put", 1): [2]}
     etcd.rates = etcd.cpu_us = {("put", 1024): [5000], ("put", 1): [3]}
     for system, rate in ((compare.COMPARABLE, 11), ("openraft", 22)):
         found.add({"system": system, "in_flight": 1024, "ops_per_second": rate, "durable": True})
 
-    table = headline({"etcd": beside_etcd.table(ours, etcd), "delays": compare.table(found)})
+    table = headline({"etcd": beside_etcd.table(ours, etcd), "libraries": compare.table(found)})
 
-    assert " 1 in flight | 2 | 3 |" in table
     assert "puts/s, 1,024 in flight | 7,000 | 5,000 |" in table
-    assert "fsync | 11 |  | 22 |" in table
+    assert "writes/s, 1,024 in flight | 11 |  | 22 |" in table
     assert f"dies | {NOT_MEASURED} | {NOT_MEASURED} |" in table
 
 
