@@ -1,5 +1,7 @@
 """No command, flag, setting, variable, metric or route disappears."""
 
+import sys
+
 from replog.cli import kv
 from replog.deprecated import settings
 from replog.kv.etcd import pages
@@ -13,6 +15,15 @@ def test_the_list_and_the_code_have_the_same_names():
 
     assert sorted(listed - found) == [], "these were released: restore them, with a deprecated alias if renamed"
     assert sorted(found - listed) == [], "these are new: run `python -m tests.compat.surface`"
+
+
+def test_no_new_export_shadows_a_standard_module():
+    """A star import of such a name would replace the module in a program that worked before."""
+    exports = [line.removeprefix("python ") for line in surface.collect() if line.startswith("python ")]
+
+    shadowing = {path for path in exports if path.rpartition(".")[2] in sys.stdlib_module_names}
+
+    assert shadowing == {"replog.random", "replog.wal.inspect"}, "only these two were released: rename the others"
 
 
 def test_a_removal_of_each_kind_is_noticed(monkeypatch):
