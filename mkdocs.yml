@@ -79,7 +79,7 @@ nav:
       - Applications:
           - Replicated objects: reference/objects.md
           - HTTP API: reference/http.md
-          - Schema changes: reference/schemas.md
+          - Code and schema changes: reference/code-changes.md
           - Key-value store: reference/etcd.md
           - Event log: reference/events.md
           - SQL service: reference/sql.md
