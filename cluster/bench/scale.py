@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 from statistics import median
 from typing import Any, Final
 
-from cluster.bench.audit import audit
+from cluster.bench.audit import digest_costs, digest_overhead
 from cluster.bench.backup import backup
 from cluster.bench.certificates import certificates
 from cluster.bench.endurance import memory, startup
@@ -25,7 +25,8 @@ from cluster.bench.large_store import large_store
 from cluster.bench.load import bare_futures
 from cluster.bench.machine import machine
 from cluster.bench.outages import failover, restart
-from cluster.bench.rollback import rollback
+from cluster.bench.rejections import rejections
+from cluster.bench.rollback import LARGE_ITEMS, rollback
 from cluster.bench.run import BenchOptions, run_bench
 from cluster.bench.stalls import stalls
 from cluster.bench.tables import Lines, header
@@ -247,6 +248,14 @@ async def sessions(options: ScaleOptions, where: str) -> Lines:
         yield f"| {'with' if has_sessions else 'without'} | {rate:,.0f} | {leader:.2f} | {follower:.2f} |"
 
 
+async def _in_turn(first: Lines, second: Lines) -> Lines:
+    async for line in first:
+        yield line
+    yield ""
+    async for line in second:
+        yield line
+
+
 MEASURES: Final[dict[str, Callable[[ScaleOptions, str], Lines]]] = {
     "cost": cost,
     "callers": callers,
@@ -262,7 +271,9 @@ MEASURES: Final[dict[str, Callable[[ScaleOptions, str], Lines]]] = {
     "keys": lambda options, where: large_store(where, keys=options.keys),
     "stalls": lambda options, where: stalls(where, keys=options.keys),
     "backup": lambda options, where: backup(where, keys=options.keys),
-    "rollback": lambda _options, _where: rollback(),
-    "audit": lambda options, where: audit(where, seconds=options.seconds / 2, items_max=options.entries),
+    "rollback": lambda _options, _where: _in_turn(rollback(), rejections(LARGE_ITEMS)),
+    "audit": lambda options, where: _in_turn(
+        digest_costs(options.entries), digest_overhead(where, seconds=options.seconds / 2, pairs=7)
+    ),
     "fast-paths": lambda options, where: fast_paths(where, seconds=options.seconds),
 }
