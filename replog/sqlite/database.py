@@ -743,6 +743,7 @@ class Database:
         try:
             return work(self._connection)
         except (sqlite3.Error, MemoryError) as error:
+            self._mode = mode  # an interrupted query aborts nothing, and may run again as a slow read
             self._check(error)
             raise
         finally:

@@ -8,9 +8,10 @@ import pytest
 import sqlalchemy as sa
 
 from replog.cluster_version import VERSION_13
-from replog.sqlite import dbapi
+from replog.sqlite import dbapi, planner
+from replog.sqlite.service import machine
 from replog.sqlite.transfer import import_file
-from tests.integration.sql.conftest import column, sql_node
+from tests.integration.sql.conftest import ENDLESS, column, sql_node
 from tests.integration.sql.test_scripts import shell_dump
 from tests.unit.sqlite.test_planner import BY_DAY, BY_STATUS, FIRST_FOUND, ORDERS
 
@@ -43,6 +44,20 @@ def test_upkeep_needs_no_commit_and_keeps_no_lock(sql, auto, node):
         connection.exec_driver_sql(sql)
         auto.execute("INSERT INTO other VALUES (1)")
         assert column(auto, FIRST_FOUND) == [BY_DAY]
+
+
+@pytest.mark.long
+def test_optimize_works_on_tables_that_take_long_to_count(auto, monkeypatch):
+    def count_slowly(connection):
+        monkeypatch.setattr(planner, "_outdated", outdated)
+        return connection.execute(ENDLESS)
+
+    auto.executescript(ORDERS)
+    outdated = planner._outdated
+    monkeypatch.setattr(planner, "_outdated", count_slowly)
+    monkeypatch.setattr(machine, "QUICK_SECONDS", 2)
+    auto.execute("PRAGMA optimize")
+    assert column(auto, FIRST_FOUND) == [BY_DAY]
 
 
 def test_a_rollback_takes_the_statistics_back(auto):
