@@ -865,9 +865,8 @@ class Database:
         if is_new and name in CLOCK_KEYWORDS and not arguments:
             return self._date(CLOCK_KEYWORDS[name])
         if is_new and self._random is not None and (name, len(arguments)) in (("random", 0), ("randomblob", 1)):
-            if not isinstance(self._random, RandomStream):
-                self._random = RandomStream(self._random)
-            return self._random.blob(self._blob_size(arguments)) if arguments else self._random.integer()
+            stream = self._random_stream()
+            return stream.blob(self._blob_size(arguments)) if arguments else stream.integer()
         if self._mode != "query":
             self._refuse(f"{name}, which is not deterministic: {VOLATILE[name]}")
         return self._built_in(name, arguments)
@@ -878,7 +877,16 @@ class Database:
         return size
 
     def _random_bytes(self, size: int) -> bytes:
-        return bytes(self._volatile("randomblob", size))
+        if self._random is None:
+            return bytes(self._volatile("randomblob", size))
+        self._budget.steps += size // BYTES_PER_STEP
+        return self._random_stream().blob(size)
+
+    def _random_stream(self) -> RandomStream:
+        assert self._random is not None
+        if not isinstance(self._random, RandomStream):
+            self._random = RandomStream(self._random)
+        return self._random
 
     def _current_time(self) -> datetime:
         return datetime.fromisoformat(self._date("strftime", "%Y-%m-%d %H:%M:%f"))

@@ -19,20 +19,27 @@ class _Spread:
     def __init__(self, *, is_sample: bool, is_root: bool) -> None:
         self._is_sample, self._is_root = is_sample, is_root
         self._count = 0
-        self._sum: int | Fraction = 0
-        self._squares: int | Fraction = 0
+        self._sum = self._squares = 0
+        self._scale = 1
+        """The sums are of the values times this power of two, which makes each an integer."""
 
     def step(self, value: float | None) -> None:
         if value is not None:
-            exact = value if isinstance(value, int) else Fraction(float(value))
+            numerator, denominator = (value if isinstance(value, int) else float(value)).as_integer_ratio()
+            if denominator > self._scale:
+                factor, self._scale = denominator // self._scale, denominator
+                self._sum *= factor
+                self._squares *= factor * factor
+            scaled = numerator * (self._scale // denominator)
             self._count += 1
-            self._sum += exact
-            self._squares += exact * exact
+            self._sum += scaled
+            self._squares += scaled * scaled
 
     def finalize(self) -> float | None:
         if (degrees_of_freedom := self._count - self._is_sample) < 1:
             return None
         variance = Fraction(self._count * self._squares - self._sum**2, self._count * degrees_of_freedom)
+        variance /= self._scale**2
         if not self._is_root:
             return float(variance)
         numerator, denominator = variance.as_integer_ratio()
