@@ -48,7 +48,7 @@ from replog.sqlite.service.streams import ResultStream
 from replog.sqlite.space import is_full
 from replog.sqlite.statements import has_keyword
 from replog.sqlite.transaction import OpenTransaction
-from replog.statemachine import Checkpoint, Digest, MachineKind, _answer_each
+from replog.statemachine import Checkpoint, Digest, HasMetrics, MachineKind, _answer_each
 from replog.types import CommandError, Declined, Entry, Index, Term, Time
 
 _T = TypeVar("_T")
@@ -204,6 +204,7 @@ def _encoded(work: Callable[..., SQLReply | None], *arguments: Any) -> bytes | N
 
 
 @final
+@HasMetrics.register  # as a base, it would conflict with a subclass that lists the mixin first
 class SQLService(SQLiteStateMachine):
     """A SQL database for `replog.sqlite.dbapi`, SQLAlchemy and `replog sql`.
 

@@ -2,10 +2,12 @@
 
 import json
 import os
+import re
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 
@@ -49,8 +51,8 @@ def test_an_idle_holder_of_the_lock_is_reported_and_can_be_ended(next_call, sql,
         assert f"process {os.getpid()} " in holder["client"]
         assert not any(text in sql("--activity") for text in ("\x1b", "secret"))
         assert f"--kill {holder['id']}" in node.status().warnings["sql_lock_held"]
-        metrics = {each.name: each.samples[0].value for each in node.state_machine.state_metrics()}
-        assert metrics["replog_sql_lock_waiters"] == 1
+        with urlopen(f"http://{node.bound_address}/metrics") as page:
+            assert re.search(rb"(?m)^replog_sql_lock_waiters\S* 1", page.read())
 
         assert "ended the transaction" in sql("--kill", holder["id"])
         blocked.result()
