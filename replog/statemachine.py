@@ -674,8 +674,8 @@ class BuiltInStateMachine(StateMachine):
         """Local trouble for `NodeStatus.warnings`, by its kind in `replog.node.troubles`."""
         return {}
 
-    def _replog_has_readers(self, idle_seconds: float) -> bool:  # noqa: ARG002 - for subclasses
-        """Whether a stop would end a read that is running, or was continued this recently."""
+    def _replog_drain_readers(self, idle_seconds: float) -> bool:  # noqa: ARG002 - for subclasses
+        """Prepare reads for a stop. Returns whether one runs, or was continued this recently."""
         return False
 
     def _replog_continues_read(self, request: bytes) -> bool:  # noqa: ARG002 - for subclasses

@@ -95,7 +95,7 @@ async def let_readers_finish(group: Group) -> None:
     replica, clock = group.started().replica, asyncio.get_running_loop().time
     core, ends = replica.core, clock() + _READERS_SECONDS_MAX
     leader_seen_at = clock()
-    while group.is_running and clock() < ends and replica.application.hooks._replog_has_readers(_READERS_SECONDS_MAX):
+    while group.is_running and clock() < ends and replica.application.hooks._replog_drain_readers(_READERS_SECONDS_MAX):
         if core.leader is not None:
             leader_seen_at = clock()
         if core.is_leader or clock() - leader_seen_at > group.election_seconds_max:

@@ -768,7 +768,10 @@ class SQLService(SQLiteStateMachine):
 
     # -- planned stops --
 
-    def _replog_has_readers(self, idle_seconds: float) -> bool:
+    def _replog_drain_readers(self, idle_seconds: float) -> bool:
+        # A client that knows the digest of its whole result can fetch the rest from another node.
+        for stream in self._streams.copy().values():
+            stream.run_to_end()
         since = clock.monotonic() - idle_seconds
         is_reading = any(job.is_reading for job in self._jobs.values())
         return is_reading or self._spools.was_used_since(since) or self._snapshots.was_used_since(since)

@@ -14,12 +14,12 @@ from replog.client import ReplogClient as AsyncClient
 from replog.errors import Unavailable
 from replog.node import operations
 from replog.server.local_files import free_ports
-from replog.sqlite import dbapi, protocol
+from replog.sqlite import SQLService, dbapi, protocol
 from replog.sqlite.dbapi import idle as idle_module
-from replog.sqlite.dbapi import renewal
+from replog.sqlite.dbapi import renewal, results
 from replog.sqlite.dbapi.channel import statement_of
 from replog.sqlite.service import handover, snapshots
-from tests.integration.sql.conftest import AMPLE_SECONDS, column, sql_node
+from tests.integration.sql.conftest import AMPLE_SECONDS, column, sql_node, wait_until
 
 INSERT = "INSERT INTO t (v) VALUES (?)"
 
@@ -200,6 +200,22 @@ def test_a_planned_stop_lets_readers_finish_while_the_next_leader_writes(cluster
         assert column(writer) == []
         assert len(rows.fetchall()) == len(column(report)) == 150
         assert not stop.done()
+
+
+@pytest.mark.long
+def test_a_slow_cursor_outlasts_a_planned_stop_although_other_rows_change(cluster, monkeypatch):
+    monkeypatch.setattr(operations, "_READERS_SECONDS_MAX", 10 * AMPLE_SECONDS)
+    writer, old = cluster.connect(isolation_level=None), cluster.leader()
+    writer.executemany(INSERT, [["row"]] * 149)
+    opened, fetch = [], results.RemoteResult.rows
+    monkeypatch.setattr(results.RemoteResult, "rows", lambda result, page: opened.append(result) or fetch(result, page))
+    rows = cluster.connect().execute("SELECT id, zeroblob(100000) FROM t WHERE id <= 150")
+    writer.execute(INSERT, ["later"])
+    with ThreadPoolExecutor(1) as pool, ExitStack() as stack:
+        stack.callback(monkeypatch.setattr, SQLService, "_replog_drain_readers", lambda *_: False)
+        pool.submit(cluster.nodes.pop(old).stop)
+        wait_until(lambda: not opened[0]._is_partial)
+    assert [row[0] for row in rows] == [*range(1, 151)]
 
 
 A, B = bytes(16), bytes([1] * 16)
