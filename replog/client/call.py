@@ -167,6 +167,8 @@ class Call:
         reason = f"no answer within {self.timeout:.3f} s"
         if self.delay:
             reason, self.last_error = f"{reason}; {self.delay}", None
+        elif self.is_read and type(self.last_error) is DeadlineExceeded:  # that had only an attempt's time
+            reason, self.last_error = f"{reason} (last attempt: {self.last_error})", None
         self.give_up(reason, DeadlineExceeded)
 
     def client_closed(self) -> None:
