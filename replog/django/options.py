@@ -22,6 +22,12 @@ def connect_options(settings: dict[str, Any]) -> dict[str, Any]:
         known = ", ".join(_FOR_DRIVER + _FOR_BACKEND)
         raise ImproperlyConfigured(f"unknown option {unknown[0]!r} in DATABASES; replog.django has {known}")
     options = {name: value for name, value in settings["OPTIONS"].items() if name in _FOR_DRIVER}
+    for name in ("timeout", "statement_timeout"):
+        if isinstance(text := options.get(name), str):
+            try:
+                options[name] = float(text)
+            except ValueError:
+                raise ImproperlyConfigured(f"{name} is {text!r} in DATABASES; it must be a number of seconds") from None
     if address := private_node.address_of(str(settings["NAME"])):
         return options | {"cluster": address, "tls": "", "cluster_id": ""}
     if not (hosts := settings["HOST"]):

@@ -458,7 +458,7 @@ def needs_certificate() -> str:
     if not found:
         return (
             "server requires a client certificate: pass one with --certificates DIR or REPLOG_CERTIFICATES, "
-            "or with tls= in Python"
+            "or with tls= in Python, a SQL URL or Django's OPTIONS"
         )
     return (
         f"server requires a client certificate: there is one in {found}; pass it with "

@@ -85,6 +85,9 @@ def test_a_named_test_database_can_be_kept(manage, tmp_path):
 def test_settings_are_translated_or_explained():
     settings = {"NAME": Path("db.sqlite3"), "HOST": "a, b:1,[::1]", "PORT": 7, "OPTIONS": {"uri": True, "timeout": 5}}
     assert connect_options(settings) == {"cluster": "a:7,b:1,[::1]:7", "timeout": 5}
+    assert connect_options(settings | {"OPTIONS": {"timeout": "20"}})["timeout"] == 20  # as from a variable or a URL
+    with pytest.raises(ImproperlyConfigured, match="statement_timeout is 'soon'"):
+        connect_options(settings | {"OPTIONS": {"statement_timeout": "soon"}})
     with pytest.raises(ImproperlyConfigured, match="HOST is missing"):
         connect_options(settings | {"HOST": ""})
     with pytest.raises(ImproperlyConfigured, match="unknown option 'sslmode'"):
