@@ -37,6 +37,15 @@ _CONTENTLESS: Final = r"""(?i)\bcontent\s*=\s*(?:''|""|[,)])"""
 _DERIVED: Final = r"(?i)\bUSING\W+(?:fts5vocab|fts4aux|fts3tokenize)\b"
 _LEFT_OPEN: Final = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]|--.*|/\*.*?\*/|(['"`\[]|/\*).*""", re.DOTALL)
 """The group matches the start of a string, name or comment that continues in the next line."""
+_LATE_INDEXES: Final = """
+    SELECT name FROM sqlite_master AS this WHERE type = 'index' AND NOT EXISTS (
+        SELECT 1 FROM sqlite_master WHERE tbl_name = this.tbl_name AND rowid >= this.rowid AND sql LIKE 'CREATE UNIQUE%'
+    )
+"""
+"""Building an index after its rows is much faster, but a foreign key may need a unique one earlier.
+
+The indexes of a table keep their order, which decides between plans of equal cost.
+"""
 
 
 def text_of(file: BufferedReader) -> TextIOWrapper:
@@ -189,8 +198,10 @@ class _ImportPlan:
         for name, sql in self._tables.items():
             if self._kinds[name] == "virtual" and re.search(_CONTENTLESS, sql):
                 raise sqlite3.NotSupportedError(f"{name} is a contentless full-text index, whose text cannot be read")
+        late = {name for (name,) in source.execute(_LATE_INDEXES)}
+        objects = [("late" if kind == "index" and name in late else kind, name, sql) for kind, name, sql in objects]
         self.before = [sql for wanted in ("table", "index", "view") for kind, _, sql in objects if kind == wanted]
-        self.after = [sql for kind, _, sql in objects if kind == "trigger"]
+        self.after = [sql for wanted in ("late", "trigger") for kind, _, sql in objects if kind == wanted]
         if user_version := source.execute("PRAGMA user_version").fetchone()[0]:
             self.after.append(f"PRAGMA user_version = {user_version}")
         counters = "SELECT name, max(CAST(seq AS INTEGER)) FROM sqlite_sequence WHERE seq NOT NULL GROUP BY name"
