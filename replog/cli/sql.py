@@ -30,6 +30,11 @@ if TYPE_CHECKING:
 _Rows = Iterator[Sequence[object]]
 _Printer = Callable[[list[str], _Rows], None]
 _OBJECTS: Final = "FROM sqlite_master WHERE name NOT GLOB 'sqlite_*' AND name NOT GLOB '_replog_*'"
+_LARGE_IMPORT_BYTES: Final = 16 << 20
+_LARGE_IMPORT: Final = (
+    "This import can take minutes, and other requests wait while it commits. "
+    "If you stop this command, it may still commit as a whole."
+)
 _SHORTCUTS: Final = {
     ".tables": f"SELECT name {_OBJECTS} AND type IN ('table', 'view') ORDER BY name",
     ".schema": f"SELECT sql || ';' {_OBJECTS}",
@@ -115,6 +120,8 @@ def sql(
             elif kill is not None:
                 sql_activity.kill(connection, cluster_id, tls, kill)
             elif source is not None:
+                if Path(source).stat().st_size > _LARGE_IMPORT_BYTES:
+                    say(_LARGE_IMPORT, stderr=True)
                 say(f"imported {transfer.import_file(connection, Path(source)):,} rows from {source}")
             elif target is not None:
                 transfer.export_file(connection, Path(target))

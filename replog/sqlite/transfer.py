@@ -85,7 +85,7 @@ def statements_in(lines: Iterable[str]) -> Iterator[str]:
 def import_file(connection: Connection, path: Path) -> int:
     """Add all of the file's objects and rows atomically, and return the number of rows."""
     with _source(path) as source:
-        source.execute("BEGIN")
+        _begin_reading(source)
         if (finding := source.execute("PRAGMA integrity_check(1)").fetchone()[0]) != "ok":
             raise sqlite3.DatabaseError(f"the database is corrupt: {finding}")
         orphans = _count_orphans(source)
@@ -118,6 +118,16 @@ def import_file(connection: Connection, path: Path) -> int:
         if orphans:
             _log.warning("imported references to missing rows: %d; `PRAGMA foreign_key_check` lists them", orphans)
         return max(0, reply.rowcount - len(plan.statistics))
+
+
+def _begin_reading(source: sqlite3.Connection) -> None:
+    source.execute("BEGIN")
+    try:
+        source.execute("PRAGMA schema_version")
+    except sqlite3.OperationalError as error:
+        if error.sqlite_errorcode == sqlite3.SQLITE_BUSY:  # its text would suggest the cluster's lock
+            error.args = ("another program has locked the file; stop it first",)
+        raise
 
 
 def _count_orphans(source: sqlite3.Connection) -> int:

@@ -157,3 +157,22 @@ def test_an_error_in_an_imported_dump_names_its_line(sql, tmp_path):
     code, _, error = sql("--import", path)
     assert code == 1
     assert "syntax error, in line 4: INSERT INTO a VALUS" in error
+
+
+def test_an_import_keeps_the_order_of_indexes_which_breaks_the_ties_of_plans(sql, auto, tmp_path):
+    listed = "SELECT name FROM pragma_index_list('x')"
+    with closing(sqlite3.connect(tmp_path / "in.db")) as local:
+        local.executescript(
+            "CREATE TABLE x (a, b, c); INSERT INTO x VALUES (1, 2, 3);"
+            "CREATE INDEX i ON x (a); create  unique index j ON x (b); CREATE INDEX l ON X (c); CREATE INDEX k ON x (c)"
+        )
+        assert sql("--import", tmp_path / "in.db")[0] == 0
+        assert column(auto, listed) == column(local, listed)
+
+
+@pytest.mark.long
+def test_a_large_import_says_what_to_expect_and_a_locked_file_is_named(sql, tmp_path):
+    with closing(sqlite3.connect(tmp_path / "in.db")) as local:
+        local.executescript("CREATE TABLE x AS SELECT zeroblob(20000000); BEGIN EXCLUSIVE")
+        code, _, error = sql("--import", tmp_path / "in.db")
+    assert (code, "may still commit" in error, "another program" in error) == (1, True, True)
