@@ -603,6 +603,11 @@ class SQLService(SQLiteStateMachine):
             return self._replog_contain(partial(self._replog_call, work, seconds, bytes_max=_QUICK_HEAP_BYTES))
         except (QueryFailed, reads.NotQuick, MemoryError):
             return None
+        except sqlite3.OperationalError as error:
+            # Only the time limit interrupts a quick read, so that is never the client's result.
+            if getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_INTERRUPT:
+                return None
+            raise
 
     def _dry_run(self, deferred: _DeferredWrite, cluster_version: int) -> SQLReply | None:
         """None if it must start over, after a checkpoint."""

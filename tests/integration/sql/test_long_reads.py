@@ -146,3 +146,15 @@ def test_a_timeout_allows_for_running_the_earlier_statements_again(auto, connect
     db._channel.unlock()  # the node drops the transaction's statements, as after a timeout
     db.statement_timeout = 2.5
     assert column(db) == [1]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("own_statement", [ENDLESS, f"INSERT INTO other {ENDLESS}"], ids=["kept", "rolled back"])
+def test_a_read_succeeds_wherever_its_time_as_a_quick_read_ends(own_statement, auto, monkeypatch):
+    """The node runs statements of its own for a read, as when it empties its statement cache."""
+    auto.execute("INSERT INTO t (v) VALUES ('found')")
+    monkeypatch.setattr("replog.sqlite.service.machine.QUICK_SECONDS", 1)
+    monkeypatch.setattr(
+        "replog.sqlite.service.reads.prepare", lambda db, _: db._internally(lambda own: own.execute(own_statement))
+    )
+    assert column(auto) == ["found"]
