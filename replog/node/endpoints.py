@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, cast
 
 from prometheus_client import CollectorRegistry
@@ -90,6 +90,23 @@ def _advertised(cluster: ClusterConfig, replica: Replica | None, config: NodeCon
     return listed
 
 
+def _admin_check(replica: Replica, services: MoreServices | None) -> Callable[[Sequence[bytes]], str]:
+    """Return a function that names the commands which need an admin.
+
+    Services can add to the state machine's own admin commands, but cannot exempt one.
+    """
+    of_machine = replica.application.hooks._replog_for_admins
+    if services is None or services.for_admins is of_machine:  # etcd's API shares the store's check
+        return of_machine
+    of_services = services.for_admins
+
+    def of_both(commands: Sequence[bytes]) -> str:
+        first, second = of_machine(commands), of_services(commands)
+        return f"{first}, {second}" if first and second and first != second else first or second
+
+    return of_both
+
+
 def check_host(cluster: ClusterConfig, config: NodeConfig, *, has_data: bool) -> None:
     """Raise the `ConfigError` that a start would, before the data directory is opened."""
     WireLimits.of(cluster).check(config)
@@ -139,7 +156,7 @@ class Endpoints:
             audit,
             lambda member: member in replica.core.membership.members,
             services.needs if services is not None else None,
-            services.for_admins if services is not None else replica.application.hooks._replog_for_admins,
+            _admin_check(replica, services),
             services.missing_rights if services is not None else None,
         )
         self._client_service = ClientService(group, roles)

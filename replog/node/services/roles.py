@@ -89,7 +89,7 @@ class Roles:
         for_admins: Callable[[Sequence[bytes]], str] | None = None,
         missing_rights: Callable[[str, bool], str] | None = None,
     ) -> None:
-        """The last three arguments come from `MoreServices`, and extend `NEEDS`."""
+        """The last three arguments extend `NEEDS`. `MoreServices` describes them."""
         self._missing_rights = missing_rights
         self.for_admins = for_admins
         self._needs: Mapping[str, Need] = {**NEEDS, **(needs or {})}

@@ -22,10 +22,11 @@ def ample_time_limits(monkeypatch):
     monkeypatch.setitem(dbapi.connect.__kwdefaults__, "timeout", AMPLE_SECONDS)
 
 
-def sql_node(directory, machine=SQLService, members=None, tick_ms=10, **options):
+def sql_node(directory, machine=SQLService, members=None, tick_ms=10, services=None, **options):
     cluster = ClusterConfig(cluster_id="sql", initial_members=members or {"n1": "127.0.0.1:1"}, tick_ms=tick_ms)
     options = {"bind_address": "127.0.0.1:0", "segment_bytes_max": 16 << 20, "preallocate": False, **options}
-    return Node(cluster, NodeConfig(node_id=directory.name, data_dir=str(directory), **options), machine())
+    config = NodeConfig(node_id=directory.name, data_dir=str(directory), **options)
+    return Node(cluster, config, machine(), services=services)
 
 
 @pytest.fixture

@@ -80,12 +80,49 @@ def test_a_running_statement_can_be_ended(level, sql, node, auto, connect):
     assert "statement_timeout" in sql("--statement-timeout", "0.1", ENDLESS, code=1)
 
 
-def test_only_an_admin_may_end_a_statement(tmp_path):
+class ResetService:
+    """An application's service, which only reserves the command `reset` for admins."""
+
+    refused_for_room = 0
+    metrics = service_files = tuple
+
+    def __init__(self, _node):
+        self.unary, self.streaming, self.needs, self.requests = {}, {}, {}, {}
+
+    def for_admins(self, commands):
+        return "Reset" if b"reset" in commands else ""
+
+    def missing_rights(self, _user, _writes):
+        return ""
+
+    def start(self, _audit):
+        pass
+
+    async def stop(self):
+        pass
+
+
+def tls_node(directory, authority, services):
+    return sql_node(directory, services=services, certificates=str(Path(authority.node("n1").certificate).parent))
+
+
+@pytest.mark.parametrize("services", [None, ResetService])
+def test_only_an_admin_may_end_a_statement(tmp_path, services):
     authority = Authority(tmp_path)
-    with sql_node(tmp_path / "n1", certificates=str(Path(authority.node("n1").certificate).parent)) as node:
+    with tls_node(tmp_path / "n1", authority, services) as node:
         for role in (ClientRole.READER, ClientRole.WRITER, ClientRole.ADMIN):
             with (
                 ReplogClient([node.bound_address], tls=authority.client("ann", role)) as client,
                 ExitStack() if role is ClientRole.ADMIN else pytest.raises(PermissionDenied, match="Kill"),
             ):
                 client.propose(protocol.kill_command("0123456789ab"))
+
+
+def test_a_service_adds_its_admin_commands_to_those_of_the_state_machine(tmp_path):
+    authority = Authority(tmp_path)
+    with (
+        tls_node(tmp_path / "n1", authority, ResetService) as node,
+        ReplogClient([node.bound_address], tls=authority.client("ann", ClientRole.WRITER)) as client,
+        pytest.raises(PermissionDenied, match="Kill, Reset: this needs the role admin"),
+    ):
+        client.propose_many([b"reset", protocol.kill_command("0123456789ab")])
