@@ -62,6 +62,7 @@ from replog.kv.commands import (
     decode_command,
     decode_query,
     encode_answer,
+    for_admins,
 )
 from replog.kv.errors import RevisionCompacted, StoreRefusal
 from replog.kv.leases import Leases
@@ -404,6 +405,8 @@ class KeyValueStore(BuiltInStateMachine):
 
     def _replog_alarms(self) -> tuple[ActiveAlarm, ...]:
         return alarms.describe(self.alarms)
+
+    _replog_for_admins = staticmethod(for_admins)
 
     def _replog_audit_target(self, payloads: Sequence[bytes]) -> str:
         return targets_of(payloads)

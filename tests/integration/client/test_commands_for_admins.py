@@ -10,9 +10,9 @@ from typing import get_args
 
 import pytest
 
-from replog import ReplogClient
+from replog import ClusterConfig, Node, NodeConfig, ReplogClient
 from replog.errors import CommandFailed, PermissionDenied
-from replog.kv import commands
+from replog.kv import KeyValueStore, commands
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import Adopt, Alarm, Compact, Keep, decode_command, encode_command, encode_put
 from replog.kv.commands.auth import AddUser, SetAuth
@@ -56,6 +56,25 @@ async def test_a_writer_changes_keys_and_leases_alone(tmp_path: Path, caplog: py
     assert revision == 2
     assert isinstance(refused, PermissionDenied)
     assert traces(caplog, "refusal")[0][:2] == ("eve", "AddUser")
+
+
+async def test_a_store_without_etcds_api_has_the_same_commands_for_admins(tmp_path: Path) -> None:
+    authority = Authority(tmp_path)
+    config = NodeConfig(
+        node_id="n1",
+        data_dir=str(tmp_path / "data"),
+        bind_address="127.0.0.1:0",
+        preallocate=False,
+        certificates=str(Path(authority.node("n1").certificate).parent),
+    )
+    async with (
+        Node(ClusterConfig(initial_members={"n1": "127.0.0.1:1"}), config, KeyValueStore()) as node,
+        ReplogClient([node.bound_address], tls=authority.client("eve", ClientRole.WRITER)) as client,
+    ):
+        await client.propose(encode_put(b"k", b"v"))
+        for command in FOR_ADMINS:
+            with pytest.raises(PermissionDenied, match="needs the role admin"):
+                await client.propose(encode_command(command))
 
 
 async def test_a_reader_is_told_the_role_that_a_command_needs(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
