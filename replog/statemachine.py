@@ -753,7 +753,7 @@ class VersionedStateMachine(BuiltInStateMachine):
     @property
     @abstractmethod
     def description(self) -> str:
-        """A description of its schema, for display and for `replog.object_names.are_alike`."""
+        """A description of its schema, for display and for `are_alike`."""
 
     @abstractmethod
     def known_commands(self) -> bytes:
@@ -825,3 +825,24 @@ class VersionedStateMachine(BuiltInStateMachine):
 
         `commands` reads the commands from one index up to another, or to the end of the log.
         """
+
+
+OBJECTS: Final = "objects "
+"""The prefix of a `VersionedStateMachine.description` that lists replicated objects."""
+
+
+def describe_objects(objects: dict[str, str]) -> str:
+    """Describe `objects` (name to class name), for display and for `are_alike`."""
+    each = (name if name == cls else f"{name} ({cls})" for name, cls in sorted(objects.items()))
+    return OBJECTS + ", ".join(each)
+
+
+def are_alike(one: str, other: str) -> bool:
+    """Whether two state machines may share a cluster, judging by their descriptions.
+
+    One may have a superset of the other's objects, because upgrades add or remove objects.
+    """
+    if not (one.startswith(OBJECTS) and other.startswith(OBJECTS)):
+        return one == other
+    first, second = (set(each.removeprefix(OBJECTS).split(", ")) for each in (one, other))
+    return first <= second or second <= first

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, ParamSpec, TypeVar
 
 import replog.blocking
 from replog.blocking.wrappers import Proxy, ThreadOwner, blocking, proxying
-from replog.object_access import ObjectAccess
+from replog.bridge.access import ObjectAccess
 from replog.types import Index
 
 if TYPE_CHECKING:
     from replog.blocking.recipes import Changes, Election, Working
-    from replog.objects import access  # noqa: F401 - the base class of `Caller` names it
+    from replog.bridge import caller  # noqa: F401 - the base class of `Caller` names it
     from replog.objects.recipes.queue import Queue
     from replog.objects.replicated import Replicated
 
@@ -25,7 +25,7 @@ _P = ParamSpec("_P")
 _R = TypeVar("_R")
 
 
-class Caller(Proxy["access.Caller"]):
+class Caller(Proxy["caller.Caller"]):
     """Calls methods of replicated objects with custom options. See `BlockingAccess.options`."""
 
     def call(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Self
 
 from replog.blocking.node import NodeInThread
 from replog.blocking.wrappers import threaded
+from replog.bridge.access import ObjectAccess
 from replog.errors import NodeStopped
 from replog.node import on_sigterm
 from replog.node.node import Node
-from replog.object_access import ObjectAccess
 from replog.types import Index
 
 if TYPE_CHECKING:

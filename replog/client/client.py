@@ -17,6 +17,7 @@ from contextvars import Context
 from types import TracebackType
 from typing import Any, Final, ParamSpec, Self, TypeVar
 
+from replog.bridge.access import ObjectAccess
 from replog.client.admin import AdminClient, Unreachable
 from replog.client.attempts import Attempts
 from replog.client.connections import Connections
@@ -40,7 +41,6 @@ from replog.config import check_address, check_choice
 from replog.deprecated import attributes
 from replog.errors import ConfigError, OutcomeUnknown, ReplogError, Unavailable
 from replog.net.certificates import Certificates
-from replog.object_access import ObjectAccess
 from replog.security.audit import on_behalf_of
 from replog.security.discovery import Tls, chosen
 from replog.types import INDEX_MAX, Index, Numbers, OrderedCommand, Page

@@ -16,10 +16,10 @@ from replog.client.old_status import completed
 from replog.cluster_version import VERSION_9
 from replog.config import MIB
 from replog.deprecated import attributes
-from replog.object_names import are_alike
 from replog.query_deadline import A_QUERY
 from replog.raft.quorum import failures_tolerated
 from replog.security.description import WARNING_DAYS, remaining
+from replog.statemachine import are_alike
 
 _BACKUP_DELAY_SECONDS: Final = 7.0
 """A backup may be this much older than its interval without a note."""

@@ -17,6 +17,10 @@ MODULES: Final = {
     "replog.client.calls": "replog.client.requests",
     "replog.metrics": "replog.node.metrics.collector",
     "replog.metrics.collector": "replog.node.metrics.collector",
+    "replog.object_access": "replog.bridge.access",
+    "replog.object_names": "replog.statemachine",
+    "replog.object_requests": "replog.bridge.requests",
+    "replog.objects.access": "replog.bridge.caller",
     "replog.objects.annotations": "replog.objects.encoding.annotations",
     "replog.objects.announcements": "replog.objects.evolution.announcements",
     "replog.objects.comparison": "replog.objects.rollback.comparison",
@@ -62,6 +66,8 @@ MODULES: Final = {
 
 NAMES: Final = {
     "replog.cli.main.main": "replog_program.main",
+    "replog.object_names.no_object": "replog.errors.requests.no_object",
+    "replog.objects.access.ObjectAccess": "replog.bridge.access.ObjectAccess",
     "replog.storage.DiskStorage": "replog.storage.data_directory.DiskStorage",
     "replog.storage.EntryFrameCodec": "replog.storage.entry_frames.EntryFrameCodec",
     "replog.storage.FrameCodec": "replog.storage.interface.FrameCodec",

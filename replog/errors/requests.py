@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 
 from replog.errors.root import ReplogError
 
@@ -283,3 +284,12 @@ class NodeStopped(ReplogError):
 
     Use another node, or restart this one.
     """
+
+
+def no_object(name: str, known: Collection[str]) -> UnknownCall:
+    """The error for a call to an object that is not in `known`. Built-in ones are not listed."""
+    there = ", ".join(sorted(name for name in known if not name.startswith("replog"))) or "none"
+    return UnknownCall(
+        f"no object is called {name!r:.100}; there are: {there}. If one of these is meant, make yours with"
+        " replog.named('its name', ...)"
+    )

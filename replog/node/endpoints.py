@@ -9,6 +9,7 @@ from typing import Any, Final, cast
 from prometheus_client import CollectorRegistry
 from prometheus_client.metrics_core import Metric
 
+from replog.bridge.requests import Requests
 from replog.config import ClusterConfig, NodeConfig, first_difference
 from replog.deprecated import settings as old_settings
 from replog.errors import ConfigError, NodeStopped
@@ -40,8 +41,6 @@ from replog.node.services.request_metrics import request_metrics
 from replog.node.services.roles import Roles
 from replog.node.status import NodeStatus, machine_name
 from replog.node.status_page.view import StatusPage
-from replog.object_names import are_alike
-from replog.object_requests import Requests
 from replog.raft.events import LeaderChanged, MembershipChanged
 from replog.replica.effects import MessageRejected, Observe
 from replog.replica.memory import Memory
@@ -49,7 +48,7 @@ from replog.replica.replica import Replica
 from replog.rpc import admin_pb2 as pb
 from replog.rpc.methods import CLIENT_PROTOCOL, PEER_PROTOCOL, SESSION
 from replog.security.callers import ANONYMOUS
-from replog.statemachine import MachineKind
+from replog.statemachine import MachineKind, are_alike
 from replog.system.memory_budget import fitted_bytes
 from replog.text.loggers import named_logger, report_suppressed
 from replog.transport import WireLimits

@@ -38,6 +38,7 @@ from replog.errors import (
     Unavailable,
     UnknownCall,
 )
+from replog.errors.requests import no_object
 from replog.net.bursts import BurstGuard
 from replog.net.scheduling import Tasks
 from replog.node.change_feed import ChangeFeed
@@ -58,7 +59,6 @@ from replog.node.older_changes import OlderChanges
 from replog.node.scrubber import Scrubber
 from replog.node.status import machine_name
 from replog.node.welcome import cluster_view
-from replog.object_names import no_object
 from replog.query_deadline import run_query
 from replog.raft.events import LeaderChanged, MembershipChanged
 from replog.replica.application import Application

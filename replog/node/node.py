@@ -19,6 +19,7 @@ from prometheus_client import CollectorRegistry
 
 from replog.backup.catalog import Backup
 from replog.backup.create import create_backup
+from replog.bridge.access import ObjectAccess
 from replog.client.ordered import OrderedProposals
 from replog.client.requests import READ_ATTEMPT_SECONDS_MAX, Consistency
 from replog.cluster_version import VERSION_4
@@ -44,7 +45,6 @@ from replog.node.paths import with_absolute_paths
 from replog.node.services.interfaces import MoreServices, NeedsUpkeep, Upkeep
 from replog.node.services.membership_plans import MembershipPlan
 from replog.node.status import NodeStatus, describe, not_ready_reason
-from replog.object_access import ObjectAccess
 from replog.query_deadline import run_query
 from replog.raft.rules.membership import MembershipChange
 from replog.replica.application.queries import answers_of

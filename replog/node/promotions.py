@@ -10,10 +10,10 @@ from replog.errors import MembershipRefused, ReplogError
 from replog.node.group import Group
 from replog.node.joining.joiner import Joiner
 from replog.node.machine_kind.peers import other_kind
-from replog.object_names import are_alike
 from replog.raft.rules.membership import AddLearner, AddVoter, MembershipChange
 from replog.replica.peers.fitness import PROBATION_TIMEOUTS
 from replog.rpc import methods
+from replog.statemachine import are_alike
 from replog.types import NodeId
 
 

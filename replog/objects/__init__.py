@@ -3,9 +3,9 @@
 Subclass `Replicated` and mark its methods with `command` and `query`, or use the recipes: counters,
 dicts, sets, queues, locks, elections and barriers.
 
-Internally, `access` is the API of nodes and clients, `machine` is the state machine, `calls` and
-`state` encode calls and state, and `versions` and `lineage` keep different versions of an
-application from diverging.
+Internally, `machine` is the state machine, `calls` and `state` encode calls and state, and
+`evolution` keeps different versions of an application from diverging. Nodes and clients reach this
+package through `replog.bridge`.
 """
 
 from typing import TYPE_CHECKING

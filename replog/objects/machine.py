@@ -25,7 +25,7 @@ from replog.errors import (
     UpgradePending,
     WrongClass,
 )
-from replog.object_names import describe_objects, no_object
+from replog.errors.requests import no_object
 from replog.objects.binding import check_object, name_in_cluster
 from replog.objects.calls import EXACT, CallDecoder, ObjectMethod, encode, is_exact, is_of_result, tag_of
 from replog.objects.declarations import Declaration
@@ -56,7 +56,15 @@ from replog.objects.recipes.queue import Queue
 from replog.objects.replicated import Replicated
 from replog.objects.snapshot import Writer, check_format, decode_snapshot, discarded, prepare_restore
 from replog.objects.whole_digest import whole_digest
-from replog.statemachine import CommandError, Digest, MachineKind, SnapshotWriter, VersionedStateMachine, beyond_loss
+from replog.statemachine import (
+    CommandError,
+    Digest,
+    MachineKind,
+    SnapshotWriter,
+    VersionedStateMachine,
+    beyond_loss,
+    describe_objects,
+)
 from replog.system.interrupts import reraise_if_interrupt
 from replog.text.escaping import readable
 from replog.types import Declined, Entry, Index, NodeId, Term, Time

@@ -25,7 +25,7 @@ FOLDERS = ("integration", *(f"unit/{name}" for name in ("backup", "client", "kv"
 
 FAKES = ("tests/integration/served_node.py",)
 """Fakes of internal interfaces. They must match the new wheel, so the present ones are used."""
-MOVED: dict[str, str] = {}
+MOVED: dict[str, str] = {"objects/access.py": "bridge/caller.py", "replog.objects.access": "replog.bridge.caller"}
 """Text to replace in the release's files, when an internal name that they import has moved."""
 EXCLUDED: dict[str, str] = {
     f"tests/integration/sql/test_unsupported.py::{test}": "it expects a warning that a view with REGEXP will fail"

@@ -15,14 +15,14 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final, cast, get_args
 
+from replog.bridge.caller import Caller
+from replog.bridge.requests import Requests
 from replog.errors import CommandFailed, QueryFailed, ReplogError, Unavailable, UnknownCall
 from replog.net.http1 import HttpRequest
 from replog.node.group import Group
 from replog.node.http_api.idempotency import numbers_for, propose_once
 from replog.node.http_api.rules import HttpError, Route, converted, seconds_in, wrong_argument
 from replog.node.services.session import Shared
-from replog.object_requests import Requests
-from replog.objects.access import Caller
 from replog.objects.encoding.json_values import NotJson, canonical, parse, render, to_json
 from replog.objects.json_calls import JsonMethod, describe_objects, lineage_of, state_of, untyped_result
 from replog.objects.machine import BUGS, ObjectMachine

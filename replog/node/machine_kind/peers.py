@@ -10,8 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from replog.node.status import machine_name
-from replog.object_names import OBJECTS
-from replog.statemachine import MachineKind, StateMachine
+from replog.statemachine import OBJECTS, MachineKind, StateMachine
 
 _BUILT_IN: Final = {"KeyValueStore": MachineKind.KEY_VALUE, "SQLService": MachineKind.SQL_SERVICE}
 

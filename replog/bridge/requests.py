@@ -1,4 +1,4 @@
-"""`Requests`: what `replog.objects` needs from a node or a client in order to send a call."""
+"""`Requests`: what a `Caller` needs from a node or a client in order to send a call."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from replog.types import Consistency, Index
 
 
 class Requests(ABC):
-    """Implemented by `replog.object_access.ObjectAccess`, and used by its `Caller`."""
+    """Implemented by `replog.bridge.access.ObjectAccess`, and used by its `Caller`."""
 
     @abstractmethod
     async def propose(self, command: bytes, *, timeout: float | None = None) -> bytes: ...

@@ -12,12 +12,12 @@ from collections.abc import Callable, Coroutine, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
+from replog.bridge.requests import Requests
 from replog.deprecated import attributes
-from replog.object_requests import Requests
 from replog.types import Consistency, Index, Page
 
 if TYPE_CHECKING:
-    from replog.objects.access import Caller
+    from replog.bridge.caller import Caller
     from replog.objects.calls import ObjectMethod as ObjectMethod
     from replog.objects.changes import Changes
     from replog.objects.recipes.barriers import Barrier, DoubleBarrier
@@ -47,13 +47,13 @@ class ObjectAccess(Requests):
 
     @staticmethod
     def _replog_query_of(method: object) -> ObjectMethod:
-        from replog.objects.access import query_of
+        from replog.bridge.caller import query_of
 
         return query_of(method)
 
     @cached_property
     def _caller(self) -> Caller:
-        from replog.objects.access import Caller
+        from replog.bridge.caller import Caller
 
         return Caller(self)
 
@@ -129,7 +129,7 @@ class ObjectAccess(Requests):
 
         The options have the same meaning as for `propose` and `query`.
         """
-        from replog.objects.access import Caller
+        from replog.bridge.caller import Caller
 
         return Caller(self, timeout=timeout, consistency=consistency, max_age=max_age)
 

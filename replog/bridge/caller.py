@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from importlib import import_module
 from math import inf
 from typing import Any, Final, NoReturn, ParamSpec, TypeVar, get_args
 
+from replog.bridge.requests import Requests
 from replog.config import check_choice
 from replog.errors import CommandFailed, QueryFailed, UnknownCall, UpgradePending
-from replog.object_requests import Requests
 from replog.objects.binding import method_of
 from replog.objects.calls import EXACT, ObjectMethod
 from replog.objects.exceptions import exception_of, understood_exact
@@ -160,10 +159,3 @@ def _method(method: object, kind: str, other: str) -> ObjectMethod:
     if known.kind != kind:
         raise WrongArgument("method", method, f"a {kind}; {known.name} is a {known.kind}: use `{other}`")
     return known
-
-
-def __getattr__(name: str) -> Any:
-    """Programs may import `ObjectAccess` from here, where earlier releases defined it."""
-    if name != "ObjectAccess":
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return import_module("replog.object_access").ObjectAccess
