@@ -48,6 +48,7 @@ MODULES: Final = {
     "replog.security.finding": "replog.security.discovery",
     "replog.snapshot": "replog.storage.snapshots.store",
     "replog.snapshot.store": "replog.storage.snapshots.store",
+    "replog.sqlite.async_dialect": "replog.sqlite.dialect",
     "replog.storage.disk": "replog.storage.data_directory",
     "replog.storage.frames": "replog.storage.entry_frames",
     "replog.storage.memory": "replog.testing.disks.memory_storage",

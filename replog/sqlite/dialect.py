@@ -1,14 +1,16 @@
-"""The SQLAlchemy dialect for `sqlite+replog://` URLs. An entry point registers it."""
+"""The SQLAlchemy dialects for `sqlite+replog://` URLs. An entry point registers `ReplogDialect`.
+
+The asynchronous driver is imported on demand, because it needs `greenlet`, which is optional.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from importlib import import_module
 from typing import Any, Final
 
 import sqlalchemy
-from sqlalchemy import exc
-from sqlalchemy.dialects.sqlite.base import SQLiteCompiler, SQLiteDialect
+from sqlalchemy import exc, pool
+from sqlalchemy.dialects.sqlite.base import SQLiteCompiler, SQLiteDialect, SQLiteExecutionContext
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 from sqlalchemy.engine import URL, Connection
 
@@ -65,7 +67,7 @@ class ReplogDialect(SQLiteDialect):
 
     @classmethod
     def get_async_dialect_cls(cls, _url: URL) -> Any:
-        return import_module("replog.sqlite.async_dialect").AsyncReplogDialect  # it imports this module
+        return AsyncReplogDialect
 
     def create_connect_args(self, url: URL) -> tuple[list[Any], dict[str, Any]]:
         options: dict[str, Any] = {name: ",".join(values) for name, values in url.normalized_query.items()}
@@ -164,3 +166,34 @@ class ReplogDialect(SQLiteDialect):
         """Without replog's tables, which Alembic would offer to drop."""
         base: Any = super()  # its method has no annotations
         return [name for name in base.get_table_names(*arguments, **options) if name not in OWN_TABLES]
+
+
+class _AsyncExecutionContext(SQLiteExecutionContext):
+    def create_server_side_cursor(self) -> Any:
+        from replog.sqlite.async_driver import StreamingCursor
+
+        connection: Any = self._dbapi_connection.dbapi_connection
+        return StreamingCursor(connection)
+
+
+class AsyncReplogDialect(ReplogDialect):
+    """The dialect that `create_async_engine` uses."""
+
+    is_async = True
+    supports_statement_cache = True
+    supports_server_side_cursors = True
+    execution_ctx_cls = _AsyncExecutionContext
+
+    @classmethod
+    def get_pool_class(cls, _url: Any) -> type[pool.Pool]:
+        return pool.AsyncAdaptedQueuePool
+
+    def get_driver_connection(self, connection: Any) -> Any:
+        from replog.sqlite.async_driver import AsyncProxy
+
+        return AsyncProxy(connection)
+
+    def _connect(self, *arguments: Any, **options: Any) -> dbapi.Connection:
+        from replog.sqlite.async_driver import connect
+
+        return connect(*arguments, **options)

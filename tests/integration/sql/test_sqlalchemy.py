@@ -97,7 +97,7 @@ async def test_a_task_that_is_cancelled_while_it_waits_for_the_lock_leaves_nothi
 
 @pytest.mark.long
 def test_the_driver_does_not_import_the_server():
-    program = "import sys, replog.sqlite.async_dialect; print(*sys.modules)"
+    program = "import sys, replog.sqlite.dialect, replog.sqlite.async_driver; print(*sys.modules)"
     modules = subprocess.check_output([sys.executable, "-c", program], text=True).split()
     assert {"replog.sqlite.service", "replog.sqlite.machine", "replog.node.node", "replog.wal"}.isdisjoint(modules)
 

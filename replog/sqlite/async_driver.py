@@ -1,4 +1,4 @@
-"""The dialect that `create_async_engine` uses for `sqlite+replog://` URLs.
+"""The driver that `create_async_engine` uses for `sqlite+replog://` URLs.
 
 SQLAlchemy runs a driver's synchronous code in a greenlet, which may suspend on an awaitable. So
 this is the ordinary driver, with a channel that awaits each request instead of blocking on it.
@@ -14,8 +14,6 @@ from inspect import ismethod
 from typing import Any, Final, Self
 from weakref import WeakSet
 
-from sqlalchemy import pool
-from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
 from sqlalchemy.util import await_only, greenlet_spawn
 from sqlalchemy.util.concurrency import in_greenlet
 
@@ -23,7 +21,6 @@ from replog.sqlite.database import Parameters
 from replog.sqlite.dbapi.channel import SQLChannel
 from replog.sqlite.dbapi.connection import Connection, Cursor, open_channel
 from replog.sqlite.dbapi.parsing import classify
-from replog.sqlite.dialect import ReplogDialect
 from replog.sqlite.statements import split
 
 _LOCAL: Final = ("pragma", "nothing")
@@ -80,14 +77,14 @@ class _AwaitingChannel(SQLChannel):
         await_only(asyncio.wait([awaited], timeout=timeout))
 
 
-class _StreamingCursor(Cursor):
+class StreamingCursor(Cursor):
     """For `AsyncConnection.stream`, whose fetches may await further pages."""
 
     async def _async_soft_close(self) -> None:
         """SQLAlchemy calls this before it returns a result. The cursor holds nothing to release."""
 
 
-class _BufferedCursor(_StreamingCursor):
+class _BufferedCursor(StreamingCursor):
     """An ordinary result is read outside of the greenlet, so it must be complete."""
 
     def execute(self, sql: str, parameters: Parameters = (), /) -> Self:
@@ -96,13 +93,13 @@ class _BufferedCursor(_StreamingCursor):
             self._rows = iter([*self._open()])
         return self
 
-    # A call of `_AsyncProxy` that needs no request returns the cursor itself.
+    # A call of `AsyncProxy` that needs no request returns the cursor itself.
 
     def __await__(self) -> Generator[Any, None, Any]:
         return self.__aenter__().__await__()
 
     async def __aenter__(self) -> Any:
-        return _AsyncProxy(self)
+        return AsyncProxy(self)
 
     async def __aexit__(self, *_: object) -> None:
         self.close()
@@ -121,7 +118,7 @@ class _AwaitingConnection(Connection):
         """Await a function of the `driver_connection`, as event handlers do with `aiosqlite`."""
 
         async def outside_of_greenlet() -> Any:
-            return await function(_AsyncProxy(self))
+            return await function(AsyncProxy(self))
 
         return await_only(outside_of_greenlet())
 
@@ -159,7 +156,7 @@ class _AwaitingConnection(Connection):
         return bool(has_spools or self._definitions or (self._transaction and self._transaction._locks))
 
 
-class _AsyncProxy:
+class AsyncProxy:
     """A connection or cursor as in `aiosqlite`, whose methods are awaited.
 
     Synchronous code, such as that in `run_sync`, calls them directly. Programs for 0.12.0 do so
@@ -211,7 +208,7 @@ async def _ready(result: object) -> object:
 
 
 class _AsyncCall:
-    """The result of a method of `_AsyncProxy`. A cursor also works with `async with`."""
+    """The result of a method of `AsyncProxy`. A cursor also works with `async with`."""
 
     def __init__(self, run: Callable[[], Awaitable[Any]], pending: WeakSet[_AsyncCall] | None = None) -> None:
         """The call stays in `pending` until it is done."""
@@ -226,33 +223,15 @@ class _AsyncCall:
             self._result = await self._run()
         finally:
             self._pending.discard(self)
-        return _AsyncProxy(self._result) if isinstance(self._result, Cursor) else self._result
+        return AsyncProxy(self._result) if isinstance(self._result, Cursor) else self._result
 
     async def __aexit__(self, *_: object) -> None:
         self._result.close()
 
 
-class _ExecutionContext(SQLiteExecutionContext):
-    def create_server_side_cursor(self) -> Any:
-        connection: Any = self._dbapi_connection.dbapi_connection
-        return _StreamingCursor(connection)
-
-
-class AsyncReplogDialect(ReplogDialect):
-    is_async = True
-    supports_statement_cache = True
-    supports_server_side_cursors = True
-    execution_ctx_cls = _ExecutionContext
-
-    @classmethod
-    def get_pool_class(cls, _url: Any) -> type[pool.Pool]:
-        return pool.AsyncAdaptedQueuePool
-
-    def get_driver_connection(self, connection: Any) -> Any:
-        return _AsyncProxy(connection)
-
-    def _connect(self, *arguments: Any, **options: Any) -> Connection:
-        own = {name: options.pop(name) for name in _OF_CONNECTION if name in options}
-        connection = _AwaitingConnection(open_channel(*arguments, channel=_AwaitingChannel, **options))
-        connection._start(**own)
-        return connection
+def connect(*arguments: Any, **options: Any) -> Connection:
+    """Like `dbapi.connect`, for a connection that is used inside SQLAlchemy's greenlets."""
+    own = {name: options.pop(name) for name in _OF_CONNECTION if name in options}
+    connection = _AwaitingConnection(open_channel(*arguments, channel=_AwaitingChannel, **options))
+    connection._start(**own)
+    return connection
