@@ -35,12 +35,32 @@ def of_object_access(cls: _Class) -> _Class:
     return cls
 
 
-def of_node(group: type) -> Callable[[_Class], _Class]:
-    """`group` is the class that now has most of these methods."""
-    return partial(_of_node, group)
+_MOVED_FROM_GROUP: Final = {
+    "writes": "forwarder propose_again propose_elsewhere propose_for propose_local propose_numbered",
+    "reads": (
+        "confirm_state has_newest_state long_polls queries query_anywhere query_until_true query_waiters"
+        " read_barrier read_for reads_here staleness_seconds"
+    ),
+    "feed": "applied_page check_objects follow own_applied_page with_history",
+    "peers": "history_id leader_hint other_addresses peer_addresses",
+    "local_state": "close_state_machine",
+}
+_PART_OF: Final = {name: part for part, names in _MOVED_FROM_GROUP.items() for name in names.split()}
 
 
-def _of_node(group: type, cls: _Class) -> _Class:
+def of_group(cls: _Class) -> _Class:
+    """Keep what a group had before it was split, since `EtcdApi.group` hands it to programs."""
+    for name, part in _PART_OF.items():
+        add_property(cls, name, "it is internal; use the methods of the node", attrgetter(f"{part}.{name}"))
+    return cls
+
+
+def of_node(**parts: type) -> Callable[[_Class], _Class]:
+    """`parts` are the classes that now have most of these methods, by their names in the group."""
+    return partial(_of_node, parts)
+
+
+def _of_node(parts: dict[str, type], cls: _Class) -> _Class:
     def check_readable(self: Any) -> None:
         self._group.running().gate.check()
 
@@ -50,16 +70,18 @@ def _of_node(group: type, cls: _Class) -> _Class:
     def commands_seen(self: Any, node: str, commands: bytes) -> None:
         self._group.started().replica.peers.announcer.commands_seen(node, commands)
 
-    def of_group(name: str) -> Callable[..., Any]:
-        return wraps(getattr(group, name))(lambda self, /, *args, **kwargs: getattr(self._group, name)(*args, **kwargs))
+    def of_part(name: str) -> Callable[..., Any]:
+        part = _PART_OF[name]
+        bound = attrgetter(f"_group.{part}.{name}")
+        return wraps(getattr(parts[part], name))(lambda self, /, *args, **kwargs: bound(self)(*args, **kwargs))
 
     for advice, methods in {
-        "use changes()": map(of_group, ("applied_page", "check_objects")),
-        "use lease_read()": [of_group("has_newest_state")],
-        "use propose_many()": map(of_group, ("propose_again", "propose_numbered")),
-        "use submit() or propose_many()": map(of_group, ("propose_for", "propose_local")),
-        "use wait_for()": [of_group("query_until_true")],
-        "use read_barrier() or lease_read()": [of_group("read_for")],
+        "use changes()": map(of_part, ("applied_page", "check_objects")),
+        "use lease_read()": [of_part("has_newest_state")],
+        "use propose_many()": map(of_part, ("propose_again", "propose_numbered")),
+        "use submit() or propose_many()": map(of_part, ("propose_for", "propose_local")),
+        "use wait_for()": [of_part("query_until_true")],
+        "use read_barrier() or lease_read()": [of_part("read_for")],
         "use query() or read_barrier()": [check_readable, until_restored],
         "the node calls it itself": [commands_seen],
     }.items():

@@ -8,15 +8,20 @@ The more readers wait, the less often they are woken and the larger their pages.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Sequence
 from contextlib import suppress
-from typing import Final, Protocol
+from typing import Final
 
-from replog.errors import IndexUnknown, TryLater
+from replog.errors import HistoryCompacted, IndexUnknown, TryLater, UnknownCall
+from replog.errors.requests import no_object
 from replog.net.scheduling import BackgroundBudget
 from replog.node.driver.owner import Owner
 from replog.node.forwarded_reads import ForwardedReads
-from replog.types import Index, Page
+from replog.node.group_context import GroupContext
+from replog.node.older_changes import OlderChanges
+from replog.node.peer_view import PeerView
+from replog.node.reads import Reads
+from replog.types import Index, Page, PageOfEpoch
 
 _PAGES_KEPT: Final = 16
 _READER_SECONDS: Final = 0.0002
@@ -25,27 +30,15 @@ _STALL_SECONDS: Final = 0.1
 """The retry interval while the disk is stalled."""
 
 
-class _Group(Protocol):
-    """What the feed needs of `replog.node.group.Group`, which imports it."""
-
-    forwarded_reads: ForwardedReads
-
-    def started(self) -> Owner: ...
-
-    def running(self) -> Owner: ...
-
-    async def read_in_turn(self, read: Callable[[], Page]) -> Page: ...
-
-    async def read_barrier(self) -> Index: ...
-
-    def with_history(self, page: Page) -> Page: ...
-
-
 class ChangeFeed:
     """The change feed of one group. Use it only on the node's event loop."""
 
-    def __init__(self, group: _Group) -> None:
+    def __init__(self, group: GroupContext, reads: Reads, peers: PeerView, forwarded: ForwardedReads) -> None:
         self._group = group
+        self._reads = reads
+        self._peers = peers
+        self._forwarded = forwarded
+        self._older_changes = OlderChanges(peers.other_addresses, forwarded.client_of)
         self._share = BackgroundBudget()
         self._pages: dict[Index, Page] = {}
         """Recently read pages, keyed by the index they follow, the newest last."""
@@ -62,17 +55,24 @@ class ChangeFeed:
 
         Raises `HistoryCompacted`, `IndexUnknown`, `NodeStopped` or `WalError`.
         """
+        return await self._own_or_older(since, self._follow_own(since))
+
+    async def _follow_own(self, since: Index) -> Page:
         while True:
             with suppress(TryLater):  # the disk is stalled, or the state is being repaired
                 return await self._next(since)
             await asyncio.sleep(_STALL_SECONDS)
 
-    async def page(self, since: Index, seconds: float) -> Page:
+    async def applied_page(self, since: Index, seconds: float) -> Page:
         """The next page that has a command, or an empty one after `seconds`.
 
         Raises what `follow` raises. Also raises `Unavailable` while the disk is stalled, or if
         there is no leader and this node has not reached `since`.
         """
+        return await self._own_or_older(since, self.own_applied_page(since, seconds))
+
+    async def own_applied_page(self, since: Index, seconds: float) -> Page:
+        """As `applied_page`, for another node, which asks the other members by itself."""
         upto = since
         try:
             async with asyncio.timeout(seconds):
@@ -82,7 +82,42 @@ class ChangeFeed:
                         return page
                     upto = page.upto
         except TimeoutError:
-            return self._group.with_history(Page([], upto))
+            return self.with_history(Page([], upto))
+
+    async def _own_or_older(self, since: Index, own_page: Awaitable[Page]) -> Page:
+        """`own_page`, or another member's page if this node's log no longer has it."""
+        try:
+            return await own_page
+        except HistoryCompacted as compacted:
+            page = await self._older_changes.page(since, compacted)
+            if isinstance(page, PageOfEpoch) and page.history_id not in ("", self._peers.history_id()):
+                raise  # another cluster has taken that member's address
+            return page
+
+    def with_history(self, page: Page) -> Page:
+        """`page`, tagged with the history that its indexes belong to."""
+        return PageOfEpoch.of(page, self._group.started().replica.core.membership.history, self._peers.history_id())
+
+    async def check_objects(self, names: Sequence[str]) -> None:
+        """Raise `UnknownCall` unless the cluster has replicated objects of these names."""
+        if self._unknown_object(names) is None:
+            return
+        await self._reads.read_barrier()  # this node may be behind
+        await self._group.started().gate.wait()
+        if (unknown := self._unknown_object(names)) is not None:
+            raise unknown
+
+    def _unknown_object(self, names: Sequence[str]) -> UnknownCall | None:
+        """The error for the first of `names` that no member is known to host."""
+        if not names:
+            return None
+        if self._group.objects is None:
+            return no_object(names[0], ())
+        own, versions = self._group.objects.machine.hosted.keys(), self._group.objects.machine.versions
+        if own >= set(names) or not versions.admitted:  # no member has announced its objects yet
+            return None
+        known = own | versions.objects()
+        return next((no_object(name, known) for name in names if name not in known), None)
 
     async def _next(self, since: Index) -> Page:
         """Wait for the page after `since`. It has no commands if it covers only Raft's entries."""
@@ -91,7 +126,7 @@ class ChangeFeed:
             replica = self._group.running().replica
             trust = replica.state.trust
             if trust.provisional.is_provisional or trust.suspension:  # other commands may have failed here
-                page = await self._group.forwarded_reads.read(lambda peer: peer.follow(since))
+                page = await self._forwarded.read(lambda peer: peer.follow(since))
                 if page is not None:
                     return page
             await self._group.running().gate.wait()
@@ -110,7 +145,7 @@ class ChangeFeed:
         The reader saw `since` committed, so this node has it after a read barrier. If not, raise
         `IndexUnknown`.
         """
-        await self._group.read_barrier()
+        await self._reads.read_barrier()
         await self._group.running().gate.wait()
         newest = self._group.running().replica.applied_index
         if since > newest:
@@ -118,7 +153,7 @@ class ChangeFeed:
 
     def _keep(self, since: Index, page: Page | None) -> Page | None:
         if page is not None:
-            page = self._pages[since] = self._group.with_history(page)
+            page = self._pages[since] = self.with_history(page)
             if len(self._pages) > _PAGES_KEPT:
                 del self._pages[next(iter(self._pages))]
         return page

@@ -160,7 +160,7 @@ class Endpoints:
         )
         self._client_service = ClientService(group, roles)
         self._admin_service = AdminService(
-            node, exporter.export, audit, lambda: statuses_of(group.peer_addresses(), certificates), self._erase
+            node, exporter.export, audit, lambda: statuses_of(group.peers.peer_addresses(), certificates), self._erase
         )
         admin_methods = self._admin_service.methods
         self._for_nodes = {**for_nodes, **{path: admin_methods[path] for path in FORWARDED}}
@@ -168,7 +168,7 @@ class Endpoints:
         self._alarms: dict[str, str] = {}
         """The text of each kind of alarm that has been logged; empty once it is disarmed."""
         self._health_service = HealthService()
-        self._status_page = StatusPage(self._read, group.peer_addresses, certificates, self._events)
+        self._status_page = StatusPage(self._read, group.peers.peer_addresses, certificates, self._events)
         self._pages = MonitoringPages(
             registry,
             alive=self._not_alive_reason,

@@ -135,7 +135,7 @@ class Erasure:
         while True:
             try:
                 # Not through `Node.query`, which another node may answer during a rollout.
-                await within(_PROBLEM_SECONDS, self._group.confirm_state(), reads=True)
+                await within(_PROBLEM_SECONDS, self._group.reads.confirm_state(), reads=True)
                 status: protocol.ErasureStatus = protocol.result_of(self._group.state_machine.query(request), _STATUS)
             except TryLater as error:
                 status = protocol.ErasureStatus(0, str(error))

@@ -31,6 +31,7 @@ from replog.net.scheduling import cancel_and_wait
 from replog.node import on_sigterm, operations
 from replog.node.backup.exporter import Exporter
 from replog.node.backup.shipper import Shipper
+from replog.node.change_feed import ChangeFeed
 from replog.node.deadlines import within
 from replog.node.driver.owner import Observer
 from replog.node.endpoints import Endpoints
@@ -42,9 +43,11 @@ from replog.node.joining.service import JoinService
 from replog.node.operations import first_query, query
 from replog.node.ordered import LocalCall, ordered_proposals
 from replog.node.paths import with_absolute_paths
+from replog.node.reads import Reads
 from replog.node.services.interfaces import MoreServices, NeedsUpkeep, Upkeep
 from replog.node.services.membership_plans import MembershipPlan
 from replog.node.status import NodeStatus, describe, not_ready_reason
+from replog.node.writes import Writes
 from replog.query_deadline import run_query
 from replog.raft.rules.membership import MembershipChange
 from replog.replica.application.queries import answers_of
@@ -67,7 +70,7 @@ _ONE_NODE_PER_DIRECTORY = (
 )
 
 
-@attributes.of_node(Group)
+@attributes.of_node(feed=ChangeFeed, reads=Reads, writes=Writes)
 class Node(ObjectAccess):
     """One member of a Raft cluster, running on the application's asyncio event loop.
 
@@ -254,7 +257,7 @@ class Node(ObjectAccess):
                 await operations.hand_over(self._group)
                 await operations.let_readers_finish(self._group)
             async with AsyncExitStack() as steps:  # runs in reverse order, even if a step fails
-                steps.callback(self._group.close_state_machine)
+                steps.callback(self._group.local_state.close_state_machine)
                 if self._host is not None:
                     steps.push_async_callback(self._host.stop_workers)
                 steps.push_async_callback(self._group.close)
@@ -311,11 +314,11 @@ class Node(ObjectAccess):
         if len(command) > owner.inbox.command_bytes_max:  # otherwise the last turn has made these checks
             owner.replica.check_size(command)
             if not owner.replica.core.is_leader or owner.disk.stalls:
-                return await self._group.propose_elsewhere(command)
+                return await self._group.writes.propose_elsewhere(command)
             if owner.inbox.is_full:
                 await owner.inbox.wait_for_capacity()
                 if self._group.running().disk.stalls:
-                    return await self._group.propose_elsewhere(command)
+                    return await self._group.writes.propose_elsewhere(command)
         return await owner.inbox.add(command)
 
     def submit(self, command: bytes) -> asyncio.Future[bytes]:
@@ -359,13 +362,13 @@ class Node(ObjectAccess):
             return []
         if inbox.is_full:
             await inbox.wait_for_capacity()
-        future = self._group.propose_local(commands)
+        future = self._group.writes.propose_local(commands)
         try:
             return await future
         except NotLeader:
-            forwarder = await self._group.forwarder()
+            forwarder = await self._group.writes.forwarder()
         except Interrupted as interrupted:
-            return await self._group.propose_again(commands, interrupted, future)
+            return await self._group.writes.propose_again(commands, interrupted, future)
         return await (self.propose_many(commands) if forwarder is None else forwarder.propose_many(commands))
 
     # -- reading ----------------------------------------------------------------------------------
@@ -379,12 +382,12 @@ class Node(ObjectAccess):
         `timeout`, a diverged node first waits up to two election timeouts for its repair.
         """
         try:
-            return await self._group.read_barrier(timeout=timeout)
+            return await self._group.reads.read_barrier(timeout=timeout)
         except Unavailable:
             # Servers pass a timeout, and their clients would rather try another node.
             if timeout is not None or not await self._group.gate.repaired():
                 raise
-        return await self._group.read_barrier()
+        return await self._group.reads.read_barrier()
 
     async def lease_read(self, *, timeout: float | None = None) -> Index:
         """Like `read_barrier`, but uses the leader's lease to save a round of messages.
@@ -393,7 +396,7 @@ class Node(ObjectAccess):
         The leader keeps its lease for an election timeout after each call, and a failover must wait
         for that lease to expire.
         """
-        return await self._group.read_barrier(timeout=timeout, by_lease=True)
+        return await self._group.reads.read_barrier(timeout=timeout, by_lease=True)
 
     def staleness_seconds(self) -> float:
         """Return an upper bound on the age of the local state, or infinity if none is known.
@@ -402,7 +405,7 @@ class Node(ObjectAccess):
         up to one heartbeat interval on the leader, and two or three on a follower. It grows while
         the node hears from no leader that has a quorum.
         """
-        return self._group.staleness_seconds()
+        return self._group.reads.staleness_seconds()
 
     async def query(
         self,
@@ -429,7 +432,7 @@ class Node(ObjectAccess):
         if consistency == "linearizable":
             if timeout is not None:
                 return await within(timeout, first_query(self._group, request, timeout), reads=True)
-            queries = self._group.queries
+            queries = self._group.reads.queries
             joined = queries.join(request) if queries is not None else None
             return await (joined if joined is not None else first_query(self._group, request))
         return await query(self._group, request, consistency, max_age, timeout)
@@ -444,7 +447,7 @@ class Node(ObjectAccess):
         check_timeout(timeout)
         self._group.running()
         if not self._group.forwarded_reads.are_needed():
-            await self._group.long_polls.wait(request, READ_ATTEMPT_SECONDS_MAX)
+            await self._group.reads.long_polls.wait(request, READ_ATTEMPT_SECONDS_MAX)
         return await self.query(request, timeout=timeout)
 
     # -- replicated objects -----------------------------------------------------------------------
@@ -491,7 +494,7 @@ class Node(ObjectAccess):
                 )
                 if found is not None:
                     return found
-            if await group.query_until_true(request, left()):
+            if await group.reads.query_until_true(request, left()):
                 return True
             if not left() or not group.forwarded_reads.are_needed(may_be_stale=True):
                 return False
@@ -509,7 +512,7 @@ class Node(ObjectAccess):
         group = self._group
         group.running()
         forwarded = group.forwarded_reads.read_or_confirm(
-            lambda peer: peer.query_with_index(request), group.confirm_state
+            lambda peer: peer.query_with_index(request), group.reads.confirm_state
         )
         if (found := await within(timeout, forwarded, reads=True)) is not None:
             return found
@@ -522,8 +525,8 @@ class Node(ObjectAccess):
         """Return the next page of commands applied after index `since`. `changes` builds on
         this.
         """
-        await self._group.check_objects(objects)
-        return await self._group.follow(since)
+        await self._group.feed.check_objects(objects)
+        return await self._group.feed.follow(since)
 
     def _newest_index(self) -> Index:
         return self.applied_index
@@ -676,11 +679,11 @@ class Node(ObjectAccess):
 
     def leader_hint(self) -> tuple[NodeId | None, str | None]:
         """Return the id and address of the leader; each is None if unknown."""
-        return self._group.leader_hint()
+        return self._group.peers.leader_hint()
 
     def other_addresses(self) -> list[str]:
         """Return the addresses of the other members."""
-        return self._group.peer_addresses()
+        return self._group.peers.peer_addresses()
 
     @property
     def bound_address(self) -> str:

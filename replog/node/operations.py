@@ -191,13 +191,15 @@ def _moves(changes: Sequence[MembershipChange], membership: Membership, node: No
 async def first_query(group: Group, request: bytes, timeout: float | None = None) -> bytes:
     """Start a batch of linearizable queries. Others can join it until the owner's next turn."""
     core = group.running().replica.core
-    assert group.queries is not None
+    assert group.reads.queries is not None
     if group.forwarded_reads.are_needed():
-        return await group.query_anywhere(request, timeout)
+        return await group.reads.query_anywhere(request, timeout)
     if core.leader is None:
         await group.until_leader_known()
     group.writable().gate.admit(is_embedded=True)
-    return await (group.queries.ask(request) if timeout is None else group.queries.ask_within(timeout, request))
+    return await (
+        group.reads.queries.ask(request) if timeout is None else group.reads.queries.ask_within(timeout, request)
+    )
 
 
 async def query(
@@ -206,22 +208,22 @@ async def query(
     """Run a lease read or a stale read."""
     check_choice("consistency", consistency, CONSISTENCIES)
     check_timeout(timeout)
-    group.reads_here += 1
-    if not group.reads_here % _READS_BETWEEN_PAUSES:
+    group.reads.reads_here += 1
+    if not group.reads.reads_here % _READS_BETWEEN_PAUSES:
         # Nothing below needs to wait, so a caller that reads in a loop would starve the node.
         await asyncio.sleep(0)
     owner, forwarded = group.running(), group.forwarded_reads
     if consistency == "lease":
         if not forwarded.are_needed():
-            await group.read_barrier(timeout=timeout, by_lease=True)
+            await group.reads.read_barrier(timeout=timeout, by_lease=True)
         if forwarded.are_needed():
-            return await within(timeout, group.query_anywhere(request, timeout), reads=True)
+            return await within(timeout, group.reads.query_anywhere(request, timeout), reads=True)
     elif owner.replica.rollout.reader is not None:
         read = forwarded.read(lambda peer: peer.query(request, consistency, max_age), may_be_stale=max_age is None)
         if (response := await within(timeout, read, reads=True)) is not None:
             return response
         if forwarded.are_needed(may_be_stale=True):  # only this node's code has that query
-            await group.read_barrier(timeout=timeout)
+            await group.reads.read_barrier(timeout=timeout)
     gate = owner.gate
     if consistency == "stale" and max_age is not None:
         await within(timeout, bound_age(group, max_age, gate.wait), reads=True)
@@ -235,5 +237,5 @@ async def query(
         return answer
     if isinstance(answer, Exception):
         raise answer
-    assert group.queries is not None
-    return await within(timeout, group.queries.finish(answer), reads=True)
+    assert group.reads.queries is not None
+    return await within(timeout, group.reads.queries.finish(answer), reads=True)

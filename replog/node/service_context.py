@@ -32,20 +32,20 @@ class ServiceContext:
     """The whole contract between a node's internals and its `MoreServices`.
 
     A service is created while its node starts. It may use the attributes at once, and the methods
-    and properties from its own `start` on. `replog.node.group.Group` documents the attributes.
+    and properties from its own `start` on. `Group` and its parts document the attributes.
     """
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._group = group = node._group
-        self.query_waiters: Final = group.query_waiters
+        self.query_waiters: Final = group.reads.query_waiters
         self.upkeep: Final = node._replog_upkeep
         self.bursts: Final = group.bursts
         # These are bound here, because most of them run for every batch of requests.
-        self.propose_for: Final = group.propose_for
-        self.propose_again: Final = group.propose_again
-        self.read_for: Final = group.read_for
-        self.has_newest_state: Final = group.has_newest_state
+        self.propose_for: Final = group.writes.propose_for
+        self.propose_again: Final = group.writes.propose_again
+        self.read_for: Final = group.reads.read_for
+        self.has_newest_state: Final = group.reads.has_newest_state
         self.apply_seconds: Final = group.apply_seconds
 
     @property

@@ -13,7 +13,7 @@ from replog.node.group import Group
 def has_caught_up(group: Group) -> bool:
     """Whether the state is known to include all that was committed before the node started."""
     try:
-        return group.staleness_seconds() < math.inf
+        return group.reads.staleness_seconds() < math.inf
     except ReplogError:
         return False
 
@@ -25,11 +25,11 @@ async def bound_age(group: Group, seconds_max: float, pass_gate: Callable[[], Aw
     so one that seems too old first tries a read barrier, for at most `seconds_max`. Raises
     `Unavailable` if that does not help, or whatever `pass_gate` raises (`replog.node.gate`).
     """
-    if group.staleness_seconds() > seconds_max:
+    if group.reads.staleness_seconds() > seconds_max:
         with suppress(TryElsewhere, TryLater):
-            await group.read_barrier(timeout=seconds_max)
+            await group.reads.read_barrier(timeout=seconds_max)
     await pass_gate()
-    age = group.staleness_seconds()
+    age = group.reads.staleness_seconds()
     if age > seconds_max:
         raise Unavailable(
             f"the state of {group.config.node_id} is {age:.3f} s old, the read allows {seconds_max:.3f} s; "

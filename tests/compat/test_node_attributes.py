@@ -5,7 +5,9 @@ import inspect
 
 import pytest
 
+from replog.deprecated.aliases import Alias
 from replog.errors import UnknownCall
+from replog.kv import EtcdApi
 from replog.kv.commands import encode_put
 from replog.kv.store import KeyValueStore
 from replog.testing import virtual_time
@@ -45,3 +47,15 @@ async def test_the_former_methods_reach_the_group():
         assert await node.query_until_true(b"", 0) is None
         with pytest.raises(UnknownCall):
             await node.check_objects(["absent"])
+
+
+@virtual_time
+async def test_the_group_that_etcds_api_hands_out_keeps_its_former_attributes():
+    async with VirtualCluster(KeyValueStore, count=1) as cluster:
+        node = cluster.nodes[await cluster.leader()]
+        with pytest.deprecated_call():
+            group = EtcdApi(node).group
+        with pytest.deprecated_call():
+            assert all(hasattr(group, name) for name, each in vars(type(group)).items() if isinstance(each, Alias))
+        with pytest.deprecated_call():
+            assert await group.read_barrier() == node.applied_index

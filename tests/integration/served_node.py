@@ -67,6 +67,8 @@ class ServedNode:
 
     def __init__(self, name: str, *, leader: bool = True, cluster_id: str = "test") -> None:
         self.forwarded_reads = ForwardedReads(None)
+        self.writes = self.reads = self.feed = self.peers = self
+        """This one object stands for the group and all its parts."""
         self.name = name
         self.address = ""
         self.bursts = BurstGuard()

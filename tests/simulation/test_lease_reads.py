@@ -67,10 +67,10 @@ async def lease_before_and_after_a_pause() -> tuple[bool, bool]:
         leader = await cluster.leader()
         await cluster.advance(1.0)
         await cluster.nodes[leader].lease_read()
-        before = cluster.nodes[leader]._group.has_newest_state()
+        before = cluster.nodes[leader]._group.reads.has_newest_state()
         virtual_loop().pause(leader)
         await cluster.advance(2.0)
-        after = cluster.nodes[leader]._group.has_newest_state()
+        after = cluster.nodes[leader]._group.reads.has_newest_state()
         virtual_loop().resume(leader)
     return before, after
 

@@ -155,7 +155,7 @@ def test_every_command_is_applied_once_and_answered_when_of_the_leader(fault: st
             case "its own node":
                 return await node.propose(command)
             case _:
-                return (await node._group.propose_numbered([command], NO_NUMBERS))[0]
+                return (await node._group.writes.propose_numbered([command], NO_NUMBERS))[0]
 
     async def main() -> None:
         async with VirtualCluster(Log) as cluster, cluster.client() as client:
@@ -199,14 +199,18 @@ def test_the_outcome_stays_unknown_if_a_retry_is_refused(refusal):
             leader = await cluster.leader()
             node = cluster.nodes[leader]
             await node.propose(b"first")
-            node._group.forwarder = refuse
+            node._group.writes.forwarder = refuse
             for other in {*cluster.names} - {leader}:
                 cluster.silence(other, leader)
             with cluster.machine(leader):
-                calls = node.propose(b"a"), node.propose_many([b"b"]), node._group.propose_numbered([b"c"], NO_NUMBERS)
+                calls = (
+                    node.propose(b"a"),
+                    node.propose_many([b"b"]),
+                    node._group.writes.propose_numbered([b"c"], NO_NUMBERS),
+                )
                 errors = await asyncio.gather(*calls, return_exceptions=True)
                 with pytest.raises(type(refusal)):
-                    await node._group.propose_numbered([b"never appended"], NO_NUMBERS)
+                    await node._group.writes.propose_numbered([b"never appended"], NO_NUMBERS)
             cluster.heal()
             await cluster.advance(8)
 

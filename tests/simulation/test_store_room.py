@@ -17,7 +17,7 @@ from replog.kv.disk.store import DiskKeyValueStore
 from replog.kv.etcd.api import EtcdApi
 from replog.kv.etcd.options import EtcdOptions
 from replog.kv.store import KeyValueStore
-from replog.node import group
+from replog.node import local_state
 from replog.rpc.etcd import api_pb2 as pb
 from replog.testing.shell import VirtualCluster
 from replog.testing.shell.cluster import PORT
@@ -54,7 +54,7 @@ def small_memory(monkeypatch):
         measure=lambda: (MIB + sum(each.versions.size_bytes for each in stores), 6 * MIB),
         release=lambda collects: None,
     )
-    monkeypatch.setattr(group, "MemoryMeter", lambda *_, **__: meter)
+    monkeypatch.setattr(local_state, "MemoryMeter", lambda *_, **__: meter)
     return stores
 
 

@@ -90,7 +90,7 @@ class Exporter:
         gate = self._group.running().gate
         gate.admit()
         self._check_exact()  # before the barrier too, for which such a node may fetch a snapshot
-        await self._group.read_barrier()
+        await self._group.reads.read_barrier()
         await gate.enter()
         self._check_exact()
         if shares_files and self._replica.application.listed_files() is not None:
@@ -257,7 +257,7 @@ class Exporter:
 
     async def has_written(self, manifest: Manifest) -> bool:
         """Whether a file that existed before this call is from this cluster's log."""
-        await self._group.read_barrier()
+        await self._group.reads.read_barrier()
         return await self._in_turn(lambda: self._has_applied(manifest))
 
     def is_same_cluster(self, manifest: Manifest) -> bool:

@@ -52,7 +52,7 @@ async def propose_once(group: Group, command: bytes, numbers: Numbers) -> bytes:
     drawn = group.cluster_time()
     while True:
         try:
-            (result,) = await group.propose_numbered([command], numbers._replace(drawn=drawn))
+            (result,) = await group.writes.propose_numbered([command], numbers._replace(drawn=drawn))
             if isinstance(result, Refusal) and isinstance(result.error, SessionExpired):
                 raise result.error
             break
@@ -76,6 +76,6 @@ async def _until_supported(group: Group) -> None:
     for _ in range(_VERSION_ATTEMPTS):
         if application.cluster_version >= VERSION_14:
             return
-        await group.read_barrier()
+        await group.reads.read_barrier()
         await asyncio.sleep(_PAUSE_SECONDS)
     raise UpgradePending("an Idempotency-Key needs cluster version 14; upgrade replog on all members")

@@ -74,7 +74,7 @@ class ObjectRoutes:
         lineage, group = lineage_of(self._machine, name), self._group
         async with self._dumping:
             group.gate.admit()
-            await group.confirm_state()
+            await group.reads.confirm_state()
             if group.forwarded_reads.are_needed():
                 raise Unavailable(f"the code of {group.config.node_id} is not in force yet; use another node")
             try:

@@ -97,10 +97,10 @@ class SessionProposals:
         if propose.hand_on:
             self._forward(commands, numbers, waiter)
         else:
-            self._group.propose_for(waiter, commands, numbers)
+            self._group.writes.propose_for(waiter, commands, numbers)
 
     def _check_state(self, history: str) -> None:
-        if history and (own := self._group.history_id()) not in ("", history):
+        if history and (own := self._group.peers.history_id()) not in ("", history):
             raise Unavailable(f"this node is of history {own}, and the forwarding node is not; nothing was appended")
         if self._is_early and not has_caught_up(self._group):
             raise Unavailable("this node is catching up, and cannot check permissions yet")
@@ -139,11 +139,11 @@ class SessionProposals:
 
     async def _while_leader_is_reached(self, commands: list[bytes], numbers: Numbers) -> list[bytes | CommandError]:
         """A fixed timeout would make the client resend a command that is merely slow."""
-        proposing = self.tasks.start(self._group.propose_numbered(commands, numbers))
+        proposing = self.tasks.start(self._group.writes.propose_numbered(commands, numbers))
         proposing.add_done_callback(ignore_error)
         try:
             while not (await asyncio.wait([proposing], timeout=FORWARD_SECONDS_MAX))[0]:
-                if self._replies.ended or not self._group.reaches_leader():
+                if self._replies.ended or not self._group.writes.reaches_leader():
                     raise too_late(FORWARD_SECONDS_MAX, reads=False)
             return proposing.result()
         finally:

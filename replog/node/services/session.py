@@ -275,13 +275,13 @@ class ServedStream:
         """Repeat the welcome. Clients of earlier releases expect it only after a redirect."""
         if self._announces_to is None or self._replies.ended or self._replies.requests_open > SESSION_REQUESTS_MAX:
             return
-        if self._wants_changes or (self._proposals.has_redirected and self._group.leader_hint()[0] is not None):
+        if self._wants_changes or (self._proposals.has_redirected and self._group.peers.leader_hint()[0] is not None):
             self._proposals.has_redirected = False
             self._welcome(self._announces_to)
 
     def _welcome(self, request_id: int) -> None:
         shared, cluster = self._shared, self._group.cluster
-        leader, address = self._group.leader_hint()
+        leader, address = self._group.peers.leader_hint()
         welcome = pb.Welcome(
             version=PROTOCOL_VERSION,
             cluster_id=cluster.cluster_id,
@@ -291,11 +291,11 @@ class ServedStream:
             entry_bytes_max=cluster.entry_bytes_max,
             query_bytes_max=shared.query_bytes_max,
             election_timeout_ms=shared.election_timeout_ms,
-            other_addresses=self._group.other_addresses(),
+            other_addresses=self._group.peers.other_addresses(),
             time=self._group.cluster_time(),
         )
         if self._wants_changes:
-            welcome.MergeFrom(self._group.cluster_view())
+            welcome.MergeFrom(self._group.peers.cluster_view())
         self._replies.open(0)
         self._replies.reply({"id": request_id, "welcome": welcome})
 
@@ -396,7 +396,7 @@ class ServedStream:
             index = await within(seconds, forwarded.read(lambda peer: peer.read_barrier()), reads=True)
         if index is None:
             self._group.gate.admit()
-            index = await self._group.read_barrier(timeout=seconds)
+            index = await self._group.reads.read_barrier(timeout=seconds)
         self._replies.reply({"id": request_id, "barrier": {"index": index}})
 
     async def _query_until_true(self, request_id: int, query: pb.Query) -> None:
@@ -414,13 +414,13 @@ class ServedStream:
 
     async def _until_true(self, query: pb.Query) -> None:
         """Return when a long-polling query should be answered. This may rewrite the query."""
-        seconds, waiters = min(query.wait_ms / 1000, WAIT_SECONDS_MAX), self._group.query_waiters
+        seconds, waiters = min(query.wait_ms / 1000, WAIT_SECONDS_MAX), self._group.reads.query_waiters
         if waiters is not None:
             await self._group.gate.enter()
             query.requests[0] = await waiters.hold_back(query.requests[0], seconds)
             return
         try:
-            await self._group.query_until_true(query.requests[0], seconds)
+            await self._group.reads.query_until_true(query.requests[0], seconds)
         except NodeStopped:
             raise
         except QueryOverdue as overdue:  # a client repeats a poll that has merely timed out
@@ -452,9 +452,9 @@ class ServedStream:
         self._group.gate.admit()
         timeout = _read_seconds(query.timeout_ms)
         if query.consistency == pb.LINEARIZABLE:
-            await self._group.read_barrier(timeout=timeout)
+            await self._group.reads.read_barrier(timeout=timeout)
         elif query.consistency == pb.LEASE:
-            await self._group.read_barrier(timeout=timeout, by_lease=True)
+            await self._group.reads.read_barrier(timeout=timeout, by_lease=True)
         elif query.consistency != pb.STALE:
             raise MalformedMessage(f"query.consistency: found {query.consistency}, allowed: linearizable, lease, stale")
 
@@ -485,15 +485,15 @@ class ServedStream:
 
         Each page needs its own request, so a slow client costs nothing but its connection.
         """
-        await self._group.check_objects(follow.objects)
-        read = self._group.own_applied_page if follow.is_forwarded else self._group.applied_page
+        await self._group.feed.check_objects(follow.objects)
+        read = self._group.feed.own_applied_page if follow.is_forwarded else self._group.feed.applied_page
         while True:
             page = await read(follow.since, min(follow.wait_ms / 1000, WAIT_SECONDS_MAX))
             if self._replies.bytes_open < SESSION_BYTES_MAX:
                 break
             del page  # free it while waiting; it is read again
             await self._until_bytes_free()
-        if not page.commands and self._group.staleness_seconds() > self._shared.follow_age_max:
+        if not page.commands and self._group.reads.staleness_seconds() > self._shared.follow_age_max:
             raise Unavailable(f"{self._shared.node_id} has no leader, so it receives no changes; use another node")
         return page
 

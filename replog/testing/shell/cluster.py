@@ -74,7 +74,7 @@ class VirtualNode(Node):
             if not future.done():
                 future.set_exception(self._was_killed())
         # The forwarder retries such a call in its caller's context, which the crash does not stop.
-        if (forwarder := self._group._client) is not None:
+        if (forwarder := self._group.writes._client) is not None:
             forwarder._attempts.closed = True
             for retry in forwarder._attempts._calls:
                 retry.cancel()

@@ -252,7 +252,7 @@ class SimulatedNode:
             clock=lambda: self._loop.time() * self.clock_rate,
         )
         self._group = group = process._group
-        vars(group).update(_in_thread=_inline, _new_application=partial(world.application, machine))
+        vars(group.local_state).update(_in_thread=_inline, _new_application=partial(world.application, machine))
         group.loop_affinity.begin()
         with suppress(StopIteration):
             process._start().send(None)
@@ -425,7 +425,7 @@ class SimulatedNode:
 
     def propose_group(self, payloads: list[bytes], done: Done = _DISCARD, numbers: Numbers | None = None) -> None:
         """Propose commands together, as the client service does."""
-        self._submit(partial(self._group.propose_local, payloads, numbers), done)
+        self._submit(partial(self._group.writes.propose_local, payloads, numbers), done)
 
     def read(self, done: Done) -> None:
         """Begin a linearizable read.
@@ -437,7 +437,7 @@ class SimulatedNode:
         future = self._loop.create_future()
         future.add_done_callback(done, context=self._context)
         by_lease = self._uses_leases and bool(faults.retimings or phase % 3 == 2)
-        self._in_process(partial(self._group.read_for, future, by_lease=by_lease))
+        self._in_process(partial(self._group.reads.read_for, future, by_lease=by_lease))
 
     def transfer_leadership(self, target: NodeId | None) -> None:
         self._request(self._group.in_turn(partial(self.core.transfer_leadership, target)))

@@ -26,8 +26,8 @@ from replog.kv.commands.auth import (
     SetAuth,
 )
 from replog.kv.mirror.etcd_client import EtcdRefused
-from replog.node.group import Group
 from replog.node.node import Node
+from replog.node.reads import Reads
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import ClientRole
 from tests.certificates import Authority
@@ -85,7 +85,7 @@ async def test_a_query_is_judged_by_the_state_that_answers_it(tmp_path: Path, mo
     authority = Authority(tmp_path)
     async with etcd_nodes(authority=authority) as (cluster, _):
         node = cluster.nodes["n1"]
-        monkeypatch.setattr(node._group, "read_barrier", lambda **_: give(node, *ON))  # as a node that catches up
+        monkeypatch.setattr(node._group.reads, "read_barrier", lambda **_: give(node, *ON))  # as a node that catches up
         async with KeyValueClient(
             ReplogClient([node.bound_address], tls=authority.client("eve", ClientRole.READER))
         ) as eve:
@@ -105,7 +105,7 @@ async def test_admins_and_followers_are_served(tmp_path: Path) -> None:
 
 
 async def test_a_node_that_starts_learns_the_rights_first(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Group, "staleness_seconds", lambda _: math.inf)
+    monkeypatch.setattr(Reads, "staleness_seconds", lambda _: math.inf)
     authority = Authority(tmp_path)
     files = authority.client("eve", ClientRole.WRITER)
     async with etcd_nodes(authority=authority) as (cluster, _):

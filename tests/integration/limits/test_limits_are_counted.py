@@ -171,7 +171,7 @@ def test_busy_is_counted_for_callers_in_the_same_process(limit: str) -> None:
             node = cluster.nodes[await cluster.leader()]
             await cluster.advance(1)
             with cluster.machine("n1"):
-                proposed = [node._group.propose_local([encode_put(b"k", b"v")]) for _ in range(3)]
+                proposed = [node._group.writes.propose_local([encode_put(b"k", b"v")]) for _ in range(3)]
             results = await asyncio.gather(*proposed, return_exceptions=True)
 
             assert [type(result) for result in results] == [list, Busy, Busy]

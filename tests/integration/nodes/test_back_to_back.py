@@ -23,7 +23,7 @@ async def write(node: Node) -> None:
 
 async def read(node: Node) -> None:
     future = asyncio.get_running_loop().create_future()
-    node._group.read_for(future)
+    node._group.reads.read_for(future)
     await future
 
 

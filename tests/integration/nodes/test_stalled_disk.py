@@ -137,7 +137,7 @@ async def test_who_waits_for_a_stalled_disk_is_told_and_who_asks_is_sent_to_the_
             assert leader.not_ready_reason().startswith("disk stalled")
             assert leader.leader_hint() == (successor.config.node_id, successor.bound_address)
             with pytest.raises(NotLeader):
-                await leader._group.propose_local([b"x"])
+                await leader._group.writes.propose_local([b"x"])
             with pytest.raises(Unavailable, match="stalled; nothing was done, use another node"):
                 await leader.read_barrier(timeout=5)
             # Through the stalled node itself, and through a client that was connected to it: both

@@ -67,7 +67,7 @@ def leave(tmp_path, monkeypatch):
 
     (limit := tmp_path / "memory.limit_in_bytes").write_text(str(1024 << 20))
     monkeypatch.setattr("replog.system.memory._cgroups", lambda: [limit])
-    monkeypatch.setattr("replog.node.group.MemoryMeter", lambda *_, **__: MemoryMeter(0, reads_cgroups=True))
+    monkeypatch.setattr("replog.node.local_state.MemoryMeter", lambda *_, **__: MemoryMeter(0, reads_cgroups=True))
     monkeypatch.setattr(MemoryMeter, "measure", lambda _: None)  # the node itself admits every request
     monkeypatch.setattr("replog.system.memory.PROCESS", tmp_path / "self")  # hides the machine's memory
     leave(600)

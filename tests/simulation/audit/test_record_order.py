@@ -51,7 +51,7 @@ async def a_result_follows_its_mark():
                 marked.append(OutcomesFile(cluster.disks["n1"], "data").load()[-1].index == node.applied_index)
                 super().set_result(result)
 
-        node._group.propose_for(caller := Caller(), [b"2"], None)
+        node._group.writes.propose_for(caller := Caller(), [b"2"], None)
         await caller
         assert marked == [True], "too late"
 

@@ -75,7 +75,7 @@ async def test_the_first_forwarded_write_does_not_wait_for_a_connection_to_the_s
 
 
 def test_that_holds_only_because_a_node_tells_its_forwarder_of_the_new_leader():
-    mutant = Edit("replog.node.group", "Group._redirect_forwarder", "has_changed and", "False and")
+    mutant = Edit("replog.node.writes", "Writes.redirect_forwarder", "has_changed and", "False and")
     with edited(mutant), pytest.raises(AssertionError):
         test_the_first_forwarded_write_does_not_wait_for_a_connection_to_the_silent_leader()
 

@@ -87,7 +87,7 @@ async def test_a_leader_commits_what_it_is_syncing_before_it_hands_over():
     async with running() as (cluster, syncs):
         leader, successor, _ = await whole(cluster)
         syncs.set(SYNC_SECONDS, leader)
-        write = cluster.nodes[leader]._group.propose_local([b"key=value"])
+        write = cluster.nodes[leader]._group.writes.propose_local([b"key=value"])
         await asyncio.sleep(0.01)
 
         await cluster.nodes[leader].transfer_leadership(successor)

@@ -98,14 +98,14 @@ async def a_retry_gets_its_first_result_after_a_restart():
         await whole(cluster)
         node = cluster.nodes["n1"]
         numbers = Numbers(session=CLIENT_SESSION_MIN, first=1, opens=True, drawn=node._group.owner.replica.cluster_time)
-        assert await node._group.propose_local([b"once"], numbers) == [b"1"]
+        assert await node._group.writes.propose_local([b"once"], numbers) == [b"1"]
         await fill(cluster)
         before = node.status()
         await cluster.stop()
         await cluster.start()
         await whole(cluster)
         node = cluster.nodes["n1"]
-        assert await node._group.propose_local([b"once"], numbers) == [b"1"]
+        assert await node._group.writes.propose_local([b"once"], numbers) == [b"1"]
         assert node.state_machine.executed == node.state_machine.restores == 0
         assert node.status().cluster_version == before.cluster_version
         assert await counts(cluster) == {161}

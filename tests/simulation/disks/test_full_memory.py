@@ -35,7 +35,7 @@ def limited(monkeypatch, count=3, **options):
     for disk in cluster.disks.values():
         disk.free_bytes = 1024 * MIB
     heaps = {name: Heap(cluster, name) for name in cluster.names}
-    monkeypatch.setattr("replog.node.group.MemoryMeter", lambda *_, **__: heaps[HOST.get().name])
+    monkeypatch.setattr("replog.node.local_state.MemoryMeter", lambda *_, **__: heaps[HOST.get().name])
     return cluster, heaps
 
 

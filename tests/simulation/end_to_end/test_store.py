@@ -10,7 +10,7 @@ import pytest
 from replog.kv.leases import Leases
 from replog.kv.versions.version import Version
 from replog.kv.watch import Watch, WatchQueue
-from replog.node.group import Group
+from replog.node.reads import Reads
 from replog.testing.shell.cluster import VirtualNode
 from tests.simulation.end_to_end.ledger import Broken
 from tests.simulation.end_to_end.store import run_store
@@ -53,7 +53,7 @@ async def skip_the_quorum(self: VirtualNode, **_: Any) -> int:
     return self.applied_index
 
 
-def always(_: Group) -> bool:
+def always(_: Reads) -> bool:
     return True
 
 
@@ -86,7 +86,7 @@ def keep_what_is_queued(self: WatchQueue, watch: Watch, version: Version) -> Non
 
 PLANTED: dict[str, tuple[type, str, object, int]] = {
     "reads are answered without asking the others": (VirtualNode, "read_barrier", skip_the_quorum, 8),
-    "every node takes itself for a leader with a lease": (Group, "has_newest_state", always, 37),
+    "every node takes itself for a leader with a lease": (Reads, "has_newest_state", always, 37),
     "leases end a little early": (Leases, "grant", end_early, 16),
     "a renewal is answered and does nothing": (Leases, "renew", do_not_renew, 5),
     "a watch loses events": (WatchQueue, "take", skip_some, 6),

@@ -33,7 +33,7 @@ LEADER_LAST = Plan(as_object, (1, 2, 0), pause=0.7)
 MUTANTS = {
     "no code version is recorded": (
         partial(rolling, LEADER_LAST),
-        Edit("replog.node.group", "Group.open", "application.code =", "_ ="),
+        Edit("replog.node.local_state", "LocalState.open", "application.code =", "_ ="),
     ),
     "any state matches a switch": (
         partial(rolling, LEADER_LAST._replace(kind=as_opaque)),

@@ -1,0 +1,108 @@
+"""`Reads`: a group's read barriers, lease reads, and queries that wait or go to a peer."""
+
+from __future__ import annotations
+
+from replog.errors import ReplogError
+from replog.node.deadlines import within
+from replog.node.driver.owner import Owner
+from replog.node.driver.read_batches import EmbeddedQueries
+from replog.node.forwarded_reads import ForwardedReads
+from replog.node.group_context import GroupContext
+from replog.node.long_polls import LongPollConditions
+from replog.query_deadline import run_query
+from replog.replica.application.queries import start_answers
+from replog.replica.effects import Waiter
+from replog.types import Index
+
+
+class Reads:
+    """The read path of one group. Use it only on the node's event loop."""
+
+    def __init__(self, group: GroupContext, forwarded: ForwardedReads) -> None:
+        self._group = group
+        self._forwarded = forwarded
+        self.queries: EmbeddedQueries | None = None
+        self.query_waiters = group.state_machine._query_waiters(group.config.caller_bytes_max)
+        self.reads_here = 0
+        """Counts reads that need not wait, in order to yield to the loop now and then."""
+
+    def connect(self, owner: Owner) -> None:
+        """Attach the queries and long polls to the group's new owner."""
+        machine = self._group.state_machine
+        self.long_polls = LongPollConditions(machine, owner)
+        self.queries = EmbeddedQueries(machine, owner.inbox, owner.gate.wait)
+        self.queries.forward = lambda: self.query_anywhere if self._forwarded.are_needed() else None
+        if (waiters := self.query_waiters) is not None:
+            waiters.joined, waiters.left = owner.commit_waiters.join, owner.commit_waiters.leave
+            owner.after_restore = waiters.poll
+
+    def staleness_seconds(self) -> float:
+        """See `replog.node.node.Node.staleness_seconds`."""
+        owner = self._group.running()
+        owner.gate.admit(is_embedded=True)
+        return owner.staleness_seconds()
+
+    async def read_barrier(self, *, timeout: float | None = None, by_lease: bool = False) -> Index:
+        """See `replog.node.node.Node.read_barrier` and `lease_read`."""
+        if timeout is not None:
+            return await within(timeout, self.read_barrier(by_lease=by_lease), reads=True)
+        if self._group.running().replica.core.leader is None:
+            await self._group.until_leader_known()
+        self._group.running().gate.admit(is_embedded=True)
+        return await self._group.request(
+            lambda inputs, waiter: (inputs.lease_reads if by_lease else inputs.reads).append(waiter)
+        )
+
+    async def query_anywhere(self, request: bytes, timeout: float | None = None) -> bytes:
+        """Run a linearizable query while this node's code may not be in force."""
+        response = await self._forwarded.read_or_confirm(
+            lambda peer: peer.query(request, timeout=timeout), self.confirm_state
+        )
+        answer = (
+            run_query(timeout, start_answers, self._group.state_machine, [request])[0] if response is None else response
+        )
+        if isinstance(answer, Exception):
+            raise answer
+        assert self.queries is not None
+        return answer if isinstance(answer, bytes) else await self.queries.finish(answer)
+
+    async def confirm_state(self) -> None:
+        """Wait until the local state is up to date, and may be read."""
+        await self.read_barrier()
+        await self._group.running().gate.wait()
+
+    def read_for(self, waiter: Waiter, *, by_lease: bool = False) -> Index | None:
+        """Like `read_barrier`, with a waiter. It does not wait for an election.
+
+        `waiter` must not raise. Returns the applied index if the state may be read speculatively
+        while the quorum is asked; that read is valid once `waiter` gets an index that is no higher.
+        """
+        try:
+            owner = self._group.writable()
+        except ReplogError as error:
+            waiter.set_exception(error)
+            return None
+        if by_lease:
+            owner.inbox.inputs.lease_reads.append(waiter)
+            owner.inbox.wake()
+            return None
+        return owner.replica.applied_index if owner.read(waiter) else None
+
+    def has_newest_state(self) -> bool:
+        """Whether this is the leader, its lease is valid, and every committed entry is applied.
+
+        If so, an immediate read is as good as one after `lease_read`. Check again for each read.
+        """
+        owner = self._group.owner
+        if owner is None or owner.gate.refusal() is not None:
+            return False
+        replica = owner.replica
+        return replica.core.is_newest(replica.applied_index, owner.ticker.now_ticks())
+
+    async def query_until_true(self, request: bytes, seconds: float) -> object:
+        """See `NodeObjects.wait_for`. Without objects it waits as a long poll, and returns None."""
+        self._group.running()
+        if self._group.objects is None:
+            await self.long_polls.wait(request, seconds)
+            return None
+        return await self._group.objects.wait_for(seconds, request)

@@ -1,0 +1,157 @@
+"""`Writes`: proposes a group's commands, forwards them to the leader, and retries them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+from replog.client.client import ReplogClient
+from replog.errors import NotLeader, OutcomeUnknown, ReplogError, SessionExpired
+from replog.net.scheduling import Tasks
+from replog.node.driver.waiters import error_of, pass_on
+from replog.node.group_context import GroupContext
+from replog.node.peer_view import PeerView
+from replog.raft.events import LeaderChanged, MembershipChanged
+from replog.replica.effects import Observe, Result, Waiter
+from replog.replica.pending import Interrupted
+from replog.replica.sessions.table import SESSION_MS_MAX
+from replog.security.audit import on_behalf_of
+from replog.types import NO_NUMBERS, CommandError, Numbers, Refusal
+
+
+class Writes:
+    """The write path of one group. Use it only on the node's event loop."""
+
+    def __init__(self, group: GroupContext, peers: PeerView) -> None:
+        self._group = group
+        self._peers = peers
+        self._client: ReplogClient | None = None
+        self._retries = Tasks()
+
+    def propose_local(self, commands: Sequence[bytes], numbers: Numbers | None = None) -> asyncio.Future[list[Result]]:
+        """Propose a batch, without forwarding and without waiting for inbox capacity.
+
+        `numbers` defaults to this node's next ones. The future raises `NotLeader` on a follower,
+        and `Busy` if the inbox is full.
+        """
+        future: asyncio.Future[list[Result]] = asyncio.get_running_loop().create_future()
+        self.propose_for(future, list(commands), numbers)  # the caller may modify its list
+        return future
+
+    def propose_for(self, waiter: Waiter, commands: Sequence[bytes], numbers: Numbers | None) -> None:
+        """Like `propose_local`, with a waiter instead of a future. `commands` must not change.
+
+        `waiter` is called during the owner's turn, so it must not raise.
+        """
+        try:
+            owner = self._group.running()
+            if commands:
+                owner.replica.check_size(max(commands, key=len))
+            if not owner.replica.core.is_leader or owner.disk.stalls:
+                raise owner.disk.not_leader()
+            owner.inbox.check_capacity()
+        except ReplogError as error:
+            waiter.set_exception(error)
+            return
+        if commands:
+            owner.inbox.add_group(commands, waiter, numbers)
+        else:
+            waiter.set_result([])
+
+    async def propose_numbered(
+        self, commands: Sequence[bytes], numbers: Numbers, interrupted: Interrupted | None = None
+    ) -> list[Result]:
+        """Propose, here or through the leader, until the outcome is known.
+
+        Commands without a session are numbered too, since they may need a retry. Once an attempt
+        was `interrupted`, no error claims that nothing was appended. Also raises `OutcomeUnknown`
+        once so much time has passed that the session may have expired.
+        """
+        ends = self._group.clock() + SESSION_MS_MAX / 2000
+        try:
+            while True:
+                future = self.propose_local(commands, numbers if numbers.session else None)
+                try:
+                    return await future
+                except Interrupted as error:
+                    if self._group.clock() > ends:
+                        raise
+                    interrupted, numbers = error, error.numbers_of(future)
+                except NotLeader:
+                    forwarder = await self.forwarder()
+                    if forwarder is not None:
+                        if not numbers.session:
+                            return await forwarder.propose_many(commands)
+                        return await forwarder.propose_again(commands, numbers)
+        except ReplogError as error:
+            if interrupted is None or isinstance(error, (OutcomeUnknown, SessionExpired)):
+                raise
+            raise interrupted from error
+
+    async def propose_again(self, commands: Sequence[bytes], interrupted: Interrupted, waiter: Waiter) -> list[Result]:
+        """Retry a `propose_local` or `propose_for` whose `waiter` got `interrupted`."""
+        results = await self.propose_numbered(commands, interrupted.numbers_of(waiter), interrupted)
+        for result in results:
+            if isinstance(result, Refusal):  # the result of `apply` is lost, or there will be none
+                raise result.error
+        return results
+
+    async def propose_elsewhere(self, command: bytes, error: Exception | None = None, waiter: Waiter = None) -> bytes:
+        """Propose a single command that this node cannot append, or whose `waiter` got `error`."""
+        if isinstance(error, Interrupted):
+            (result,) = await self.propose_again([command], error, waiter)
+        elif not on_behalf_of.get() and (forwarder := await self.forwarder()) is not None:
+            return await forwarder.propose(command)  # in a batch with those of other callers
+        else:
+            (result,) = await self.propose_numbered([command], NO_NUMBERS)
+        if isinstance(result, CommandError):
+            raise error_of(result)
+        return result
+
+    def retry_each(self, waiters: Sequence[Waiter], commands: Sequence[bytes], error: Exception) -> None:
+        """Hide a leader change from the callers of single commands, who hold plain futures."""
+        for waiter, command in zip(waiters, commands, strict=True):
+            if not waiter.done():
+                retry = self.propose_elsewhere(command, error, waiter)
+                pass_on(self._retries.start(retry, "replog-second-attempt"), waiter)
+
+    async def forwarder(self) -> ReplogClient | None:
+        """A client for forwarding to the leader. Raises `Unavailable`.
+
+        Returns None if it knows no other member, so that the caller tries this node again.
+        """
+        if self._client is None:
+            # The only voter is about to lead, and its learners may be down.
+            is_sole_voter = self._group.running().replica.core.membership.all_voters == {self._group.config.node_id}
+            addresses = self._peers.peer_addresses()
+            if is_sole_voter or not addresses:
+                await self._group.until_leader_known()
+                if not self._group.writable().replica.core.is_leader:  # its leader's membership has yet to arrive
+                    await asyncio.sleep(self._group.cluster.tick_ms / 1000)
+                return None
+            self._client = self._peers.new_client(addresses, follow_leader=True)
+            self._client._connections.follow_own_node()
+        return self._client
+
+    def redirect_forwarder(self, observed: Observe) -> None:
+        """Tell the forwarder of a new leader at once, since the former one may be silent."""
+        has_changed = any(isinstance(event, MembershipChanged | LeaderChanged) for event in observed.events)
+        if has_changed and self._client is not None:
+            asyncio.get_running_loop().call_soon(self._client._connections.follow_own_node)
+
+    def reaches_leader(self) -> bool:
+        """Whether a proposal here can expect an outcome, however slow the leader or its link is."""
+        view, client = self._peers.cluster_view(), self._client
+        if view.leader == self._group.config.node_id or any(each.node == view.leader for each in view.busy):
+            return True
+        connection = client._connections.get(client.leader_address) if client is not None else None
+        return connection is not None and connection.welcome.node == view.leader
+
+    async def close_forwarder(self) -> None:
+        if self._client is not None:
+            await self._client.close()
+
+    async def until_retries_end(self) -> None:
+        """Wait for the retries in flight, which fail once the owner and the forwarder are gone."""
+        if self._retries:
+            await asyncio.wait(self._retries)
