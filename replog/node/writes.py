@@ -134,7 +134,7 @@ class Writes:
         return self._client
 
     def redirect_forwarder(self, observed: Observe) -> None:
-        """Tell the forwarder of a new leader at once, since the former one may be silent."""
+        """Tell the forwarder of a new leader or membership, since its own peer may be silent."""
         has_changed = any(isinstance(event, MembershipChanged | LeaderChanged) for event in observed.events)
         if has_changed and self._client is not None:
             asyncio.get_running_loop().call_soon(self._client._connections.follow_own_node)

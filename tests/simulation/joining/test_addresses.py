@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from replog import OutcomeUnknown
+from replog.node.writes import Writes
 from replog.raft.rules.membership import UpdateMember
 from replog.replica.admission.routes import Routes
 from replog.storage.quorum_recovery import record_move
@@ -253,6 +254,21 @@ def test_a_follower_forwards_to_a_leader_at_a_new_address():
     run(a_forwarder_outlasts_all_of_its_addresses(), seed=1)
 
 
+async def a_follower_moves_under_the_same_leader():
+    async with Moving() as cluster:
+        await cluster.nodes[await cluster.leader()].transfer_leadership("n1")
+        await asyncio.sleep(1)
+        forwarder = await cluster.nodes["n3"]._group.writes.forwarder()
+        await restart_at(cluster, 8000, "n2")
+        await has_moved(cluster)
+        # The forwarder dials these when the leader falls silent, before an election has a result.
+        assert sorted(forwarder._leader_tracker.candidates()) == ["n1:7000", "n2:8000", "n3:7000"]
+
+
+def test_a_forwarder_learns_of_a_move_without_an_election():
+    run(a_follower_moves_under_the_same_leader(), seed=1)
+
+
 @virtual
 async def test_a_member_moves_while_another_is_down_and_that_one_returns_elsewhere_too():
     async with Moving() as cluster:
@@ -342,6 +358,7 @@ async def test_a_member_address_that_has_led_to_the_node_is_kept_while_it_does_n
         ((Routes.follow, "if not leader.addresses or", "if True or"), a_node_joins_a_sole_voter_that_has_moved),
         ((Routes.tick, "offer.first_tick <= oldest", "False"), lambda: members_move("n3")),
         ((Routes.record, "if updates:", "if False:"), lambda: members_move("n3")),
+        ((Writes.redirect_forwarder, "MembershipChanged | ", ""), a_follower_moves_under_the_same_leader),
     ],
 )
 def test_a_scenario_finds_the_mutant(change, scenario):
