@@ -11,7 +11,7 @@ from replog.raft.messages import AppendEntriesReply
 from replog.raft.progress import Progress
 from replog.testing.properties.ledger import Ledger, LogMirror, NodeRecord, PropertyBroken
 from replog.testing.properties.safety import Monitor
-from replog.types import Index, Member, Membership, SnapshotMeta
+from replog.types import HardState, Index, Member, Membership, SnapshotMeta
 
 
 def reply(*, match_index: Index = 0, rejected: Index | None = None, last_index: Index = 20) -> AppendEntriesReply:
@@ -138,3 +138,17 @@ def test_synced_entries_may_await_repair_only_on_a_corrupt_disk() -> None:
 
     record.corrupted = True
     rule.on_restart(record, found, LogMirror())
+
+
+def test_an_empty_nodes_rejection_needs_its_term_on_disk_like_any_other_reply() -> None:
+    ledger = Ledger()
+    receiver = ledger.records["n1"] = NodeRecord("n1")
+    sender = ledger.records["n2"] = NodeRecord("n2")
+    receiver.durable_state = HardState(term=1)
+    rejection = reply(rejected=0, last_index=0)
+
+    with pytest.raises(PropertyBroken, match="n2 sends AppendEntriesReply of term 1, its disk knows term 0"):
+        Monitor(ledger).on_send(sender, rejection)
+
+    sender.durable_state = HardState(term=1)
+    Monitor(ledger).on_send(sender, rejection)
