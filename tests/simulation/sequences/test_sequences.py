@@ -19,6 +19,7 @@ from replog.replica.peers.replacement import Replacement
 from replog.testing.mutants.planting import Edit, edit, edited
 from tests.simulation.sequences.search import replay
 from tests.simulation.sequences.steps import Sequence, subsets
+from tests.simulation.sequences.world import World
 from tests.sweeps import sweep
 
 pytestmark = pytest.mark.slow
@@ -89,6 +90,7 @@ NEEDING_EXCEPTIONS = {
     "recovery not met": "3: partition n3, recover n3",
     "disk of a former cluster": "3: wipe n1 n2 n3, rollback n1",
 }
+BESIDE_AN_IDLE_COPY = "3: new-cluster n1, crash n1 n2 n3, rollback n2 n3"
 RIVAL_RECOVERIES = {
     "of equal epochs": "3: crash n2, recover n1, grow n2 n4, partition n2, rollback n2, recover n2, heal",
     "the later has the higher epoch": "3: recover n1, grow n2 n3, rollback n2, recover n2",
@@ -161,10 +163,16 @@ def test_an_undetectable_case_is_counted_and_caught_at_the_first_contact(excepti
 
 @pytest.mark.long
 def test_a_copy_that_takes_no_part_excuses_no_missing_write():
-    outcome = replay(Sequence.parse("3: new-cluster n1, crash n1 n2 n3, rollback n2 n3"))
+    outcome = replay(Sequence.parse(BESIDE_AN_IDLE_COPY))
     assert outcome.violation == ""
     assert "rolled back in isolation" in outcome.exceptions
     assert "a copy stood in" not in outcome.exceptions
+
+
+@pytest.mark.long
+def test_that_holds_only_because_the_oracle_asks_whether_the_copy_took_part():
+    with edited(edit(World._request, "self._has_copy_taken_part and ", "")):
+        assert "a copy stood in" in replay(Sequence.parse(BESIDE_AN_IDLE_COPY)).exceptions
 
 
 @pytest.mark.long
