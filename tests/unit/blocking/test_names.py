@@ -13,8 +13,9 @@ import replog
 from replog import blocking, events
 from replog.blocking.access import Caller
 from replog.blocking.recipes import Working
+from replog.bridge import access, caller
 from replog.deprecated.aliases import is_deprecated
-from replog.objects import access, changes
+from replog.objects import changes
 from replog.objects.recipes import barriers, election, lease, lock, queue
 
 OF_THE_NODE_ITSELF = {"propose_again", "connect_in"}
@@ -23,7 +24,7 @@ PAIRS = [
     (replog.Node, blocking.Node),
     (replog.Node, replog.ThreadedNode),
     (replog.ReplogClient, blocking.ReplogClient),
-    (access.Caller, Caller),
+    (caller.Caller, Caller),
     (events.EventLog, blocking.EventLog),
     (events.Consumer, blocking.Consumer),
     (lock.Lock, blocking.Lock),
