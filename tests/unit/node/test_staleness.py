@@ -17,6 +17,7 @@ class Follower:
     def __init__(self, refusal: ReplogError | None = None) -> None:
         self.age, self.refusal = 3.0, refusal
         self.asked: list[float | None] = []
+        self.reads = self
 
     def staleness_seconds(self) -> float:
         return self.age
