@@ -88,6 +88,7 @@ async def test_a_store_with_room_keeps_its_history():
         assert node.state_machine.versions.compacted == 0
 
 
+@pytest.mark.long
 def test_overwrites_never_fill_the_memory(small_memory):
     @virtual
     async def scenario():

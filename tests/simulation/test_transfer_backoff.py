@@ -57,6 +57,7 @@ async def a_follower_cannot_use_the_snapshot(need, fault):
         await whole(cluster)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("need", [lags, diverges])
 @pytest.mark.parametrize("fault", [refuse_chunks, refuse_to_restore])
 def test_a_failing_transfer_backs_off(need, fault):

@@ -21,6 +21,7 @@ async def slowest(request, seconds):
     return longest
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("knows_leader", [False, True])
 @virtual
 async def test_a_client_waits_for_a_silent_leader_only_once_and_returns_to_it_later(knows_leader):

@@ -152,6 +152,7 @@ async def test_an_endless_query_of_a_sqlite_machine_is_interrupted_and_loses_no_
         assert (await client.query(b""), len(runs)) == (b"2", 1)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 async def test_a_leader_whose_sqlite_query_cannot_be_interrupted_hands_over(tmp_path):
     async with serving(tmp_path, Table, 3) as (nodes, client):

@@ -122,6 +122,7 @@ def test_an_abandoned_acquire_leaves_no_hold(role, scenario) -> None:
     run(through_an_outage(role, "kill", scenario), seed=0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("timeout", [None, 1])
 @testing.virtual_time
 async def test_attempts_to_acquire_do_not_pile_up_without_a_quorum(timeout) -> None:

@@ -161,6 +161,7 @@ async def retries_run_once():
         assert (await fleet.state())["Account"]["total"] == 11
 
 
+@pytest.mark.long
 @virtual_time
 async def test_a_key_makes_a_retry_safe_at_any_node_and_after_restarts():
     await retries_run_once()
@@ -185,6 +186,7 @@ async def test_a_key_is_forgotten_with_its_session(monkeypatch):
         assert await ask(follower, "/Account/add", {"amount": 1}, key="k") == (200, 2)
 
 
+@pytest.mark.long
 @virtual_time
 async def test_calls_and_keys_work_through_a_rolling_deployment():
     async with Fleet(release_1) as fleet:

@@ -392,6 +392,7 @@ def test_no_two_hold_a_lock_at_once_in_many_storms() -> None:
             raise
 
 
+@pytest.mark.long
 def test_entering_a_double_barrier_can_time_out_without_a_quorum() -> None:
     async def main() -> None:
         async with VirtualCluster(Flags) as cluster:
@@ -415,6 +416,7 @@ def test_entering_a_double_barrier_can_time_out_without_a_quorum() -> None:
     run(main(), seed=6)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["n1", "n2", "n3"])
 def test_the_block_of_a_job_can_time_out_without_a_quorum(name) -> None:
     async def work(node: replog.Node) -> None:

@@ -16,6 +16,7 @@ pytestmark = pytest.mark.slow
 QUEUE = Queue[int]()
 
 
+@pytest.mark.long
 @virtual_time
 async def test_the_block_is_cancelled_before_the_job_is_redelivered():
     events = []
@@ -74,6 +75,7 @@ def test_a_thread_sees_the_loss_in_its_lease(tmp_path):
             working.lease.check()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("outage", "is_lost"), [(2, False), (300, True)])
 @virtual_time
 async def test_the_end_of_a_block_waits_for_the_cluster_only_while_the_claim_holds(outage, is_lost):

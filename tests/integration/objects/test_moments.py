@@ -84,6 +84,7 @@ def test_without_a_cluster_they_are_the_local_clock_and_randomness():
     assert abs(first.at - datetime.fromtimestamp(time.time(), UTC)) < timedelta(minutes=1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_snapshot", [False, True])
 def test_acknowledged_values_survive_rollbacks_and_restarts(has_snapshot):
     with cluster(Shop) as nodes:
@@ -115,6 +116,7 @@ async def test_the_commands_of_one_batch_get_different_ids():
         assert await leader.read(SHOP.all) == placed
 
 
+@pytest.mark.long
 def test_the_time_is_right_after_an_outage_of_the_whole_cluster():
     with cluster(Shop) as nodes:
         first = nodes.call(SHOP.place, "a")
@@ -194,6 +196,7 @@ def release(order_type, *, migrates=False):
     return Book
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("migrates", [False, True])
 def test_new_fields_and_migrations_get_the_same_values_everywhere(migrates):
     old, new = release(BareOrder), release(Order, migrates=migrates)

@@ -72,6 +72,7 @@ def test_an_older_log_replays_with_its_eleventh_call_accepted():
     assert [apply(machine, users.register, "ann") is None for _ in range(11)] == [False] * 10 + [True]
 
 
+@pytest.mark.long
 def test_the_refusal_survives_a_restart_and_ends_with_a_change_of_code():
     deployed, stub = [Users], Users()
     with cluster(lambda: {"Users": deployed[-1]()}) as nodes:

@@ -3,6 +3,8 @@
 import json
 import logging
 
+import pytest
+
 from replog import ReplogClient
 from replog.client import AdminClient
 from replog.client.admin import add_learner
@@ -17,6 +19,7 @@ from tests.integration.etcd.etcd_caller import etcd_nodes
 from tests.integration.served_node import until
 
 
+@pytest.mark.long
 async def test_the_leader_names_the_caller_the_target_and_the_forwarding_node(tmp_path, caplog):
     caplog.set_level(logging.INFO, "replog.audit")
     authority = Authority(tmp_path)

@@ -47,6 +47,7 @@ def test_a_transaction_whose_statements_would_fill_it_is_refused_before_its_comm
     assert column(auto) == [1]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("statements", [1, 6])
 def test_the_page_cache_does_not_keep_a_short_node_from_deleting(statements, tmp_path, monkeypatch):
     available = [400 * MIB]
@@ -74,6 +75,7 @@ def test_a_dry_run_does_not_spill_temporary_tables_that_its_command_would_keep_i
         auto.execute(f"INSERT INTO t (v) SELECT {counts} FROM other")
 
 
+@pytest.mark.long
 def test_a_read_under_the_lock_reserves_only_what_its_row_can_take(auto, monkeypatch):
     monkeypatch.setattr("replog.sqlite.memory.SpareMemory.measured", lambda *_: Measurement(138 * MIB, 138 * MIB))
     values = ", ".join(["hex(zeroblob(5e5 + random() % 1))"] * 80)
@@ -86,6 +88,7 @@ def test_a_read_under_the_lock_reserves_only_what_its_row_can_take(auto, monkeyp
             auto.execute(f"SELECT {large} FROM other", {"v": row})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "columns",
     [

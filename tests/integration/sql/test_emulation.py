@@ -58,6 +58,7 @@ def outcome(db, method, *arguments):
     return cursor and cursor.fetchall()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("options", MODES, ids=str)
 def test_random_calls_commit_what_sqlite3_commits(options, auto, connect, tmp_path):
     random, db, calls = Random(1), connect(emulate="sqlite3", **options), []

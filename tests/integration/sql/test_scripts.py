@@ -89,6 +89,7 @@ def shell_dump(db):
     return ";\n".join([*lines, "PRAGMA writable_schema=OFF", "COMMIT;"])
 
 
+@pytest.mark.long
 def test_a_dump_runs_as_a_script(connect):
     with closing(sqlite3.connect(":memory:")) as local:
         local.executescript("""

@@ -71,6 +71,7 @@ async def test_async_transactions_wait_for_each_other_on_one_loop(async_engine, 
         await insert(0)
 
 
+@pytest.mark.long
 async def test_an_async_result_may_have_several_pages(async_engine):
     query = sa.text("WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 300) SELECT i, zeroblob(9000) FROM n")
     async with async_engine.connect() as connection:

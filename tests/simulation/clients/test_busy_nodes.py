@@ -71,6 +71,7 @@ async def test_a_slow_query_runs_once(role):
         assert (queries(cluster), client.retries) == (1, 0)
 
 
+@pytest.mark.long
 @virtual
 async def test_a_slow_command_and_the_commands_behind_it_are_logged_once():
     async with connected() as (cluster, client, leader), cluster.client(timeout=40) as newcomer:
@@ -89,6 +90,7 @@ async def test_a_slow_command_and_the_commands_behind_it_are_logged_once():
         assert [log.count(each) for each in (b"slow=", b"forwarded=", b"new=")] == [1, 1, 1]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("role", ["leader", "follower"])
 @virtual
 async def test_a_query_stays_with_the_node_that_it_has_stopped_while_commands_move_on(role):
@@ -126,6 +128,7 @@ async def test_an_operator_waits_for_a_slow_snapshot():
         assert node.status().snapshot_index
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["native", "through a follower", "embedded", "etcd"])
 @virtual
 async def test_a_large_command_crosses_slow_links_once(kind):
@@ -150,6 +153,7 @@ async def test_a_large_command_crosses_slow_links_once(kind):
         assert len(VALUE) < after.log_bytes - before.log_bytes < 1.5 * len(VALUE)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["client", "stale client", "embedded"])
 @virtual
 async def test_queries_whose_callers_have_timed_out_do_not_start(kind):

@@ -54,6 +54,7 @@ async def test_an_idle_client_survives_the_replacement_of_every_machine(power, s
         assert await client.query(b"cluster", timeout=1) == b"ours"
 
 
+@pytest.mark.long
 @virtual
 async def test_an_idle_client_survives_a_blue_green_replacement():
     async with Fleet(6) as fleet, fleet.client(["n1:7000"]) as client:

@@ -137,6 +137,7 @@ async def test_appends_that_reach_no_node_time_out_one_by_one_with_nothing_store
         assert await appends[2] == 2
 
 
+@pytest.mark.long
 @virtual
 async def test_a_request_that_arrives_after_its_timeout_cannot_overtake_a_later_append():
     async with connected("client", 1) as (cluster, client):

@@ -31,6 +31,7 @@ async def absence(log, segment_count):
     return name
 
 
+@pytest.mark.long
 def test_a_follower_receives_what_it_has_missed_and_keeps_its_files(received):
     async def main():
         async with event_log() as log:
@@ -71,6 +72,7 @@ def test_a_follower_learns_the_versions_of_streams_that_expired_in_its_absence()
     run(main())
 
 
+@pytest.mark.long
 def test_a_follower_without_room_for_both_states_deletes_the_files_that_have_expired(monkeypatch):
     def free_bytes(pool):
         directories = (Path(pool.directory), pool._state_directory / "events-1/records")

@@ -93,6 +93,7 @@ async def test_without_a_digest_equal_results_do_not_verify_other_code(count, tm
         await shops.check("refactored", is_routine=False)
 
 
+@pytest.mark.long
 def test_a_scenario_finds_the_mutant_that_does_not_sync_the_outcomes(tmp_path, monkeypatch):
     def store_without_sync(fs, directory, marks):
         file = outcomes.OutcomesFile(fs, directory)
@@ -104,6 +105,7 @@ def test_a_scenario_finds_the_mutant_that_does_not_sync_the_outcomes(tmp_path, m
         test_other_code_with_the_same_outcomes_serves_the_backup(as_object, 3, tmp_path)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("version", ["refactored", "fixed"])
 @virtual_time
 async def test_neither_a_provisional_state_nor_its_snapshot_is_backed_up(version, tmp_path):

@@ -164,6 +164,7 @@ async def test_commands_that_wait_for_a_switch_keep_their_order():
         assert [*await cluster.orders(cluster.nodes[second])] == [*range(1, 300)]
 
 
+@pytest.mark.long
 @virtual
 async def test_the_last_restart_of_a_database_needs_no_second_pause(caplog):
     caplog.set_level("INFO", "replog")

@@ -38,6 +38,7 @@ async def a_command_reads_the_settings():
         assert "121" in service.acknowledged.values()
 
 
+@pytest.mark.long
 def test_an_edit_of_the_settings_on_each_host_is_a_rollout():
     run(a_command_reads_the_settings(), seed=1)
 

@@ -47,6 +47,7 @@ async def a_supervisor_waits_for_readiness_and_kills_a_slow_stop():
         await cluster.order(cluster.nodes[await cluster.leader()])
 
 
+@pytest.mark.long
 def test_the_node_that_completes_the_majority_is_ready_once_the_last_may_stop():
     run(a_supervisor_waits_for_readiness_and_kills_a_slow_stop(), seed=1)
 
@@ -62,10 +63,12 @@ async def the_last_exact_node_is_stopped_at_once():
         await cluster.order(cluster.nodes[await cluster.leader()])
 
 
+@pytest.mark.long
 def test_the_last_exact_node_stops_only_after_a_long_transfer():
     run(the_last_exact_node_is_stopped_at_once(), seed=1)
 
 
+@pytest.mark.long
 @virtual
 async def test_the_advice_after_a_kill_in_a_transfer_is_to_start_that_node():
     async with Shops(as_custom, **SLOW_LINK) as cluster:
@@ -103,6 +106,7 @@ async def no_follower_has_space_for_the_snapshot():
         assert list(cluster.seen.values()) == [179] * 4
 
 
+@pytest.mark.long
 def test_a_transfer_that_fails_again_and_again_does_not_hold_writes_back_forever():
     run(no_follower_has_space_for_the_snapshot(), seed=1)
 
@@ -177,6 +181,7 @@ async def test_a_node_that_cannot_get_the_state_keeps_no_majority_from_being_rea
         )
 
 
+@pytest.mark.long
 @virtual
 async def test_snapshots_for_the_reads_of_old_code_do_not_delay_a_stop(monkeypatch):
     take = SnapshotThreads._take_snapshot

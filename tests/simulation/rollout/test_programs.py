@@ -89,6 +89,7 @@ async def generated_deployments(seed):
             await service.check()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("change", ["added field", "order of a dict", "command", "migration"])
 def test_a_single_change(change):
     run(deployment(change), seed=1)

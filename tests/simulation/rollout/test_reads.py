@@ -62,6 +62,7 @@ def test_a_direct_read_after_a_barrier_has_the_acknowledged_outcomes(version):
     run(direct_reads(version), seed=1)
 
 
+@pytest.mark.long
 @virtual
 async def test_an_embedded_canary_replaces_values_that_the_cluster_never_had():
     async with Shops(as_object) as cluster:

@@ -19,6 +19,7 @@ OLD = Release()
 NEW = changed(OLD, ["added field", "added attribute"])
 
 
+@pytest.mark.long
 @virtual
 async def test_the_last_old_node_votes_forwards_and_hands_leadership_on():
     async with Service() as service:
@@ -68,6 +69,7 @@ async def the_last_old_node_is_read_directly(new=NEW):
         await service.check()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "new", [NEW, changed(OLD, ["migration"]), renamed(OLD.source)], ids=["additions", "migration", "rename"]
 )
@@ -108,6 +110,7 @@ async def test_an_old_node_that_requires_a_removed_field_refuses_only_direct_rea
         await service.check()
 
 
+@pytest.mark.long
 @virtual
 async def test_a_rollback_first_says_what_it_would_discard():
     async with Service() as service:
@@ -138,6 +141,7 @@ async def a_migration_fails_its_rehearsal():
         assert int(service.acknowledged["total1"]) > 1000
 
 
+@pytest.mark.long
 def test_the_old_code_continues_if_a_migration_fails_its_rehearsal():
     run(a_migration_fails_its_rehearsal(), seed=1)
 

@@ -100,6 +100,7 @@ def test_leadership_goes_where_it_is_told_to_go(live: Live, replog: Replog) -> N
     assert (again.code, again.out) == (0, f"no transfer was needed; the leader is {target}\n")
 
 
+@pytest.mark.long
 def test_a_member_comes_and_goes(live: Live, replog: Replog) -> None:
     new = live.run(join(live.cluster, "n4"))
     others = ",".join(live.endpoints.split(",")[:3])

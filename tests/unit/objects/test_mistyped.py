@@ -238,6 +238,7 @@ class MigratedShop(Shop):
             each.cents *= 2
 
 
+@pytest.mark.long
 def test_a_mistyped_value_is_reported_and_survives_a_migration(caplog):
     async def scenario():
         async with Fleet(Shop) as fleet:

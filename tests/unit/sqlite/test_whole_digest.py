@@ -67,6 +67,7 @@ def test_a_change_shows_in_its_part(machine, sql, part):
     assert [name for name, _ in parts_after(machine, sql).items() - VERSION_9_PARTS.items()] == [part]
 
 
+@pytest.mark.long
 def test_the_connection_may_be_used_and_reopened_between_slices(machine):
     machine._step_clock = count().__next__
     steps = machine._replog_whole_digest()

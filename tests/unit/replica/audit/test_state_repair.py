@@ -73,6 +73,7 @@ def test_a_follower_that_forgot_a_command_stops_serving_and_takes_a_right_state(
     assert states(cluster)[0] == states(cluster)[2]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("first_donor_bytes", [1_000_000, 20_000, 0])
 def test_a_long_transfer_under_load_repairs_the_state(first_donor_bytes: int) -> None:
     """It takes ten seconds. Each donor's snapshot has another index, so a switch starts over."""
@@ -105,6 +106,7 @@ def test_a_transfer_with_seconds_between_chunks_repairs_the_state() -> None:
     assert cluster["n3"].replica.state.repair.repaired == 1
 
 
+@pytest.mark.long
 def test_a_requested_transfer_gives_way_to_that_of_the_leader() -> None:
     """The node is diverged and lags. Each transfer would make the other start over."""
     cluster = forgetful_cluster("n3", snapshot_chunk_bytes=1_000, snapshot_bytes_per_second=10_000, trailing_entries=0)
@@ -125,6 +127,7 @@ def test_a_requested_transfer_gives_way_to_that_of_the_leader() -> None:
     assert cluster["n3"].replica.state.repair.repaired == 1
 
 
+@pytest.mark.long
 def test_a_requested_transfer_gives_way_to_a_leader_that_is_not_a_donor() -> None:
     """The other three followers outvote the node before the leader's report arrives."""
     cluster = forgetful_cluster(
