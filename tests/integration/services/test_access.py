@@ -194,8 +194,10 @@ async def test_a_follower_forwards_admin_calls_only_for_admins_and_audits_the_ca
             assert await admin.change_membership([remove(name)]) == f"{name} is removed"
 
     lines = [json.loads(record.getMessage()) for record in caplog.records if record.name == "replog.audit"]
-    changes = [(line["node"] == name, line["user"]) for line in lines if line["kind"] == "admin"]
-    assert changes == [(False, name), (True, "anna")]
+    changes = [
+        (line["node"] == name, line["user"], line.get("forwarded_by")) for line in lines if line["kind"] == "admin"
+    ]
+    assert changes == [(False, "anna", name), (True, "anna", None)]
 
 
 async def test_each_admin_call_refusal_and_session_leaves_a_line(
