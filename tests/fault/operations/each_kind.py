@@ -93,7 +93,7 @@ def sql_client(_client, addresses):
 
 
 def object_client(client, _addresses):
-    return lambda text: client.call(InObject().add, text), lambda: client.call(InObject().read)
+    return lambda text: client.call(InObject().add, text), lambda: client.read(InObject().read)
 
 
 def bytes_client(client, _addresses):
