@@ -18,6 +18,7 @@ from contextlib import suppress
 from enum import Enum
 from fractions import Fraction
 from functools import cached_property
+from itertools import chain
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
@@ -49,23 +50,33 @@ _find_tag_of_object: Final = re.compile(_TAG_START + rb"[\x80-\x9f\xc7-\xc9\xd4-
 class KnownClasses:
     """The classes that a mistyped value may have, besides the standard types.
 
-    A restarted node must find the class before any command has run, and decoding imports nothing.
-    So only the classes count that the object's annotations or its modules' globals refer to.
+    A restarted node must find the class before any command has run, and stored data never names a
+    module to import. So only the classes count that the object's annotations or its modules'
+    globals refer to, and those that an imported module exports.
     """
 
     def __init__(self, namespaces: Iterable[Mapping[str, Any]]) -> None:
         """If several classes have the same name, the one in the earliest namespace counts."""
         self._namespaces = list(namespaces)
+        self._found: dict[str, Any] = {}
 
-    @cached_property
-    def by_name(self) -> dict[str, Any]:
-        """The classes by their current and former names. A module's name may differ by node."""
+    def find(self, name: str) -> Any:
+        """Return the class that has this name, or else one that had it, or None."""
+        if name not in self._found:
+            classes = list(_storable_classes(self._candidates(name)))
+            current = (cls for cls in classes if cls.__name__ == name)
+            former = (cls for cls in classes if name in declared(cls).former)
+            self._found[name] = next(chain(current, former), None)
+        return self._found[name]
+
+    def _candidates(self, name: str) -> list[Any]:
         values = [each for names in self._namespaces for each in list(names.values())]
-        modules = dict.fromkeys(each for each in values if type(each) is ModuleType)
-        values += [each for module in modules for each in list(vars(module).values())]
-        classes = list(_storable_classes(values))[::-1]
-        former = {name: cls for cls in classes for name in declared(cls).former}
-        return former | {cls.__name__: cls for cls in classes}
+        for module in dict.fromkeys(each for each in values if type(each) is ModuleType):
+            values += vars(module).values()
+            # A package may export a class on first use, which a restarted process has not made.
+            with suppress(Exception):
+                values.append(getattr(module, name))
+        return values
 
 
 def _storable_classes(values: Iterable[Any]) -> Iterator[type]:
@@ -204,7 +215,7 @@ class _ByRuntimeType(Anything):
         for name, (extra, take_apart, _) in _EXTRA_TYPES.items():
             if cls is extra and not _is_writable(value):
                 return Tagged(name, self.encode(take_apart(value)))
-        if cls.__module__ == "builtins" or self._known.by_name.get(cls.__name__) is not cls:
+        if cls.__module__ == "builtins" or self._known.find(cls.__name__) is not cls:
             return super().encode(value)
         if cls in scalars.REGISTERED:
             content = attempt(scalars.REGISTERED[cls].encode, value)
@@ -223,7 +234,7 @@ class _ByRuntimeType(Anything):
         return super().decode(tree)
 
     def _instance(self, content: Any, name: str) -> Any:
-        cls = self._known.by_name.get(name)
+        cls = self._known.find(name)
         if cls is None:
             raise Mismatch(f"a stored value is a `{name}`; keep that class until a command has replaced the value")
         if cls in scalars.REGISTERED:

@@ -9,6 +9,7 @@ from enum import StrEnum
 from fractions import Fraction
 from io import BytesIO
 from pathlib import Path
+from types import ModuleType
 from typing import Annotated, Any, Literal, NamedTuple, TypedDict
 
 import msgspec
@@ -155,6 +156,34 @@ def test_a_mistyped_value_comes_back_unchanged(case):
     assert machine._replog_mistyped_attributes() == ("Holder.held",)
     stored = msgspec.msgpack.decode(FIXTURE.read_bytes())[case]
     assert repr(machine.hosted["Holder"].state.decode({"held": msgspec.Raw(stored)})["held"]) == repr([value])
+
+
+def lazy_package(cls):
+    """Return a module that exports `cls` on first use, as it does in a new process."""
+    package = ModuleType("lazy")
+
+    def export(name):
+        if name != cls.__name__:
+            raise AttributeError(name)
+        return vars(package).setdefault(name, cls)
+
+    package.__getattr__ = export
+    return package
+
+
+@pytest.mark.parametrize("has_namesake", [False, True])
+def test_a_restart_finds_a_class_that_its_package_exports_lazily(monkeypatch, has_namesake):
+    size, other = StrEnum("Size", {"LARGE": "l"}), ModuleType("other")
+    other.Size = StrEnum("Size", {"LITTLE": "l"}) if has_namesake else None
+    monkeypatch.setitem(globals(), "lazy", package := lazy_package(size))
+    monkeypatch.setitem(globals(), "other", other)
+    stored = snapshot(holder(str, package.Size.LARGE)[0])
+
+    monkeypatch.setitem(globals(), "lazy", lazy_package(size))
+    machine, instance = holder(str)
+    machine.restore(BytesIO(stored))
+
+    assert instance.held[0] is size.LARGE
 
 
 def test_no_snapshot_has_the_tag_while_a_member_may_not_know_it():
