@@ -1,4 +1,4 @@
-"""Searches for a pattern of `re`, with a count of steps that is the same on every node.
+"""Searches for a pattern of `re`, with a count of steps that no timing or cache affects.
 
 The search explores pairs of an instruction and a position, and visits none twice. Most patterns
 look only at the characters next to the position. For those, the matcher advances all alternatives

@@ -15,6 +15,7 @@ from typing import Any, Final
 from replog.sqlite.budget import BYTES_PER_STEP
 from replog.sqlite.library.caller import Caller
 from replog.sqlite.library.matcher import Matcher
+from replog.text.source import without_warnings
 
 _parser: Final = import_module("re._parser")
 _COMPARISONS_MAX: Final = 1 << 26
@@ -34,7 +35,8 @@ def regexp(caller: Caller, pattern: str, value: object) -> bool:
 
 @lru_cache(maxsize=128)
 def _plan(pattern: str, length_max: int) -> re.Pattern[str] | Matcher:
-    compiled, tree = re.compile(pattern), _parser.parse(pattern)
+    with without_warnings():  # "possible nested set" would fail a command on the nodes with `-W error`
+        compiled, tree = re.compile(pattern), _parser.parse(pattern)
     items = [*tree]
     is_anchored = items[:1] == [(_parser.AT, _parser.AT_BEGINNING)] and not compiled.flags & re.MULTILINE
     if items and items[-1][0] is _parser.MAX_REPEAT and _count_paths(items[-1][1][2], length_max) == 1:

@@ -176,6 +176,12 @@ def test_a_write_can_search_many_long_texts(pattern, machine):
     assert rows(machine, "SELECT * FROM t") == "[(77,)]"
 
 
+@pytest.mark.filterwarnings("error")
+def test_the_warning_filters_of_a_node_do_not_decide_a_search(machine):
+    assert run(machine, "INSERT INTO t VALUES ('[' REGEXP '[[a]')") == b"ok"
+    assert rows(machine, "SELECT * FROM t") == "[(1,)]"
+
+
 def test_an_endless_search_fails_alone(machine, monkeypatch):
     shrink_limits(monkeypatch)
     with pytest.raises(sqlite3.OperationalError, match="SQL steps"):
