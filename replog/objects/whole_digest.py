@@ -3,7 +3,8 @@
 It ignores the same differences as `replog.objects.digest`. But writes wait for it, so it is built
 for speed: a large container is encoded in slices, and the values at one path, such as one field of
 all records, are normalized together, which keeps the loops in C. Neither affects the result.
-The same pass computes the strict checksums, which cover the ignored differences too.
+The same pass computes the strict checksums, which cover the ignored differences too. Those do
+depend on the sizes of the slices.
 
 The log holds these checksums, so they change only with the cluster version.
 """

@@ -1,6 +1,6 @@
 """The names that users depend on, collected from the running code and listed in ``surface.txt``.
 
-After adding a command, flag, setting, metric, route, status key or export, extend the list::
+After adding a command, flag, setting, metric, route, status key, field or export, extend the list::
 
     python -m tests.compat.surface
 
@@ -31,6 +31,9 @@ from replog.kv.store import KeyValueStore
 from replog.net.http1 import HttpRequest
 from replog.node import endpoints
 from replog.node.metrics.collector import NodeCollector
+from replog.replica.messages import CodeReport
+from replog.replica.sessions.code import CodeRecord, CodeSwitch
+from replog.rpc import admin_pb2, client_pb2, raft_pb2
 from replog.security.callers import TRUSTED
 from replog.server import config_file
 from replog.sqlite import SQLService
@@ -69,6 +72,7 @@ def collect():
         *argparse_names(testing_cli._parser(), "python -m replog.testing"),
         *settings(),
         *packaging(),
+        *message_fields(),
         *(f"metric {each.name} {each.type}" for each in EventLogService().state_metrics()),
         *(f"metric {each.name} {each.type}" for each in SQLService().state_metrics()),
         *run(of_a_running_node()),
@@ -121,6 +125,15 @@ def packaging():
     project = tomllib.loads((_SOURCE.parent / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     yield from (f"extra {name}" for name in project["optional-dependencies"])
     yield from (f"script {name}" for name in project["scripts"])
+
+
+def message_fields():
+    """Other releases know a protobuf field by its number and type, and a record's by its name."""
+    for module in (admin_pb2, client_pb2, raft_pb2):
+        for name, message in module.DESCRIPTOR.message_types_by_name.items():
+            yield from (f"field {name}.{each.name} number {each.number} type {each.type}" for each in message.fields)
+    for record in (CodeRecord, CodeReport, CodeSwitch):
+        yield from (f"field {record.__name__}.{name}" for name in record.__struct_encode_fields__)
 
 
 def metrics(collector):

@@ -1,10 +1,17 @@
 """A retry may reach another release, so the session of a key is part of format 14."""
 
+import pytest
+
 from replog.net.http1 import HttpRequest
 from replog.node.http_api.idempotency import numbers_for
+from replog.node.http_api.rules import HttpError
 from replog.objects.encoding.json_values import canonical, parse
 from replog.security.callers import Principal
 from replog.security.identity import ClientRole, Subject
+from replog.storage.opening import claim_copy
+from replog.testing import virtual_time
+from tests.compat.format_1 import load
+from tests.data.compat.generate_keyed_calls import FIXTURE, call, single_node
 
 
 def test_the_session_and_number_of_a_key_are_frozen():
@@ -14,3 +21,17 @@ def test_the_session_and_number_of_a_key_are_frozen():
 
     assert content == '{"a":null,"b":[1.50,"é"]}'.encode()
     assert numbers_for(request, content)[:2] == (15776083552333272275, 1934617926015582632)
+
+
+@virtual_time
+async def test_the_keys_in_a_snapshot_and_a_log_of_format_14_keep_their_results():
+    cluster = single_node()
+    load(cluster.disks["n1"], FIXTURE / "n1")
+    claim_copy(cluster.disks["n1"], "data")
+
+    async with cluster:
+        node = cluster.nodes[await cluster.leader()]
+        for key, result in (("in the snapshot", b"1"), ("in the log", b"2"), ("new", b"3")):
+            assert await call(node, key) == result
+            with pytest.raises(HttpError):
+                await call(node, key, "another")

@@ -7,7 +7,9 @@ import pytest
 from replog.codec import decode_membership, encode_membership
 from replog.errors import MalformedMessage
 from replog.node.joining.profile import Profile
+from replog.testing import virtual_time
 from replog.types import Member, Membership
+from tests.data.compat.generate_keyed_calls import single_node
 
 MEMBERSHIP = Membership(voters=("n1",), members={"n1": Member(address="h:1", incarnation=7)})
 VERSION_9 = (
@@ -45,3 +47,13 @@ def test_the_request_to_return_is_frozen():
 def test_the_report_of_stray_seeds_is_frozen():
     profile = Profile(cluster_id="c", node_id="n", incarnation=1, address="h:1", has_stray_seeds=True)
     assert profile.encode().SerializeToString().hex() == "0a016312016e1901000000000000002203683a31880101"
+
+
+@virtual_time
+async def test_the_checksum_of_the_seeds_is_frozen():
+    """With another checksum, every upgraded member would take its seeds for edited ones."""
+    async with single_node() as cluster:
+        await cluster.advance(5)
+        file = cluster.disks["n1"].open("data/hard_state")
+
+        assert b'"seeds":3529162558' in file.pread(file.size(), 0)

@@ -113,4 +113,4 @@ def test_the_strict_parts_ignore_the_order_of_sets(hint, make):
 
 def test_the_strict_parts_of_cluster_version_14_keep_their_values():
     states = [(list[int], MANY), (set[str], {"a", "é"}), (list[Route], [Route(ONE, set(ONE))] * 3)]
-    assert [strict_parts(*each)["Holder.other"] for each in states] == [3412308620, 3412308620, 3412308620]
+    assert [strict_parts(*each)["Holder.value"] for each in states] == [761340128, 923325485, 3691436268]
