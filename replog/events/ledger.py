@@ -205,7 +205,7 @@ class Ledger:
         return deletion
 
     def erase(self) -> int:
-        """Have the nodes overwrite what is deleted or expired. Returns that erasure's number."""
+        """Have the nodes overwrite what is deleted. Returns the erasure that covers it."""
         extension, head = self.extension(), self.head
         if extension.needs_erasure or not extension.erasure.number:
             extension.erasure = Erasure(extension.erasure.number + 1, head.oldest.position, head.last_position)
