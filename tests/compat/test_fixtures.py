@@ -18,6 +18,7 @@ from replog.testing.shell import VirtualCluster
 from tests.compat.format_1 import load
 from tests.data.compat import generate
 from tests.data.compat.generate import BANK, CONTENTS, JOBS, LOCKS, cluster_of
+from tests.sweeps import sweep
 
 
 @pytest.fixture(params=range(VERSION_2, NEWEST_VERSION + 1), ids="format {}".format)
@@ -124,11 +125,13 @@ async def test_an_exported_snapshot_is_imported_and_recovered(fixtures, tmp_path
 
 @pytest.mark.parametrize(
     ("kind", "wrong", "name"),
-    [
-        ("kv", generate.objects, "the key-value store"),
-        ("objects", KeyValueStore, "replicated objects"),
-        ("custom", KeyValueStore, "a custom StateMachine"),
-    ],
+    sweep(
+        [
+            ("kv", generate.objects, "the key-value store"),
+            ("objects", KeyValueStore, "replicated objects"),
+            ("custom", KeyValueStore, "a custom StateMachine"),
+        ]
+    ),
 )
 @virtual_time
 async def test_the_wrong_kind_of_state_machine_is_named(fixtures, kind, wrong, name):

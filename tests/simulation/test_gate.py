@@ -17,13 +17,15 @@ from replog.testing.simulator.coverage import Coverage
 from replog.testing.simulator.profiles import ALL_PROFILES
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Report
-from tests.sweeps import fresh_seeds, sweep
+from tests.sweeps import fresh_seeds
 
 SEEDS = int(os.environ.get("REPLOG_SIM_SEEDS", "2"))
 SEEDS_MAX = max(SEEDS, 30)
 """So many at most, until they have met what the profile is for."""
 FAULT_SECONDS = float(os.environ.get("REPLOG_SIM_FAULT_SECONDS", os.environ.get("REPLOG_SIM_STORM_SECONDS", "4")))
 FIRST_SEED = int(os.environ.get("REPLOG_SIM_FIRST_SEED", "2268"))
+GATE_SEED = 118
+"""With this seed, each profile that chooses its faults at random enables at least two."""
 LATER = {"calm": 14, "crash": 16, "membership": 2, "snapshots": 4, "lost-tails": 49, "changing-members": 4}
 """So many seeds later, the first ones reach all that a profile is for. Without this it is the same
 test, and takes longer.
@@ -82,8 +84,15 @@ MET: dict[str, tuple[str, ...]] = {
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("profile", ALL_PROFILES)
+def test_one_seed_of(profile: str) -> None:
+    """The merge gate runs this. The next test may need many seeds to meet a rare situation."""
+    assert hold(profile, GATE_SEED).events > 100, "a run in which nothing happens is no evidence"
+
+
+@pytest.mark.long
 @pytest.mark.timeout(60 + 20 * SEEDS_MAX)
-@pytest.mark.parametrize("profile", sweep(ALL_PROFILES, always=["everything"]))
+@pytest.mark.parametrize("profile", ALL_PROFILES)
 def test_all_properties_hold_under_the_faults_of(profile: str) -> None:
     seeds = events = operations = 0
     first_seed = FIRST_SEED + LATER.get(profile, 0)

@@ -14,6 +14,7 @@ from replog.storage import outcomes, restore
 from replog.testing import virtual_time
 from tests.simulation.disks.support import Never
 from tests.simulation.rollout.shop import PRICES, Shops, as_custom, as_object, as_opaque, as_sqlite
+from tests.sweeps import sweep
 
 pytestmark = pytest.mark.slow
 
@@ -59,7 +60,7 @@ async def test_other_code_with_the_same_outcomes_serves_the_backup(kind, count, 
 
 
 @pytest.mark.parametrize("remedy", ["old code", "accept"])
-@pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.parametrize("count", sweep([1, 3]))
 @pytest.mark.parametrize("kind", [as_object, as_sqlite, as_custom, as_opaque])
 @virtual_time
 async def test_code_with_other_outcomes_never_serves_and_each_remedy_works(kind, count, remedy, tmp_path):

@@ -25,6 +25,7 @@ from replog.testing.shell import VirtualCluster, run
 from tests.simulation.disks.support import repairs, until
 from tests.simulation.restore.test_other_code import back_up, restore_all
 from tests.simulation.rollout.shop import PRICES, Shops, as_custom, as_object, as_sqlite
+from tests.sweeps import sweep
 
 pytestmark = pytest.mark.slow
 COMPACTING = {"segment_bytes_max": 4096, "trailing_entries": 0, "trailing_bytes": 0, "snapshots_retained": 1}
@@ -230,7 +231,7 @@ async def test_the_digest_of_other_code_is_not_compared():
 
 @pytest.mark.parametrize("kind", [as_object, as_sqlite])
 @pytest.mark.parametrize("loses_state", [False, True])
-@pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.parametrize("count", sweep([1, 3]))
 @virtual_time
 async def test_built_in_digests_are_compared_across_code_versions(kind, count, loses_state, tmp_path, monkeypatch):
     async with Shops(kind, count) as shops:

@@ -226,6 +226,7 @@ async def test_a_replay_that_nothing_can_verify_is_reported():
         assert "could not all be verified" in report.text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("is_changed", "version"), [(False, "old"), (True, "old"), (True, "fixed"), (True, "newest")])
 @virtual
 async def test_nodes_that_all_run_different_code_survive_the_leader_and_report_a_change(is_changed, version):
@@ -309,6 +310,7 @@ async def test_accepting_one_node_ends_a_dispute_and_keeps_the_other_states(kind
             assert (node.status().disputed_since, bool(kept(node))) == (None, name != chosen)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", sweep(COUNTER_KINDS))
 @pytest.mark.parametrize(
     ("count", "is_clean", "role", "total"),

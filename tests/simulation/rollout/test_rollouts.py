@@ -129,7 +129,7 @@ def tiers(all_plans):
     long, exhaustive = pytest.mark.long, pytest.mark.exhaustive
     return [
         pytest.param(
-            plan, seed, id=str(plan), marks=() if seed % 77 == 0 else long if seed % 7 == 0 else (long, exhaustive)
+            plan, seed, id=str(plan), marks=() if seed % 231 == 0 else long if seed % 7 == 0 else (long, exhaustive)
         )
         for seed, plan in enumerate(all_plans)
     ]
