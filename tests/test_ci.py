@@ -80,17 +80,21 @@ def test_a_failed_command_fails_the_run_and_the_later_steps_still_run(tmp_path, 
     assert done.stdout.count("ran -m pytest") == 1
 
 
-@pytest.mark.parametrize("exit_code", [0, 1])
-def test_the_site_is_built_beside_the_type_check_and_its_failure_counts(tmp_path, exit_code):
+@pytest.mark.parametrize("failing", [None, "tests", "docs"])
+def test_the_lanes_of_the_gate_run_side_by_side_and_a_failure_in_either_counts(tmp_path, failing):
     os.mkfifo(pipe := tmp_path / "pipe")  # neither step can open it without the other
-    fakes = f"step_types() {{ echo met >{pipe}; }}; step_docs() {{ cat {pipe}; (exit {exit_code}); true; }}\n# -- Main"
-    (script := tmp_path / "run").write_text((ROOT / ".ci/run").read_text().replace("# -- Main", fakes))
+    actions = dict.fromkeys(listed(), "dev_environment") | {"tests": f"echo met >{pipe}", "docs": f"cat {pipe}"}
+    fakes = "".join(
+        f"step_{step}() {{ {action}; [ {step} != {failing} ]; true; }}\n" for step, action in actions.items()
+    )
+    (script := tmp_path / "run").write_text((ROOT / ".ci/run").read_text().replace("# -- Main", f"{fakes}# -- Main"))
 
-    done = ci("lint", "types", "docs", environment=fake_tools(tmp_path), script=script)
+    done = ci(environment=fake_tools(tmp_path), script=script)
 
     assert "== docs\nmet\n" in done.stdout
-    assert done.returncode == exit_code
-    assert set(re.findall(r"(?m)^(\S+) .* FAILED$", done.stdout)) == ({"docs", "total"} if exit_code else set())
+    assert done.stdout.count("ran -m pip install") == 1
+    assert done.returncode == bool(failing)
+    assert set(re.findall(r"(?m)^(\S+) .* FAILED$", done.stdout)) == ({failing, "total"} if failing else set())
 
 
 def test_a_step_over_its_budget_is_reported_and_passes(tmp_path):
@@ -102,11 +106,12 @@ def test_a_step_over_its_budget_is_reported_and_passes(tmp_path):
     assert re.search(r"(?m)^lint .* over budget$", done.stdout)
 
 
-def test_the_gate_has_a_budget_of_30_minutes_and_each_step_at_most_20():
+def test_each_lane_of_the_gate_and_each_other_step_has_a_budget_of_at_most_20_minutes():
     script = (ROOT / ".ci/run").read_text()
     budgets = {step: int(re.search(rf"[ (]{step}:(\d+)", script)[1]) for step in listed("full")}
 
-    assert sum(budgets[step] for step in listed()) <= 30 * 60
+    for lane in ("foreground", "background"):
+        assert sum(map(int, re.findall(r"\d+", re.search(rf"(?m)^{lane}=.*", script)[0]))) <= 20 * 60
     assert max(budgets.values()) <= 20 * 60
 
 
