@@ -236,7 +236,7 @@ def test_every_pod_has_the_labels_and_only_nodes_are_selected(maintenance):
 
 def test_two_subcharts_of_one_release_share_nothing(tmp_path):
     shutil.copytree(CHART, tmp_path / "charts/replog")
-    copies = [{"name": "replog", "version": "*", "alias": name, "condition": f"{name}.enabled"} for name in "ab"]
+    copies = [{"name": "replog", "version": ">0.0.0-0", "alias": name, "condition": f"{name}.enabled"} for name in "ab"]
     chart = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": copies}
     values = {name: {"enabled": True, "nameOverride": name, "image": {"repository": "r"}} for name in "ab"}
     (tmp_path / "Chart.yaml").write_text(yaml.safe_dump(chart))

@@ -69,7 +69,7 @@ async def test_the_page_names_the_new_leader_when_the_old_one_is_killed(
     tab.open(f"http://{cluster.node(watched).address}/")
     await shown(tab, rf"as seen from {watched}\s+{old} is the leader\s+Term \d+\. All 3 voters are reachable\.")
     await shown(tab, r"Failures tolerated now: 1\. Commit latency: [\d.,]+ ms\. No continuous backup\.")
-    await shown(tab, rf"{old}\s+replog \d[\d.]+\s+[\d.]+ [kMGT]B(?s:.*){watched} has started")
+    await shown(tab, rf"{old}\s+replog \d\S+\s+[\d.]+ [kMGT]B(?s:.*){watched} has started")
 
     cluster.kill(old)
 
