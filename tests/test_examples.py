@@ -1,5 +1,6 @@
 """Each example runs as a program, ends well and prints what it promises."""
 
+import runpy
 import subprocess
 import sys
 
@@ -38,6 +39,14 @@ def test_an_example_runs_and_says_what_it_should(name: str) -> None:
         assert words in done.stdout
     assert "Traceback" not in done.stderr
     assert "member address" not in done.stderr
+
+
+def test_the_billing_demo_takes_no_error_of_its_subscription_for_a_record(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("REPLOG_ENDPOINTS", "")  # the demo sets it
+    (tmp_path / "curl.out").write_text('id: 1\ndata: {"cursor":"1"}\n\nid: 2\n\nevent: error\ndata: {"error":{}}\n\n')
+
+    assert runpy.run_path(EXAMPLES / "billing/demo.py")["received"]() == [{"cursor": "1"}]
 
 
 def test_every_example_is_short_and_has_a_test() -> None:

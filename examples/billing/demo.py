@@ -5,6 +5,7 @@ It needs `curl`, and takes about a minute.
 
 import json
 import os
+import re
 import socket
 import sqlite3
 import subprocess
@@ -55,9 +56,9 @@ def kill(name: str) -> None:
 
 
 def received() -> list[dict[str, str]]:
-    """The records that curl has printed in full."""
-    lines = Path("curl.out").read_text().split("\n")[:-1] if Path("curl.out").exists() else []
-    return [json.loads(line[5:]) for line in lines if line.startswith("data:") and line.endswith("}")]
+    """The records that curl has printed in full. An event without an id reports an error."""
+    output = Path("curl.out").read_text() if Path("curl.out").exists() else ""
+    return [json.loads(data) for data in re.findall(r"(?m)^id: .*\ndata: (.*})\n", output)]
 
 
 def projected_cents() -> int:
