@@ -23,6 +23,7 @@ import pytest
 from replog.server.config_file import render
 from replog.server.local import LocalCluster
 from replog.server.local_files import free_ports
+from replog.sqlite import dbapi
 from tests import ROOT
 from tests.integration.etcd.stores import replog_store
 from tests.unit.cli.conftest import make_log, replog  # noqa: F401 (a fixture)
@@ -52,8 +53,8 @@ MEMBERSHIP = {  # the role of n2 before and after
     "member replace": (None, "voter"),
 }
 SERVERS = ("serve", "up")
-APPLICATIONS = ("sql", "check")
-EVENTS = ("events append", "events consumers", "events info", "events retention")
+APPLICATIONS = ("sql", "check", "objects list", "objects call", "objects dump")
+EVENTS = ("events append", "events consumers", "events erase", "events info", "events retention")
 MIGRATION = ("etcd import", "etcd export")
 ELSEWHERE = {
     "events tail": "unit/cli/test_events.py",
@@ -70,7 +71,7 @@ COMPLETED = [
 ]
 """Commands that the manual names, or gives only the syntax of."""
 KEY = ROOT / "tests/data/compat/backup-1-age/key.txt"
-APP = "import replog\nclass Shop(replog.Replicated):\n    @replog.command\n    def open(self) -> None: ...\n"
+APP = "import replog\nclass Shop(replog.Replicated):\n    @replog.command\n    def add(self, item: str, count: int) -> None: ...\n"
 
 
 def subcommand(line):
@@ -96,7 +97,8 @@ def advised():
 
 def test_every_advised_subcommand_is_run():
     here = {*ONLINE, *OFFLINE, *CERTIFICATES, *MEMBERSHIP, *SERVERS, *APPLICATIONS, *EVENTS, *MIGRATION}
-    assert advised().keys() - ELSEWHERE.keys() == here
+    in_containers = {name for name in advised() if name.split()[0] in ("init", "compose")}
+    assert advised().keys() - ELSEWHERE.keys() - in_containers == here
     assert [name for name in here if not advised()[name]] == []
     for name, path in ELSEWHERE.items():
         assert json.dumps(name.split())[1:-1] in (ROOT / "tests" / path).read_text()
@@ -176,6 +178,7 @@ def test_commands_for_a_running_cluster(name, cluster, lines, run, monkeypatch):
             r"orders-\d+T\d+Z-\w+": "first.rbk",
             r"\[NODE\]|NODE": "n1",
             "rehearsal": "data",
+            r"\.replog/client": "me",
         }
         if name.startswith("backup"):
             for variable, value in configure().items():
@@ -184,6 +187,8 @@ def test_commands_for_a_running_cluster(name, cluster, lines, run, monkeypatch):
             encrypted = f"--recipient {recipient}" if "--identity" in line else ""
             run("kv put key value")
             values["48211"] = json.loads(run(f"backup create backups/first.rbk --json {encrypted}"))["index"]
+        elif name == "status":
+            run("kv put key value")  # waits for the election
         elif name == "kv get":
             run(f"{line.replace('get', 'put', 1)} value")
         run(line, values)
@@ -284,12 +289,19 @@ def test_commands_for_other_state_machines(name, run, tmp_path, monkeypatch):
     ):
         monkeypatch.setattr(sys, "stdin", stdin)
         for line in advised()[name]:
-            run(line)
+            if "--kill" not in line:
+                run(line)
+                continue
+            with closing(dbapi.connect(json.loads(run("status --json"))["nodes"][0]["address"])) as forgotten:
+                forgotten.execute("CREATE TABLE uncommitted (x)")
+                run(line, {"(?<=--kill )\\w+": re.search(r"\b[0-9a-f]{12}\b", run("sql --activity"))[0]})
 
 
 def test_commands_for_the_event_log(run, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with serving(["up", "events", "--nodes", "1"], {}):
+        for stream in ("order-17", "customer-4"):
+            run(f"events append {stream} text")
         for line in (line for name in EVENTS for line in advised()[name]):
             run(line)
 
