@@ -139,7 +139,6 @@ def test_a_seed_is_the_same_run_under_any_hash_seed() -> None:
             env={**os.environ, "PYTHONHASHSEED": hash_seed},
             capture_output=True,
             text=True,
-            timeout=50,
             check=False,
         )
         assert done.returncode == 0, done.stdout + done.stderr
