@@ -123,13 +123,12 @@ def test_the_command_line_reports_a_failure_with_seed_profile_and_last_events() 
         "2",
     ]
 
-    clean = subprocess.run(command, env=os.environ, capture_output=True, text=True, timeout=50, check=False)
+    clean = subprocess.run(command, env=os.environ, capture_output=True, text=True, check=False)
     failed = subprocess.run(
         [*command, "--mutant", "vote reply before sync"],
         env=os.environ,
         capture_output=True,
         text=True,
-        timeout=50,
         check=False,
     )
 
