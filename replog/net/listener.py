@@ -157,6 +157,15 @@ class Listener:
             else:
                 self._next_end = min(self._next_end, trust.ends(credential))
 
+    async def stop_http2(self, grace_seconds: float) -> None:
+        """Send gRPC clients to other nodes, and wait for the calls that they have begun here."""
+        if self._http2 is not None:
+            self._http2 = _abort
+        clock = asyncio.get_running_loop().time
+        until = clock() + grace_seconds
+        while self.slots.drain_http2() and clock() < until:  # noqa: ASYNC110 - each has its own protocol
+            await asyncio.sleep(0.01)
+
     async def stop(self, grace_seconds: float = 0.5) -> None:
         """Stop accepting, and let open connections finish their requests.
 
@@ -254,6 +263,11 @@ class Listener:
             self._audit.refused(slot.peer, slot.caller, "connect", f"TLS handshake failed: {error}")
         elif isinstance(error, TimeoutError):
             slot.count_timeout()
+
+
+def _abort(slot: ConnectionSlot) -> asyncio.Protocol:
+    slot.transport.abort()
+    return asyncio.Protocol()
 
 
 class _ProtocolDetector(asyncio.Protocol):

@@ -53,6 +53,7 @@ class ConnectionSlot:
     """The verified certificate, and the CAs that were trusted when it was accepted."""
     carries_raft: bool = False
     """A Raft connection outlives its node's removal: a leader leads until that is committed."""
+    has_open_http2: bool = False
     drain: Callable[[], None] | None = None
     """Starts a graceful shutdown of the connection. None: it can only be aborted."""
     is_open: bool = True
@@ -132,6 +133,7 @@ class ConnectionSlot:
     def drained(self) -> None:
         """Drop the `drain` callback, so that it does not keep a finished protocol in memory."""
         self.drain = lambda: None
+        self.has_open_http2 = False
 
     def end(self, grace_seconds: float) -> None:
         """Close the connection gracefully if possible, and abort it after `grace_seconds`."""
@@ -263,6 +265,13 @@ class ConnectionSlots:
                 slot.drain()
             elif slot in self.idle:
                 slot.transport.abort()
+
+    def drain_http2(self) -> bool:
+        """Like `drain`, for HTTP/2 alone. Returns whether any such connection is still open."""
+        for slot in [*self._taken]:
+            if slot.has_open_http2 and slot.drain is not None:
+                slot.drain()
+        return any(slot.has_open_http2 for slot in self._taken)
 
     def abort_all(self) -> None:
         for slot in [*self._taken]:

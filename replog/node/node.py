@@ -64,6 +64,7 @@ if TYPE_CHECKING:
     from replog.node.objects import Objects, Replicated
 
 _P = ParamSpec("_P")
+_SERVICE_CALLS_SECONDS_MAX = 1.0
 _ONE_NODE_PER_DIRECTORY = (
     "only one node can use a directory. For a server with several workers, such as gunicorn, run the node with"
     " `replog serve MACHINE --config FILE` and give each worker a ReplogClient, as in examples/shop_gunicorn.py"
@@ -231,7 +232,8 @@ class Node(ObjectAccess):
         """Transfer leadership, finish the work in flight, and close everything.
 
         If the cluster has a standby, a voter first gives it its vote, for which it waits up to
-        three election timeouts. The SQL service gives its readers up to eight seconds to finish.
+        three election timeouts. The SQL service gives its readers up to eight seconds to finish,
+        and etcd's API gives its calls one second.
 
         Stopping twice is harmless. The shutdown completes even if the caller is cancelled.
         """
@@ -256,6 +258,7 @@ class Node(ObjectAccess):
             if self._group.is_running:
                 await operations.hand_over(self._group)
                 await operations.let_readers_finish(self._group)
+                await self._replog_finish_calls()
             async with AsyncExitStack() as steps:  # runs in reverse order, even if a step fails
                 steps.callback(self._group.local_state.close_state_machine)
                 if self._host is not None:
@@ -275,6 +278,12 @@ class Node(ObjectAccess):
         finally:
             on_sigterm.forget(self.stop)
             self._group.mark_ended()
+
+    async def _replog_finish_calls(self) -> None:
+        """etcd's clients have no sessions, so they could not retry an interrupted write."""
+        if self._host is not None and self._endpoints is not None and self._endpoints.services is not None:
+            for listener in self._host.listeners:
+                await listener.stop_http2(_SERVICE_CALLS_SECONDS_MAX)
 
     async def __aenter__(self) -> Self:
         await self.start()

@@ -65,7 +65,7 @@ _QUOTA_SLACK_PART: Final = 8
 _WITHOUT_REVISION: Final = Alarm | AuthCommand | Compact
 """Commands that affect reads without changing the revision."""
 _LEADERLESS_POLLS: Final = 4
-"""Checks without a leader after which a stream that requires one fails."""
+"""After this many checks without a leader, the calls that require one fail."""
 
 
 class ClockEstimate:
@@ -126,6 +126,7 @@ class Backend:
         self._streams: dict[asyncio.Task[None], str] = {}
         """The open streams, each with the path of its method."""
         self._is_closing = False
+        self._leaderless_polls = 0
         self.call_quotas = {
             waits: RequestQuota("calls", CALLS_MAX, "requests", bytes_for(part, bytes_max))
             for waits, part in ((False, "etcd calls"), (True, "etcd locks"))
@@ -452,8 +453,8 @@ class Backend:
 
     async def _run(self, method: Rpc, request: Message, call: CallContext, seconds: float | None) -> Message | Encoded:
         assert method.answer is not None
-        if call.needs_leader and not self.has_leader:
-            raise Refused(*errors.NO_LEADER)
+        if call.needs_leader:
+            await self._require_leader()
         limit = seconds
         if not method.waits:
             own = self._seconds_for(request.ByteSize())
@@ -469,6 +470,19 @@ class Backend:
         except Exception:
             logger.exception("%s: internal error in %s", self.node.config.node_id, method.path)
             raise Refused(streams.INTERNAL, "internal error; see the node's log") from None
+
+    async def _require_leader(self) -> None:
+        """Wait out a handover or a short election, or raise `Refused`.
+
+        At "no leader", etcd's Go client cancels its watches instead of resuming them.
+        """
+        while not self.has_leader:
+            if self._is_closing:
+                raise Refused(*errors.STOPPED)
+            if self._leaderless_polls > _LEADERLESS_POLLS:
+                raise Refused(*errors.NO_LEADER)
+            await asyncio.sleep(self.node.cluster.tick_ms / 1000)
+        self._leaderless_polls = 0
 
     def refused(self, error: Exception) -> Refused:
         self.answers.requests_refused += isinstance(error, Busy)
@@ -497,9 +511,8 @@ class Backend:
         assert method.converse is not None
         if method.role is ClientRole.ADMIN:
             self._audit.called(call.address, self._with_etcd_user(call), method.path, "begun")
-        if call.needs_leader and not self.has_leader:
-            raise Refused(*errors.NO_LEADER)
-        polls = 0
+        if call.needs_leader:
+            await self._require_leader()
         if self._is_closing:
             raise Refused(*errors.STOPPED)
         work = asyncio.get_running_loop().create_task(self._behind_gate(method.converse, stream, call))
@@ -507,9 +520,8 @@ class Backend:
         try:
             while not work.done():
                 await asyncio.wait([work], timeout=POLL_SECONDS if call.needs_leader else None)
-                polls = 0 if self.has_leader else polls + 1
-                if call.needs_leader and polls > _LEADERLESS_POLLS:
-                    raise Refused(*errors.NO_LEADER)
+                if call.needs_leader and not work.done():
+                    await self._require_leader()
             if work.cancelled() and self._is_closing:
                 raise Refused(*errors.STOPPED)
             if isinstance(refused := work.exception(), Refused):

@@ -1,0 +1,45 @@
+"""etcd's clients do not retry a write, and give up a watch at "no leader"."""
+
+import asyncio
+
+import pytest
+
+from replog.kv.etcd.api import EtcdApi
+from tests.integration.etcd.etcd_caller import Refusal, etcd_nodes
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize("is_leader", [True, False])
+async def test_a_stopping_node_answers_the_writes_that_it_has_accepted(is_leader, monkeypatch):
+    monkeypatch.setattr("replog.node.node._SERVICE_CALLS_SECONDS_MAX", 30)
+    async with etcd_nodes(3) as (cluster, caller):
+        await cluster.leader()
+        at = next(at for at, name in enumerate(cluster.names) if cluster.nodes[name].is_leader == is_leader)
+        is_busy = asyncio.Event()
+
+        async def write(key):
+            try:
+                while True:
+                    await caller(at).put(key, b"")
+                    is_busy.set()
+                    await caller(at).delete(key)
+            except Refusal as refusal:
+                return str(refusal)
+
+        writers = asyncio.gather(*(write(b"%d" % each) for each in range(8)))
+        await is_busy.wait()
+        await cluster.nodes[cluster.names[at]].stop()
+
+        # The last calls find no connection. With further endpoints, gRPC would send them there.
+        assert [each for each in await writers if "etcdserver" in each] == []
+
+
+async def test_a_call_that_requires_a_leader_outlasts_a_short_election(etcd, monkeypatch):
+    etcd.metadata = (("hasleader", "true"),)
+    await etcd.delete(b"k")
+
+    for call in (lambda: etcd.watch().create(b"k"), lambda: etcd.delete(b"k")):
+        monkeypatch.setattr(EtcdApi, "has_leader", False)
+        asyncio.get_running_loop().call_later(0.1, monkeypatch.setattr, EtcdApi, "has_leader", True)
+        assert (await call()).header.revision
