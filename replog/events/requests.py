@@ -44,6 +44,7 @@ PAUSE_SECONDS_MIN: Final = 0.05
 _PAUSE_SECONDS_MAX: Final = 1.0
 _NEEDS_UPGRADE: Final = (
     "this feature of the event log needs cluster version 14; start all members, and upgrade them to replog 0.16"
+    " or raise their cluster_version_max"
 )
 _FAILURES_OF_A_NODE: Final = ("StateCorrupt", "LocalFailure", "Unavailable")
 

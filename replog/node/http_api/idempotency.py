@@ -78,4 +78,6 @@ async def _until_supported(group: Group) -> None:
             return
         await group.reads.read_barrier()
         await asyncio.sleep(_PAUSE_SECONDS)
-    raise UpgradePending("an Idempotency-Key needs cluster version 14; upgrade replog on all members")
+    raise UpgradePending(
+        "an Idempotency-Key needs cluster version 14; upgrade replog on all members, or raise cluster_version_max"
+    )
