@@ -5,6 +5,7 @@ import re
 import yaml
 
 import replog
+from replog.cluster_version import NEWEST_VERSION
 from tests import ROOT
 from tests.compat.releases import RELEASES
 
@@ -32,3 +33,10 @@ def test_a_node_reports_it():
 
         assert node.status().replog_version == replog.__version__
         assert node.registry.get_sample_value("replog_build_info", {"version": replog.__version__}) == 1
+
+
+def test_the_leader_logs_a_rise_of_the_cluster_version_once(caplog):
+    with caplog.at_level("INFO", "replog"), replog.testing.cluster(replog.objects.Counter) as cluster:
+        cluster.advance(5)
+
+    assert caplog.text.count(f"all members support cluster version {NEWEST_VERSION};") == 1

@@ -59,6 +59,7 @@ from replog.system.memory import MemoryMeter
 from replog.system.memory_budget import fitted_bytes
 from replog.text.escaping import quote
 from replog.text.loggers import named_logger
+from replog.version import __version__
 
 EXIT_FAILED = 1
 EXIT_REFUSED = 2
@@ -207,6 +208,7 @@ async def _serve(configuration: Configuration, make: MakeNode, control: Control 
     async with node:
         _write_ready_file(configuration, node)
         logger.info("%s: serving on %s", configuration.node.node_id, node.bound_address)
+        logger.info("%s: this is replog %s", configuration.node.node_id, __version__)
         if not node.status().membership.voters:
             _explain_empty(configuration.node)
         notify("READY=1")

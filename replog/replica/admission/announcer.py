@@ -22,7 +22,10 @@ from replog.replica.context import ReplicaContext
 from replog.replica.proposals import Proposals
 from replog.replica.sessions.format import VERSIONS
 from replog.replica.state import ReplicatedState
+from replog.text.loggers import named_logger
 from replog.types import Index, NodeId, Term
+
+logger = named_logger("replog")
 
 
 class Announcer:
@@ -118,6 +121,10 @@ class Announcer:
         # A version that this node has logged before may only be waiting to be applied.
         if is_settled and version > (self._application.cluster_version if is_up_to_date else self.required_version()):
             self._log(encode_cluster_version(version, self.history(), self._application.code_version))
+            if version > self._raised_to:
+                logger.info(
+                    "%s: all members support cluster version %d; switching to it", self._config.node_id, version
+                )
             self._raised_to = version
         if (machine := self._application.versioned) is not None:
             members = core.membership.nodes
