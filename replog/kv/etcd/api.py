@@ -118,7 +118,7 @@ class EtcdApi(Backend):
         while True:
             self.hub.poll()
             self._clock.poll(has_leader=self.has_leader)
-            self._leaderless_polls = 0 if self.has_leader else self._leaderless_polls + 1
+            self._replog_leaderless_polls = 0 if self.has_leader else self._replog_leaderless_polls + 1
             self._batcher.poll()
             # Writes through other nodes may have exceeded this node's quota.
             if not self.fits_quota(0) and alarm not in self.store.alarms and (raising is None or raising.done()):

@@ -126,7 +126,7 @@ class Backend:
         self._streams: dict[asyncio.Task[None], str] = {}
         """The open streams, each with the path of its method."""
         self._is_closing = False
-        self._leaderless_polls = 0
+        self._replog_leaderless_polls = 0
         self.call_quotas = {
             waits: RequestQuota("calls", CALLS_MAX, "requests", bytes_for(part, bytes_max))
             for waits, part in ((False, "etcd calls"), (True, "etcd locks"))
@@ -454,7 +454,7 @@ class Backend:
     async def _run(self, method: Rpc, request: Message, call: CallContext, seconds: float | None) -> Message | Encoded:
         assert method.answer is not None
         if call.needs_leader:
-            await self._require_leader()
+            await self.__require_leader()
         limit = seconds
         if not method.waits:
             own = self._seconds_for(request.ByteSize())
@@ -471,7 +471,7 @@ class Backend:
             logger.exception("%s: internal error in %s", self.node.config.node_id, method.path)
             raise Refused(streams.INTERNAL, "internal error; see the node's log") from None
 
-    async def _require_leader(self) -> None:
+    async def __require_leader(self) -> None:
         """Wait out a handover or a short election, or raise `Refused`.
 
         At "no leader", etcd's Go client cancels its watches instead of resuming them.
@@ -479,10 +479,10 @@ class Backend:
         while not self.has_leader:
             if self._is_closing:
                 raise Refused(*errors.STOPPED)
-            if self._leaderless_polls > _LEADERLESS_POLLS:
+            if self._replog_leaderless_polls > _LEADERLESS_POLLS:
                 raise Refused(*errors.NO_LEADER)
             await asyncio.sleep(self.node.cluster.tick_ms / 1000)
-        self._leaderless_polls = 0
+        self._replog_leaderless_polls = 0
 
     def refused(self, error: Exception) -> Refused:
         self.answers.requests_refused += isinstance(error, Busy)
@@ -512,7 +512,7 @@ class Backend:
         if method.role is ClientRole.ADMIN:
             self._audit.called(call.address, self._with_etcd_user(call), method.path, "begun")
         if call.needs_leader:
-            await self._require_leader()
+            await self.__require_leader()
         if self._is_closing:
             raise Refused(*errors.STOPPED)
         work = asyncio.get_running_loop().create_task(self._behind_gate(method.converse, stream, call))
@@ -521,7 +521,7 @@ class Backend:
             while not work.done():
                 await asyncio.wait([work], timeout=POLL_SECONDS if call.needs_leader else None)
                 if call.needs_leader and not work.done():
-                    await self._require_leader()
+                    await self.__require_leader()
             if work.cancelled() and self._is_closing:
                 raise Refused(*errors.STOPPED)
             if isinstance(refused := work.exception(), Refused):
