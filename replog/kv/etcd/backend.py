@@ -65,7 +65,7 @@ _QUOTA_SLACK_PART: Final = 8
 _WITHOUT_REVISION: Final = Alarm | AuthCommand | Compact
 """Commands that affect reads without changing the revision."""
 _LEADERLESS_POLLS: Final = 4
-"""After this many checks without a leader, the calls that require one fail."""
+"""After this many checks without a leader, the streams that require one fail."""
 
 
 class ClockEstimate:
@@ -453,8 +453,8 @@ class Backend:
 
     async def _run(self, method: Rpc, request: Message, call: CallContext, seconds: float | None) -> Message | Encoded:
         assert method.answer is not None
-        if call.needs_leader:
-            await self.__require_leader()
+        if call.needs_leader and not self.has_leader:
+            raise Refused(*errors.NO_LEADER)
         limit = seconds
         if not method.waits:
             own = self._seconds_for(request.ByteSize())
@@ -471,18 +471,13 @@ class Backend:
             logger.exception("%s: internal error in %s", self.node.config.node_id, method.path)
             raise Refused(streams.INTERNAL, "internal error; see the node's log") from None
 
-    async def __require_leader(self) -> None:
-        """Wait out a handover or a short election, or raise `Refused`.
+    def __check_leader_for_stream(self) -> None:
+        """Raise `Refused` if the leader has been missing for longer than a handover takes.
 
         At "no leader", etcd's Go client cancels its watches instead of resuming them.
         """
-        while not self.has_leader:
-            if self._is_closing:
-                raise Refused(*errors.STOPPED)
-            if self._replog_leaderless_polls > _LEADERLESS_POLLS:
-                raise Refused(*errors.NO_LEADER)
-            await asyncio.sleep(self.node.cluster.tick_ms / 1000)
-        self._replog_leaderless_polls = 0
+        if not self.has_leader and self._replog_leaderless_polls > _LEADERLESS_POLLS:
+            raise Refused(*(errors.STOPPED if self.gate.is_stopping else errors.NO_LEADER))
 
     def refused(self, error: Exception) -> Refused:
         self.answers.requests_refused += isinstance(error, Busy)
@@ -512,7 +507,7 @@ class Backend:
         if method.role is ClientRole.ADMIN:
             self._audit.called(call.address, self._with_etcd_user(call), method.path, "begun")
         if call.needs_leader:
-            await self.__require_leader()
+            self.__check_leader_for_stream()
         if self._is_closing:
             raise Refused(*errors.STOPPED)
         work = asyncio.get_running_loop().create_task(self._behind_gate(method.converse, stream, call))
@@ -521,7 +516,7 @@ class Backend:
             while not work.done():
                 await asyncio.wait([work], timeout=POLL_SECONDS if call.needs_leader else None)
                 if call.needs_leader and not work.done():
-                    await self.__require_leader()
+                    self.__check_leader_for_stream()
             if work.cancelled() and self._is_closing:
                 raise Refused(*errors.STOPPED)
             if isinstance(refused := work.exception(), Refused):

@@ -35,11 +35,15 @@ async def test_a_stopping_node_answers_the_writes_that_it_has_accepted(is_leader
         assert [each for each in await writers if "etcdserver" in each] == []
 
 
-async def test_a_call_that_requires_a_leader_outlasts_a_short_election(etcd, monkeypatch):
+async def test_a_new_watch_outlasts_a_short_election_and_learns_of_a_stop(etcd, monkeypatch):
     etcd.metadata = (("hasleader", "true"),)
-    await etcd.delete(b"k")
+    monkeypatch.setattr("replog.kv.etcd.backend._LEADERLESS_POLLS", 1000)
+    monkeypatch.setattr(EtcdApi, "has_leader", False)
 
-    for call in (lambda: etcd.watch().create(b"k"), lambda: etcd.delete(b"k")):
-        monkeypatch.setattr(EtcdApi, "has_leader", False)
-        asyncio.get_running_loop().call_later(0.1, monkeypatch.setattr, EtcdApi, "has_leader", True)
-        assert (await call()).header.revision
+    assert (await (stream := etcd.watch()).create(b"k")).created
+    with pytest.raises(Refusal, match="no leader"):  # a write that waited could lose this safe error
+        await etcd.delete(b"k")
+
+    await etcd.api.node.stop()
+    with pytest.raises(Refusal, match="server stopped"):
+        await stream.next()
