@@ -40,7 +40,8 @@ async def test_a_new_watch_outlasts_a_short_election_and_learns_of_a_stop(etcd, 
     monkeypatch.setattr("replog.kv.etcd.backend._LEADERLESS_POLLS", 1000)
     monkeypatch.setattr(EtcdApi, "has_leader", False)
 
-    assert (await (stream := etcd.watch()).create(b"k")).created
+    stream = etcd.watch()
+    assert (await stream.create(b"k")).created
     with pytest.raises(Refusal, match="no leader"):  # a write that waited could lose this safe error
         await etcd.delete(b"k")
 
