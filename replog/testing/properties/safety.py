@@ -26,8 +26,8 @@ from replog.testing.properties.ledger import Commitment, Ledger, LogMirror, Node
 from replog.types import CommandError, EntryFrames, Index, Membership, NodeId, Refusal, SnapshotMeta, Term, Time
 
 _WITHOUT_PROMISE = (PreVoteRequest, PreVoteReply, SnapshotChunk, SnapshotChunkReply, SnapshotRequest)
-_ROUNDING_MS = 1.0
-"""An entry has the milliseconds that had passed in full."""
+_ROUNDING_MS = 1.002
+"""Cluster time is rounded down to milliseconds, and the real time beside it to microseconds."""
 
 
 class Monitor:
