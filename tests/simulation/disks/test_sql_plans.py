@@ -20,7 +20,7 @@ MUTANTS = {
     "local randomness": Edit(
         "replog.sqlite.database",
         "Database._random_bytes",
-        '_volatile("randomblob", size)',
+        "_random_stream().blob(size)",
         '_built_in("randomblob", [size])',
     ),
 }
