@@ -289,8 +289,8 @@ class EventLog:
         The oldest records are removed for good once they are older than `max_age` seconds, or the
         log is larger than `max_bytes`, even if a consumer has not read them.
 
-        A stream without records keeps its version until `max_expired_streams` (100,000) newer
-        streams have begun to expire. It is then forgotten, unless it has a consumer.
+        A stream without records keeps its version. With `max_expired_streams`, it is forgotten
+        once that many newer streams have begun to expire, unless it has a consumer.
         """
         seconds = max_age.total_seconds() if isinstance(max_age, timedelta) else max_age
         max_age_ms: int | None = protocol.UNCHANGED if seconds is ... else None

@@ -21,9 +21,8 @@ from replog.events.store import Store
 from replog.events.streams import Deletion, key_of
 from replog.types import Entry
 
-EXPIRED_STREAMS_DEFAULT: Final = 100_000
 STREAMS_PER_MARK = 1000
-"""Expired streams are forgotten in groups of this size. Both numbers are part of the format."""
+"""Expired streams are forgotten in groups of this size, which is part of the format."""
 _VERSIONS_CACHED_MAX: Final = 131_072
 
 
@@ -214,11 +213,8 @@ class Ledger:
 
     # -- retention --------------------------------------------------------------------------------
 
-    def set_retention(self, command: protocol.SetRetention, time: int, *, limits_streams: bool) -> None:
+    def set_retention(self, command: protocol.SetRetention, time: int) -> None:
         head = self.head
-        # A log that has lost records to an earlier release keeps all versions, as that one did.
-        if limits_streams and head.oldest.position == 1 and self.extension().expired_streams_max == protocol.UNCHANGED:
-            self.extension().expired_streams_max = EXPIRED_STREAMS_DEFAULT
         if command.max_age_ms != protocol.UNCHANGED:
             head.max_age_ms = command.max_age_ms
         if command.max_bytes != protocol.UNCHANGED:

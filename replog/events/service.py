@@ -134,7 +134,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
                 case protocol.Erase():
                     result = ledger.erase()
                 case protocol.SetRetention():
-                    ledger.set_retention(command, entry.time, limits_streams=is_14)
+                    ledger.set_retention(command, entry.time)
                 case protocol.LimitExpiredStreams():
                     ledger.extension().expired_streams_max = command.count
                 case _:

@@ -262,8 +262,8 @@ def test_only_newer_streams_make_the_log_forget_an_expired_one(driver):
         driver.ask(protocol.Read("quiet", 2, None, False, 9, anchor))
 
 
-@pytest.mark.parametrize(("version", "limit"), [(13, None), (14, 100_000)])
-def test_a_log_that_expired_records_before_its_upgrade_keeps_all_versions(make_driver, version, limit):
+@pytest.mark.parametrize("version", [13, 14])
+def test_retention_alone_sets_no_limit_on_expired_streams(make_driver, version):
     driver = make_driver(version=version)
     driver.apply(protocol.SetRetention(None, 5000))
     pass_through(driver, "abcdefgh")
@@ -271,7 +271,19 @@ def test_a_log_that_expired_records_before_its_upgrade_keeps_all_versions(make_d
     driver.service.set_cluster_version(14)
     driver.apply(protocol.SetRetention(None, 5000))
 
-    assert driver.ask(protocol.GetDetails())[5] == limit
+    assert driver.ask(protocol.GetDetails())[5] is None
+
+
+def test_a_later_limit_also_forgets_the_streams_that_had_expired_before(driver):
+    driver.apply(protocol.SetRetention(None, 5000))
+    pass_through(driver, map(str, range(50)))
+    assert driver.ask(protocol.GetVersion("0")) == 1
+
+    driver.apply(protocol.LimitExpiredStreams(10))
+    pass_through(driver, map(str, range(50, 100)))
+    settle(driver)
+
+    assert len(driver.service._store.view.index.streams("", 0)) < 20
 
 
 def test_a_recovery_voids_the_holds_of_workers(driver):
