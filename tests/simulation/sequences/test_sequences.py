@@ -162,6 +162,18 @@ def test_an_undetectable_case_is_counted_and_caught_at_the_first_contact(excepti
 
 
 @pytest.mark.long
+def test_half_of_the_voters_wait_for_a_gone_learner_and_name_a_remedy_that_works():
+    lines = []
+    waiting = replay(Sequence.parse("2: blue-green n1, move n2"), lines.append)
+    assert (waiting.violation, waiting.had_to_heal) == ("", False)
+    assert any("waiting for n1;" in line and "replog recover" in line for line in lines)
+
+    recovered = replay(Sequence.parse("2: blue-green n1, move n2, recover n4"))
+    assert (recovered.violation, recovered.had_to_heal, {*recovered.exceptions}) == ("", True, set())
+    assert replay(Sequence.parse("2: move n2")).had_to_heal
+
+
+@pytest.mark.long
 def test_a_copy_that_takes_no_part_excuses_no_missing_write():
     outcome = replay(Sequence.parse(BESIDE_AN_IDLE_COPY))
     assert outcome.violation == ""

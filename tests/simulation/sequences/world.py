@@ -845,6 +845,8 @@ class World:
         if any(faults[name] & {"went back", "lost its end"} for name in members & self._unreached):
             return ""  # an outdated directory at a new address is a copy, until an operator admits it
         intact = sorted(name for name in members if not faults[name])
+        if 2 * len(intact) == len(members) and any(self._lists_a_gone_learner(name) for name in intact):
+            return ""  # the other half may have promoted it, so they wait for it or for `recover`
         if 2 * len(intact) >= len(members):
             return f"every quorum has one of the intact {' '.join(intact)}"
         if all(faults[name] <= {"corrupt"} for name in members):
@@ -852,6 +854,11 @@ class World:
                 if all(extends(oracle.memories[name].served, oracle.memories[each].served) for each in members):
                     return f"every log has its end, and {name} has an intact copy of every write"
         return ""
+
+    def _lists_a_gone_learner(self, name: str) -> bool:
+        """A replaced voter stays a learner for `dead_member_seconds`."""
+        node = self.cluster.nodes.get(name)
+        return node is not None and not self.cluster.initial.keys() >= {*node.status().membership.learners}
 
     # -- reporting --------------------------------------------------------------------------------
 
