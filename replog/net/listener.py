@@ -157,19 +157,10 @@ class Listener:
             else:
                 self._next_end = min(self._next_end, trust.ends(credential))
 
-    async def stop_http2(self, grace_seconds: float) -> None:
-        """Send gRPC clients to other nodes, and wait for the calls that they have begun here."""
-        if self._http2 is not None:
-            self._http2 = _abort
-        clock = asyncio.get_running_loop().time
-        until = clock() + grace_seconds
-        while self.slots.drain_http2() and clock() < until:  # noqa: ASYNC110 - each has its own protocol
-            await asyncio.sleep(0.01)
+    async def drain(self, grace_seconds: float, *, only_http: bool = False) -> None:
+        """Stop accepting, and close each connection once it has finished its requests.
 
-    async def stop(self, grace_seconds: float = 0.5) -> None:
-        """Stop accepting, and let open connections finish their requests.
-
-        Those still open after `grace_seconds` are aborted.
+        `only_http` leaves upgraded connections open, since the requests may need those of peers.
         """
         self.is_stopping = True
         loop = asyncio.get_running_loop()
@@ -182,9 +173,12 @@ class Listener:
         finally:
             self._close_servers()
         until = loop.time() + grace_seconds
-        self.slots.drain()
-        while len(self.slots) and loop.time() < until:  # noqa: ASYNC110 - each has its own protocol
+        while self.slots.drain(only_http=only_http) and loop.time() < until:  # noqa: ASYNC110 - no common event
             await asyncio.sleep(0.01)
+
+    async def stop(self, grace_seconds: float = 0.5) -> None:
+        """Drain all connections, and abort those that are still open after `grace_seconds`."""
+        await self.drain(grace_seconds)
         self.slots.abort_all()
         await asyncio.sleep(0)  # let `connection_lost` run
 
@@ -263,11 +257,6 @@ class Listener:
             self._audit.refused(slot.peer, slot.caller, "connect", f"TLS handshake failed: {error}")
         elif isinstance(error, TimeoutError):
             slot.count_timeout()
-
-
-def _abort(slot: ConnectionSlot) -> asyncio.Protocol:
-    slot.transport.abort()
-    return asyncio.Protocol()
 
 
 class _ProtocolDetector(asyncio.Protocol):

@@ -53,9 +53,10 @@ class ConnectionSlot:
     """The verified certificate, and the CAs that were trusted when it was accepted."""
     carries_raft: bool = False
     """A Raft connection outlives its node's removal: a leader leads until that is committed."""
-    has_open_http2: bool = False
+    serves_http: bool = False
+    """The connection speaks HTTP/1.1 or HTTP/2, and has neither ended nor been upgraded."""
     drain: Callable[[], None] | None = None
-    """Starts a graceful shutdown of the connection. None: it can only be aborted."""
+    """Starts a graceful shutdown, and may be called again. None: it can only be aborted."""
     is_open: bool = True
     """False once the slot was freed. Nothing is charged to it from then on."""
     unfinished_bytes: int = 0
@@ -133,7 +134,7 @@ class ConnectionSlot:
     def drained(self) -> None:
         """Drop the `drain` callback, so that it does not keep a finished protocol in memory."""
         self.drain = lambda: None
-        self.has_open_http2 = False
+        self.serves_http = False
 
     def end(self, grace_seconds: float) -> None:
         """Close the connection gracefully if possible, and abort it after `grace_seconds`."""
@@ -258,20 +259,16 @@ class ConnectionSlots:
             if len(self._anonymous) > ANONYMOUS_MAX:
                 self._evict(next(iter(self._anonymous)))
 
-    def drain(self) -> None:
-        """Close each connection as soon as it has no request in flight."""
+    def drain(self, *, only_http: bool = False) -> bool:
+        """Close each connection once it has no request in flight. Returns whether any is left."""
         for slot in [*self._taken]:
+            if only_http and not slot.serves_http:
+                continue
             if slot.drain is not None:
                 slot.drain()
             elif slot in self.idle:
                 slot.transport.abort()
-
-    def drain_http2(self) -> bool:
-        """Like `drain`, for HTTP/2 alone. Returns whether any such connection is still open."""
-        for slot in [*self._taken]:
-            if slot.has_open_http2 and slot.drain is not None:
-                slot.drain()
-        return any(slot.has_open_http2 for slot in self._taken)
+        return any(slot.serves_http or not only_http for slot in self)
 
     def abort_all(self) -> None:
         for slot in [*self._taken]:

@@ -79,7 +79,7 @@ class Http1(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)  # uvloop's transports are not subclasses
-        self._slot.drain = self._drain
+        self._slot.drain, self._slot.serves_http = self._drain, True
         self._end_within(REQUEST_SECONDS_MAX)
 
     def connection_lost(self, error: Exception | None) -> None:  # noqa: ARG002 - asyncio's interface
@@ -323,7 +323,8 @@ class Http1(asyncio.Protocol):
 
     def _head_of(self, response: Response) -> bytes:
         reason = HTTPStatus(response.status).phrase.encode()
-        return self._connection.send(h11.Response(status_code=response.status, headers=response.fields, reason=reason))
+        fields = [*response.fields, ("connection", "close")] if self._is_draining else response.fields
+        return self._connection.send(h11.Response(status_code=response.status, headers=fields, reason=reason))
 
     def _refuse(self, status: int, reason: str) -> None:
         """Reject an invalid request, and close."""
@@ -346,6 +347,7 @@ class Http1(asyncio.Protocol):
         self._transport = None
         self._end_within(None)
         self._forget_body()
+        self._slot.drained()
         is_sending = transport.get_write_buffer_size() > 0
         if self._has_ended and not is_sending:
             transport.close()
@@ -361,7 +363,7 @@ class Http1(asyncio.Protocol):
         rest = self._connection.trailing_data[0] + self._received
         self._end_within(None)
         self._transport = None
-        self._slot.drain = None
+        self._slot.drain, self._slot.serves_http = None, False
         switch_protocol(transport, protocol, rest)
 
     def _send(self, event: h11.InformationalResponse) -> None:

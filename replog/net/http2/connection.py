@@ -164,7 +164,7 @@ class Http2(asyncio.Protocol):
         self.transport = cast("asyncio.Transport", transport)  # uvloop's transports are not subclasses
         self.transport.set_write_buffer_limits(high=_UNREAD_BYTES_MAX)
         self._deadline = asyncio.get_running_loop().call_later(_PREFACE_SECONDS_MAX, self._preface_is_late)
-        self.slot.drain, self.slot.has_open_http2 = self.drain, True
+        self.slot.drain, self.slot.serves_http = self.drain, True
         widened = wire.U32.pack(CONNECTION_WINDOW - wire.WINDOW_FIRST)
         self.send(frame(wire.SETTINGS, 0, 0, _SERVER_SETTINGS) + frame(wire.WINDOW_UPDATE, 0, 0, widened))
 

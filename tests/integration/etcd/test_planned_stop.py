@@ -1,6 +1,7 @@
 """etcd's clients do not retry a write, and give up a watch at "no leader"."""
 
 import asyncio
+from contextlib import closing
 
 import pytest
 
@@ -33,6 +34,42 @@ async def test_a_stopping_node_answers_the_writes_that_it_has_accepted(is_leader
 
         # The last calls find no connection. With further endpoints, gRPC would send them there.
         assert [each for each in await writers if "etcdserver" in each] == []
+
+
+@pytest.mark.parametrize("is_leader", [True, False])
+async def test_it_answers_those_over_http_too_and_refuses_new_connections(is_leader, monkeypatch):
+    monkeypatch.setattr("replog.node.node._SERVICE_CALLS_SECONDS_MAX", 30)
+    is_accepted, may_run, run = asyncio.Event(), asyncio.Event(), EtcdApi.run
+
+    async def run_later(*arguments):
+        is_accepted.set()
+        await may_run.wait()
+        return await run(*arguments)
+
+    async with etcd_nodes(3) as (cluster, caller):
+        await cluster.leader()
+        at = next(at for at, name in enumerate(cluster.names) if cluster.nodes[name].is_leader == is_leader)
+        while not caller(at).api.guard.knows_rights:  # until then, a write needs a read first
+            await caller(at).delete(b"k")
+        monkeypatch.setattr(EtcdApi, "run", run_later)
+        idle, idle_writer = await asyncio.open_connection("127.0.0.1", cluster.ports[at])
+        reader, writer = await asyncio.open_connection("127.0.0.1", cluster.ports[at])
+        with closing(writer), closing(idle_writer):
+            idle_writer.write(b"GET /version HTTP/1.1\r\nhost: a\r\n\r\n")
+            await idle.readuntil(b"}")
+            writer.write(b'POST /v3/kv/put HTTP/1.1\r\nhost: a\r\ncontent-length: 14\r\n\r\n{"key":"aw=="}')
+            await is_accepted.wait()
+
+            stopped = asyncio.create_task(cluster.nodes[cluster.names[at]].stop())
+            assert await idle.read() == b""
+            with pytest.raises(ConnectionRefusedError):
+                await asyncio.open_connection("127.0.0.1", cluster.ports[at])
+            may_run.set()
+            response = await reader.read()
+        await stopped
+
+    assert response.startswith(b"HTTP/1.1 200 ")
+    assert b"connection: close" in response
 
 
 async def test_a_new_watch_outlasts_a_short_election_and_learns_of_a_stop(etcd, monkeypatch):
