@@ -336,7 +336,11 @@ class Http1(asyncio.Protocol):
     def _drain(self) -> None:
         """Finish the request in flight, then close."""
         self._is_draining = True
-        if self._transport is not None and self._answering is None and not self._is_blocked:
+        if self._transport is None or not self._is_idle:
+            return
+        if self._transport.get_write_buffer_size():
+            self._close()
+        else:
             self._transport.abort()
 
     def _close(self) -> None:
