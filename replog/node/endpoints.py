@@ -286,13 +286,17 @@ class Endpoints:
             self.bound_http_address = await host.bind(address, _MONITORING_CONNECTIONS_MAX, only.answer, {}, None)
         return at
 
+    def end_monitoring_streams(self) -> None:
+        """End the streams that outlast a closed gate, so that a drain need not wait for them."""
+        self._health_service.close()
+        self._status_page.feed.close()
+
     async def stop(self) -> None:
         self.collector.close()
         await cancel_and_wait(self._health)
         await cancel_and_wait(self._address_check)
         if self._owner is not None:
-            self._health_service.set_serving(serving=False)
-            self._status_page.feed.close()
+            self.end_monitoring_streams()
             self._client_service.close()
             if self.services is not None:
                 await self.services.stop()

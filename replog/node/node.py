@@ -282,6 +282,7 @@ class Node(ObjectAccess):
     async def _replog_finish_calls(self) -> None:
         """etcd's clients have no sessions, so they could not retry an interrupted write."""
         if self._host is not None and self._endpoints is not None and self._endpoints.services is not None:
+            self._endpoints.end_monitoring_streams()
             seconds = _SERVICE_CALLS_SECONDS_MAX
             await asyncio.gather(*(each.drain(seconds, only_http=True) for each in self._host.listeners))
 

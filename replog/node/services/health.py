@@ -29,6 +29,12 @@ class HealthService:
         self._status = _Status.NOT_SERVING
         self._watchers: dict[asyncio.Future[None], None] = {}
         """In order of arrival."""
+        self._is_closed = False
+
+    def close(self) -> None:
+        """Report that the node no longer serves, and then end every watch."""
+        self._status, self._is_closed = _Status.NOT_SERVING, True
+        self._notify(len(self._watchers))
 
     def set_serving(self, *, serving: bool) -> None:
         status = _Status.SERVING if serving else _Status.NOT_SERVING
@@ -59,6 +65,8 @@ class HealthService:
             status = self._status
             await stream.write(_Status(status=status if known else _Status.SERVICE_UNKNOWN).SerializeToString())
             while status == self._status:
+                if self._is_closed:
+                    raise Refused(streams.UNAVAILABLE, "this node is stopping")
                 watcher = asyncio.get_running_loop().create_future()
                 self._watchers[watcher] = None
                 try:

@@ -1,9 +1,12 @@
 """etcd's clients do not retry a write, and give up a watch at "no leader"."""
 
 import asyncio
-from contextlib import closing
+from contextlib import closing, suppress
 
+import grpc
 import pytest
+from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
+from grpc_health.v1.health_pb2_grpc import HealthStub
 
 from replog.kv.etcd.api import EtcdApi
 from tests.integration.etcd.etcd_caller import Refusal, etcd_nodes
@@ -70,6 +73,25 @@ async def test_it_answers_those_over_http_too_and_refuses_new_connections(is_lea
 
     assert response.startswith(b"HTTP/1.1 200 ")
     assert b"connection: close" in response
+
+
+async def test_a_stop_does_not_wait_for_a_status_page_or_a_health_watch(monkeypatch):
+    monkeypatch.setattr("replog.node.node._SERVICE_CALLS_SECONDS_MAX", 3600)
+    async with etcd_nodes() as (cluster, _), grpc.aio.insecure_channel(f"127.0.0.1:{cluster.ports[0]}") as channel:
+        watch = HealthStub(channel).Watch(HealthCheckRequest())
+        statuses = [(await watch.read()).status]
+        reader, writer = await asyncio.open_connection("127.0.0.1", cluster.ports[0])
+        with closing(writer):
+            writer.write(b"GET /events HTTP/1.1\r\nhost: a\r\n\r\n")
+            await reader.readuntil(b"data:")
+
+            await asyncio.wait_for(cluster.nodes["n1"].stop(), 20)
+
+            assert (await reader.read()).endswith(b"\r\n0\r\n\r\n")
+        with suppress(grpc.RpcError):
+            while True:
+                statuses.append((await watch.read()).status)
+        assert (statuses[-1], await watch.code()) == (HealthCheckResponse.NOT_SERVING, grpc.StatusCode.UNAVAILABLE)
 
 
 async def test_a_new_watch_outlasts_a_short_election_and_learns_of_a_stop(etcd, monkeypatch):
