@@ -94,10 +94,12 @@ async def test_old_objects_jobs_and_locks_work_on(fixtures):
         node = cluster.nodes["n1"]
 
         assert await node.call(BANK.book, "anna", 5) == 75
-        assert await node.call(JOBS.consume, 1, 1)
+        # The fixture ends with a recovery, which voids all holds from format 14 on.
+        is_void = int(fixtures.name.removeprefix("format-")) >= 14
+        assert await node.call(JOBS.consume, 1, 1) is not is_void
         jobs = [await node.call(JOBS.get) for _ in range(2)]
-        assert [(job.item, job.attempt) for job in jobs] == [("fails", 2), ("waits", 1)]
-        assert await node.call(LOCKS.leave, "printer", "b")
+        assert [(job.item, job.attempt) for job in jobs] == [("fails", 2 + is_void), ("waits", 1 + is_void)]
+        assert await node.call(LOCKS.leave, "printer", "b") is not is_void
         assert (
             await node.read(LOCKS.token, "printer", "c")
             == expected(fixtures, "objects")["token after the recovery"] + 1

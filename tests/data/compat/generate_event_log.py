@@ -1,6 +1,6 @@
 """Writes `event-log-14`: a stopped node whose snapshot lists its files, and that snapshot's export.
 
-Run it as `python -m tests.data.compat.generate_event_log`, and only until format 14 is frozen.
+Run it as `python -m tests.data.compat.generate_event_log`. The fixture is frozen with format 14.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """Writes `event-log-2`, with the requests and the state that cluster version 14 has added.
 
-Run it as `python -m tests.data.compat.generate_event_log_extension`, and only until format 14 is
-frozen. The layout is that of `event-log-1`.
+Run it as `python -m tests.data.compat.generate_event_log_extension`. The fixture is frozen with
+format 14. The layout is that of `event-log-1`.
 """
 
 import json

@@ -1,6 +1,6 @@
 """Writes `backup-14-files`: an event log's continuous backup, before and after it is encrypted.
 
-Run it as `python -m tests.data.compat.generate_shared_files`, and only until format 14 is frozen.
+Run it as `python -m tests.data.compat.generate_shared_files`. The fixture is frozen with format 14.
 """
 
 import asyncio
