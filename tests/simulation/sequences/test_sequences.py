@@ -168,8 +168,9 @@ def test_half_of_the_voters_wait_for_a_gone_learner_and_name_a_remedy_that_works
     assert (waiting.violation, waiting.had_to_heal) == ("", False)
     assert any("waiting for n1;" in line and "replog recover" in line for line in lines)
 
-    recovered = replay(Sequence.parse("2: blue-green n1, move n2, recover n4"))
-    assert (recovered.violation, recovered.had_to_heal, {*recovered.exceptions}) == ("", True, set())
+    for fault in ("move", "truncate"):
+        recovered = replay(Sequence.parse(f"2: blue-green n1, {fault} n2, recover n4"))
+        assert (recovered.violation, recovered.had_to_heal, {*recovered.exceptions}) == ("", True, set())
     assert replay(Sequence.parse("2: move n2")).had_to_heal
 
 
