@@ -446,7 +446,8 @@ class SQLService(SQLiteStateMachine):
 
     def _respond(self, request: bytes) -> bytes | Future[bytes]:
         query = protocol.unpack(protocol.QUERIES, request)
-        connection, reply = protocol.public_name(connection_of(request)), Future[bytes]()
+        connection = protocol.public_name(connection_of(request))
+        reply: Future[bytes] = Future()
         self._lock.touch(connection)
         if isinstance(query, protocol.Unlock | protocol.Speculate | protocol.Share) and self._lock.is_overtaken(
             connection, query.serial, unlocks=isinstance(query, protocol.Unlock)
@@ -484,8 +485,11 @@ class SQLService(SQLiteStateMachine):
                 return encode(SQLReply(Status.UNKNOWN_WRITER))
         if job is None and isinstance(query, protocol.Read) and not self._may_hold(len(request)):
             return self._hold(reply, Status.RUNNING)
-        job = self._jobs[connection, query.serial] = job or self._start(connection, query)
-        _resolve(job.reply, Status.RUNNING)
+        if job is None:
+            job = self._start(connection, query, reply)
+        else:
+            _resolve(job.reply, Status.RUNNING)
+        self._jobs[connection, query.serial] = job
         job.reply, job.polled_at, job.size_bytes = reply, clock.monotonic(), len(request)
         if work := job.work:
             job.reply_after(work)
@@ -542,9 +546,9 @@ class SQLService(SQLiteStateMachine):
         held_bytes = sum([job.size_bytes for job in self._jobs.values() if job.reader and not job.is_delivered])
         return held_bytes <= protocol.PART_BYTES or 8 * held_bytes < self._replog_memory.measured().available_bytes
 
-    def _start(self, connection: bytes, query: protocol.Query) -> _Job:
+    def _start(self, connection: bytes, query: protocol.Query, reply: Future[bytes]) -> _Job:
         if isinstance(query, protocol.Speculate):
-            job = _Job(None, is_speculation=True, may_restart=True)
+            job = _Job(None, reply=reply, is_speculation=True, may_restart=True)
             job.work = self._submit_query(
                 self._speculate, job, Speculation.run, connection, query, self._cluster_version
             )
@@ -553,15 +557,15 @@ class SQLService(SQLiteStateMachine):
             raise sqlite3.OperationalError(f"the node has {_READS_MAX} queries in flight; retry later")
         if isinstance(query, protocol.Fetch):
             if query.offset is not None and (stream := self._streams.get(query.spool)):
-                return _Job(self._readers.submit(_encoded, stream.fetch, query.offset))
-            return _Job(self._fetcher.submit(_encoded, self._fetch, query))
+                return _Job(self._readers.submit(_encoded, stream.fetch, query.offset), reply=reply)
+            return _Job(self._fetcher.submit(_encoded, self._fetch, query), reply=reply)
         if isinstance(query, protocol.Read):
-            return self._start_read(connection, query)
+            return self._start_read(connection, query, reply)
         export = reads.LocalRead(self._file.path, partial(reads.export, self._spools))
-        return _Job(None, export, self._changes, origin=Origin(connection, sql="-- export"))
+        return _Job(None, export, self._changes, reply=reply, origin=Origin(connection, sql="-- export"))
 
-    def _start_read(self, connection: bytes, query: protocol.Read) -> _Job:
-        job, path = _Job(None, changes=self._changes, origin=Origin(connection)), self._file.path
+    def _start_read(self, connection: bytes, query: protocol.Read, reply: Future[bytes]) -> _Job:
+        job, path = _Job(None, changes=self._changes, reply=reply, origin=Origin(connection)), self._file.path
         job.origin.note(query)
         job.may_stream = query.streams and self._cluster_version >= VERSION_14
         if query.snapshot:
