@@ -148,19 +148,23 @@ class Rollout:
             self._received[node] = report, self._now_ticks
 
     def _peers(self) -> dict[NodeId, CodeReport]:
-        return self._reports()[1]
+        """This node's own report affects those of its peers only if files differ by host."""
+        return self._reports()[1] if self._provisional.record.hosts.files else self._recent_reports()
 
     def _reports(self) -> tuple[CodeReport, dict[NodeId, CodeReport]]:
         """Return this node's report, and the recent ones of the connected members."""
+        reports = self._recent_reports() | {self._node_id: self.report()}
+        reports = hosts.with_common_versions(reports, self._provisional.record)
+        return reports.pop(self._node_id), reports
+
+    def _recent_reports(self) -> dict[NodeId, CodeReport]:
         verification, members = self._trust.verification, self._core.membership.members
         for node, (report, tick) in list(self._received.items()):
             # A node sends nothing while it restores the snapshot that it needs.
             ticks_max = self._successor_ticks if report.needs_snapshot else verification.patience_ticks
             if self._now_ticks - tick > ticks_max or node not in members or not verification.takes_part(node):
                 del self._received[node]
-        reports = {node: report for node, (report, _) in sorted(self._received.items())}
-        reports = hosts.with_common_versions(reports | {self._node_id: self.report()}, self._provisional.record)
-        return reports.pop(self._node_id), reports
+        return {node: report for node, (report, _) in sorted(self._received.items())}
 
     def _unheard_voters(self, peers: _Reports) -> list[NodeId]:
         """The voters that are connected, and whose first report has yet to arrive."""
