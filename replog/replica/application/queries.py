@@ -97,6 +97,8 @@ def _awaiting(future: Future[Any]) -> Steps:
 
 
 def _answer(answer: Any) -> Answer:
+    if type(answer) is bytes:
+        return answer
     try:
         if isinstance(answer, (bytes, bytearray, memoryview)):
             return bytes(memoryview(answer))
