@@ -63,6 +63,7 @@ class DatabaseFile:
     ) -> None:
         """`is_cancelled` is polled during long statements, and interrupts them."""
         self.path = Path(directory, FILE_NAME).absolute()
+        self._wal_path = f"{self.path}-wal"
         self.pages = PageUsage()
         """As last measured. Any thread may read it."""
         self.cache_kib = sql_cache_kib(_CACHE_KIB, memory_bytes)
@@ -385,9 +386,10 @@ class DatabaseFile:
 
     def unflushed_bytes(self) -> int:
         """The changes that have outgrown SQLite's cache since the last checkpoint. Thread-safe."""
-        with suppress(OSError):
-            return os.stat(f"{self.path}-wal").st_size - self._wal_bytes
-        return -self._wal_bytes
+        try:
+            return os.stat(self._wal_path).st_size - self._wal_bytes
+        except OSError:
+            return -self._wal_bytes
 
     def pin(self, *, is_committed: bool) -> Copy:
         """A view of the current state. Uncommitted changes can only be copied into memory.

@@ -168,10 +168,11 @@ def _usage(limit_file: Path, *, inherits: bool) -> Iterator[tuple[int, int]]:
 
 def _limit(file: Path) -> int:
     try:
-        text = file.read_text().strip()
+        with file.open("rb", buffering=0) as opened:  # nodes poll this, and a text file is slower to open
+            text = opened.read().strip()
     except FileNotFoundError:
         return _UNLIMITED
-    return _UNLIMITED if text == "max" else int(text)
+    return _UNLIMITED if text == b"max" else int(text)
 
 
 def _stat(limit_file: Path) -> dict[str, int]:
