@@ -105,6 +105,11 @@ class Attempts:
         else:
             self._drive(call)
 
+    @property
+    def has_calls(self) -> bool:
+        """Whether a call is in flight, or waits for its next attempt."""
+        return self._deadlines.has_calls
+
     async def close(self) -> None:
         """Cancel all retries."""
         await cancel_and_wait(*self._calls)
@@ -178,6 +183,10 @@ class Deadlines:
         self._cleaned_at = _DUE_KEPT
         self._timer: asyncio.TimerHandle | None = None
         self._timer_ends = math.inf
+
+    @property
+    def has_calls(self) -> bool:
+        return any(each[2] is not None for each in self._due)
 
     def add(self, call: Call) -> None:
         due = call.due = [call.deadline, next(self._numbers), call]

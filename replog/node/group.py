@@ -168,7 +168,6 @@ class Group:
                 await asyncio.wait([self._task])
             elif self.owner is not None:
                 self.owner.close()
-            await self.writes.close_forwarder()  # it may have been created meanwhile
             await self.forwarded_reads.close()
             await self.writes.until_retries_end()
 

@@ -233,7 +233,8 @@ class Node(ObjectAccess):
 
         If the cluster has a standby, a voter first gives it its vote, for which it waits up to
         three election timeouts. The SQL service gives its readers up to eight seconds to finish,
-        and etcd's API gives its calls one second.
+        and etcd's API gives its calls one second. The writes in flight then get one second, while
+        new ones raise `NodeStopped`.
 
         Stopping twice is harmless. The shutdown completes even if the caller is cancelled.
         """
@@ -259,6 +260,7 @@ class Node(ObjectAccess):
                 await operations.hand_over(self._group)
                 await operations.let_readers_finish(self._group)
                 await self._replog_finish_calls()
+                await operations.let_writes_finish(self._group)
             async with AsyncExitStack() as steps:  # runs in reverse order, even if a step fails
                 steps.callback(self._group.local_state.close_state_machine)
                 if self._host is not None:

@@ -31,6 +31,8 @@ _HANDOVER_TIMEOUTS: Final = 3
 """In maximum election timeouts. It allows for an election, and fits the 10 s that Docker grants."""
 _READERS_SECONDS_MAX: Final = 8.0
 """A stopping node serves its readers this long. The Compose files allow 15 s for the whole stop."""
+_WRITES_SECONDS_MAX: Final = 1.0
+"""A stopping node waits this long for the writes that it has forwarded to the leader."""
 _SUCCESSOR_SECONDS_MAX: Final = 20.0
 """How long the last node with the exact state delays its stop while no transfer advances."""
 
@@ -103,32 +105,53 @@ async def let_readers_finish(group: Group) -> None:
         await asyncio.sleep(group.cluster.tick_ms / 1000)
 
 
+async def let_writes_finish(group: Group) -> None:
+    """Wait for the forwarded writes, whose callers could not retry them safely at another node."""
+    group.writes.stop_forwarding()
+    if group.writes.is_forwarding():
+        await _wait_while(group, group.writes.is_forwarding, _WRITES_SECONDS_MAX)
+        if _applies_changeable_code(group) and not group.started().replica.rollout.is_draining:
+            await _apply_rest(group)  # a former leader has stored further entries meanwhile
+
+
+async def _wait_while(group: Group, condition: Callable[[], bool], seconds: float) -> None:
+    replica, clock = group.started().replica, asyncio.get_running_loop().time
+    ends = clock() + seconds
+    while group.is_running and replica.refusal() is None and clock() < ends and condition():  # noqa: ASYNC110
+        await asyncio.sleep(group.cluster.tick_ms / 1000)
+
+
 async def _settle(group: Group) -> None:
     """Leave nothing behind that only this code can do, since the next start may have other code."""
-    owner, clock = group.started(), asyncio.get_running_loop().time
-    replica, tick_seconds = owner.replica, group.cluster.tick_ms / 1000
-    core, rollout = replica.core, replica.rollout
-
-    async def wait_while(condition: Callable[[], bool], seconds: float) -> None:
-        ends = clock() + seconds
-        while group.is_running and replica.refusal() is None and clock() < ends and condition():  # noqa: ASYNC110
-            await asyncio.sleep(tick_seconds)
+    rollout = group.started().replica.rollout
 
     def is_needed_since(tick: int) -> bool:
         return rollout.is_needed and rollout.progress_tick == tick
 
     rollout.is_stopping = True
-    if not replica.application.may_change or replica.state.trust.suspension:
+    if not _applies_changeable_code(group):
         return
     progress_tick = -1
     while rollout.is_needed and rollout.progress_tick != progress_tick:
         progress_tick = rollout.progress_tick
-        await wait_while(partial(is_needed_since, progress_tick), _SUCCESSOR_SECONDS_MAX)
+        await _wait_while(group, partial(is_needed_since, progress_tick), _SUCCESSOR_SECONDS_MAX)
+    await _apply_rest(group)
+
+
+def _applies_changeable_code(group: Group) -> bool:
+    replica = group.started().replica
+    return replica.application.may_change and not replica.state.trust.suspension
+
+
+async def _apply_rest(group: Group) -> None:
+    owner = group.started()
+    replica, core = owner.replica, owner.replica.core
     # The leader may acknowledge whatever this follower has stored. So it stores no more, applies
     # the rest, and so leaves every acknowledged command in a snapshot of any majority.
-    rollout.is_draining = not core.is_leader
+    replica.rollout.is_draining = not core.is_leader
     with owner.commit_waiters:
-        await wait_while(
+        await _wait_while(
+            group,
             lambda: core.leader is not None and not core.is_leader and replica.applied_index < core.last_index,
             grace_ms(group.cluster) / 1000,
         )

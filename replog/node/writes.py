@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Sequence
 
 from replog.client.client import ReplogClient
-from replog.errors import NotLeader, OutcomeUnknown, ReplogError, SessionExpired
+from replog.errors import NodeStopped, NotLeader, OutcomeUnknown, ReplogError, SessionExpired
 from replog.net.scheduling import Tasks
 from replog.node.driver.waiters import error_of, pass_on
 from replog.node.group_context import GroupContext
@@ -27,6 +27,7 @@ class Writes:
         self._peers = peers
         self._client: ReplogClient | None = None
         self._retries = Tasks()
+        self._may_forward = True
 
     def propose_local(self, commands: Sequence[bytes], numbers: Numbers | None = None) -> asyncio.Future[list[Result]]:
         """Propose a batch, without forwarding and without waiting for inbox capacity.
@@ -116,10 +117,13 @@ class Writes:
                 pass_on(self._retries.start(retry, "replog-second-attempt"), waiter)
 
     async def forwarder(self) -> ReplogClient | None:
-        """A client for forwarding to the leader. Raises `Unavailable`.
+        """A client for forwarding to the leader. Raises `Unavailable` or `NodeStopped`.
 
         Returns None if it knows no other member, so that the caller tries this node again.
         """
+        if not self._may_forward:
+            await asyncio.sleep(0)  # a caller that retries at once must not keep the others from finishing
+            raise NodeStopped(f"{self._group.config.node_id} is stopping, and nothing was appended; use another node")
         if self._client is None:
             # The only voter is about to lead, and its learners may be down.
             is_sole_voter = self._group.running().replica.core.membership.all_voters == {self._group.config.node_id}
@@ -147,7 +151,16 @@ class Writes:
         connection = client._connections.get(client.leader_address) if client is not None else None
         return connection is not None and connection.welcome.node == view.leader
 
+    def stop_forwarding(self) -> None:
+        """Refuse to forward further writes. Those in flight continue."""
+        self._may_forward = False
+
+    def is_forwarding(self) -> bool:
+        """Whether a forwarded write waits for its outcome."""
+        return self._client is not None and self._client._attempts.has_calls
+
     async def close_forwarder(self) -> None:
+        self.stop_forwarding()
         if self._client is not None:
             await self._client.close()
 

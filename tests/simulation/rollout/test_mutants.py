@@ -96,7 +96,7 @@ MUTANTS = {
     ),
     "a follower stops before it has applied its log": (
         the_followers_stop_directly_after_a_command,
-        Edit("replog.node.operations", "_settle", "replica.applied_index < core.last_index", "False"),
+        Edit("replog.node.operations", "_apply_rest", "replica.applied_index < core.last_index", "False"),
     ),
     "the acknowledging node is not awaited": (
         the_acknowledging_node_is_awaited,
