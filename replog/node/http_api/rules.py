@@ -223,7 +223,8 @@ def _check_get(request: HttpRequest) -> None:
 
 def _translated(error: errors.ReplogError) -> HttpError:
     status = next((status for kind, status in _STATUSES if isinstance(error, kind)), 500)
-    return HttpError(status, type(error).__name__, readable(error))
+    kind = errors.OutcomeUnknown if isinstance(error, errors.OutcomeUnknown) else type(error)
+    return HttpError(status, kind.__name__, readable(error))
 
 
 def _failure(error: HttpError, *headers: tuple[str, str]) -> Response:

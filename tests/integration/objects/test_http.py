@@ -3,6 +3,7 @@
 import asyncio
 import json
 import logging
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
@@ -224,6 +225,46 @@ async def test_without_a_quorum_or_room_a_call_says_whether_it_may_have_run():
         assert await ask(leader, "/Account/balance?consistency=stale") == (200, 1)
         await fleet.start(*others)
         assert await ask(others[0], "/Account/add", {"amount": 1}, key="k") == (200, 2)
+
+
+@pytest.mark.parametrize("is_leader", [True, False])
+@virtual_time
+async def test_a_stopping_node_finishes_a_call_or_refuses_it_unapplied(is_leader):
+    async with Fleet(Account) as fleet:
+        leader, statuses = await fleet.leader(), []
+        node = next(name for name in fleet.names if (name == leader) == is_leader)
+        await fleet.advance(1)
+
+        async def call(number):
+            with suppress(OSError, replog.ReplogError):  # the node accepts no more connections
+                while True:
+                    key = {"key": f"{number} {len(statuses)}"} if number % 2 else {}
+                    statuses.append((await ask(node, "/Account/add", {"amount": 1}, **key))[0])
+
+        callers = asyncio.gather(*map(call, range(8)))
+        await fleet.advance(0.1)
+        await fleet.stop(node)
+        await callers
+
+        assert {*statuses} - {503} == {200}
+        assert await ask(await fleet.leader(), "/Account/balance") == (200, statuses.count(200))
+
+
+@virtual_time
+async def test_an_unknown_outcome_has_its_documented_type():
+    async def refuse():
+        raise replog.NodeStopped("the node is stopping")
+
+    async with Fleet(Account) as fleet:
+        leader = await fleet.leader()
+        await ask(leader, "/Account/add", {"amount": 1})
+        fleet.nodes[leader]._group.writes.forwarder = refuse
+        for name in {*fleet.names} - {leader}:
+            fleet.silence(name, leader)
+
+        status, error = await ask(leader, "/Account/add", {"amount": 1})
+
+        assert (status, error["type"]) == (504, "OutcomeUnknown")
 
 
 async def test_roles_and_the_command_line_with_tls(tmp_path, capsys, caplog):
