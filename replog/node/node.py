@@ -233,8 +233,8 @@ class Node(ObjectAccess):
 
         If the cluster has a standby, a voter first gives it its vote, for which it waits up to
         three election timeouts. The SQL service gives its readers up to eight seconds to finish,
-        and etcd's API gives its calls one second. The writes in flight then get one second, while
-        new ones raise `NodeStopped`.
+        and etcd's API gives its calls one second. The writes that were forwarded to the leader then
+        get one second, and further ones are refused.
 
         Stopping twice is harmless. The shutdown completes even if the caller is cancelled.
         """
