@@ -1,5 +1,6 @@
 """The bytes of the requests and replies that cluster version 14 adds to the SQL service."""
 
+from concurrent.futures import Future
 from contextlib import closing
 
 import pytest
@@ -42,4 +43,5 @@ def test_the_new_replies_wait_for_version_14_and_a_kill_is_always_a_hello(versio
         assert protocol.kill_command("0123456789ab") == KILL
         assert service.apply_batch(1, 1, 0, [KILL]) == [HELLO_RESULT]
         assert service._respond(protocol.pack(bytes(16), protocol.ListActivity(7))).startswith(start)
-        assert service._start_read(b"", protocol.Read(8, [], streams=True)).may_stream == (version == VERSION_14)
+        job = service._start_read(b"", protocol.Read(8, [], streams=True), Future())
+        assert job.may_stream == (version == VERSION_14)
