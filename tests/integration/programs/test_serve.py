@@ -75,7 +75,7 @@ def test_a_node_without_a_cluster_says_what_it_waits_for(tmp_path: Path) -> None
     with serve(tmp_path, "kv", free_ports(1)[0], joins=True) as process:
         try:
             assert process.stderr is not None
-            said = process.stderr.readline() + process.stderr.readline()
+            said = next((line for line in process.stderr if "not a member" in line), "")
         finally:
             process.send_signal(signal.SIGTERM)
             process.communicate(timeout=20)
