@@ -188,9 +188,7 @@ async def change_membership(
         await asyncio.sleep(pause)
 
     def append() -> EntryId:
-        entry = core.change_membership(changes, force=force)
-        group.started().replica.peers.replacement.commanded(changes)
-        return entry
+        return group.started().replica.peers.replacement.command(changes, force=force)
 
     while True:
         seconds = None if timeout is None else max(pause, deadline - clock())

@@ -40,7 +40,7 @@ from replog.cluster_version import VERSION_10
 from replog.config import VOTERS_MAX
 from replog.errors import MembershipRefused, TryLater
 from replog.raft.quorum import failures_tolerated
-from replog.raft.rules.membership import AddLearner, AddVoter, AnyChange, IntendVoters, RetireNode
+from replog.raft.rules.membership import AddLearner, AddVoter, AnyChange, IntendVoters, RemoveNode, RetireNode
 from replog.replica.admission.announcer import Announcer
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import Send
@@ -48,7 +48,7 @@ from replog.replica.messages import MemberIntent, StandbyAccepted
 from replog.replica.peers.fitness import Fitness
 from replog.replica.peers.intents import Intents
 from replog.text.loggers import named_logger
-from replog.types import Index, NodeId, Term
+from replog.types import EntryId, Index, NodeId, Term
 
 logger = named_logger("replog")
 
@@ -111,9 +111,14 @@ class Replacement:
         self._stated_sizes.add(expected_size)
         self._core.defer_promotions(is_deferred=self.is_enabled)
 
-    def commanded(self, changes: Sequence[AnyChange]) -> None:
-        """This leader has appended an operator's changes."""
+    def command(self, changes: Sequence[AnyChange], *, force: bool) -> EntryId:
+        """Append an operator's changes. Raises what `RaftCore.change_membership` raises."""
+        added = {each.node for each in changes if isinstance(each, AddVoter)}
+        leaving = {each.node for each in changes if isinstance(each, AddLearner | RemoveNode)}
+        size = _odd(len({*self._core.membership.voters, *added} - leaving)) if added - leaving else 0
+        entry = self._core.change_membership([*changes, *self._growth_to(size)], force=force)
         self._invited.update(each.node for each in changes if isinstance(each, AddVoter | AddLearner))
+        return entry
 
     def receive(self, message: MemberIntent | StandbyAccepted) -> Iterator[Send]:
         core, source = self._core, message.source
@@ -236,9 +241,9 @@ class Replacement:
         if is_recording and self._core.membership.intended_voters:
             yield from self._retire()
 
-    def _size(self) -> int:
+    def _size(self, added_voters: int = 0) -> int:
         """The intended size, including what is about to be recorded, or cannot be recorded yet."""
-        count, recorded = len(self._core.membership.voters), self._core.membership.intended_voters
+        count, recorded = len(self._core.membership.voters) + added_voters, self._core.membership.intended_voters
         stated = [size for size in (self._config.expected_size, *self._stated_sizes) if size <= count]
         # The first record adopts the voters as they are. Until then, some may be replacements.
         is_first = not recorded and self._announcer.required_version() >= VERSION_10
@@ -247,6 +252,14 @@ class Replacement:
     def _resize(self) -> Iterator[_Step]:
         if (size := self._size()) > self._core.membership.intended_voters:
             yield _Step(f"the intended number of voters is {size}", [IntendVoters(count=size)])
+
+    def _growth_to(self, size: int) -> list[IntendVoters]:
+        """What a promotion adds to its own entry, if it raises the recorded size.
+
+        Only this leader may know that the growth is meant. The next would take it for a surplus.
+        """
+        is_due = self.is_enabled and 0 < self._core.membership.intended_voters < size
+        return [IntendVoters(count=size)] if is_due else []
 
     def _surplus(self) -> int:
         """How many voters may be demoted without a successor."""
@@ -301,7 +314,9 @@ class Replacement:
             # One more than an even number of voters needs no larger quorum.
             fills_vacancy = count % 2 == 0 and count < membership.intended_voters
             if fills_vacancy or (self._have_answered(learner) and not absent and self._has_seat(learner)):
-                yield _Step(f"promoting {learner}, which has caught up", [promotion])
+                growth = self._growth_to(size := self._size(added_voters=1))
+                note = f"; the intended number of voters is {size}" if growth else ""
+                yield _Step(f"promoting {learner}, which has caught up{note}", [promotion, *growth])
             elif absent:
                 text = f"{learner} takes the place of the voter {absent[0]}, which does not answer"
                 yield _Step(text, [promotion, AddLearner(node=absent[0])])

@@ -13,7 +13,7 @@ from replog.node import endpoints
 from replog.node.joining import search, service
 from replog.raft.events import MembershipChanged
 from replog.raft.rules import membership as rules
-from replog.raft.rules.membership import AddLearner, RemoveNode
+from replog.raft.rules.membership import AddLearner, AddVoter, RemoveNode
 from replog.replica.peers import replacement
 from replog.replica.peers.replacement import Replacement
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
@@ -314,6 +314,48 @@ async def test_a_cluster_grows_and_keeps_its_stated_size():
         await fleet.settles()
         await asyncio.sleep(0.5)
 
+        fleet.kill(await fleet.leader())
+        await asyncio.sleep(DEAD + 3)
+
+        membership = await fleet.membership()
+        assert (membership.voters, membership.intended_voters) == (fleet.names, 5)
+
+
+async def leader_dies_right_after_the_last_promotion(size):
+    async with Fleet(size) as fleet:
+        leader, follower = await fleet.leader(), await fleet.follower()
+        for name in fleet.names[3:]:
+            await fleet.launch(name, expected_size=size)
+        async with asyncio.timeout(20):
+            while len(fleet.nodes[follower].status().membership.voters) < size:
+                await asyncio.sleep(0.001)
+        fleet.kill(leader)
+        await asyncio.sleep(DEAD + 3)
+
+        membership = await fleet.membership()
+        assert (membership.voters, membership.intended_voters) == (fleet.names, size), "the growth is undone"
+
+
+@pytest.mark.parametrize("size", [4, 5])
+def test_a_stated_size_outlives_the_leader_that_reached_it(size):
+    run(leader_dies_right_after_the_last_promotion(size))
+
+
+def test_mutant_that_records_the_size_after_the_promotion():
+    mutant = edit(Replacement._growth_to, "if is_due", "if False")
+    with edited(mutant), pytest.raises(AssertionError, match="the growth is undone"):
+        run(leader_dies_right_after_the_last_promotion(5))
+
+
+@virtual
+async def test_a_commanded_size_outlives_the_leader_that_reached_it():
+    async with Fleet(5) as fleet:
+        for name in ("n4", "n5"):
+            await fleet.launch(name)
+        await fleet.settles(standbys=["n4", "n5"])
+
+        for name in ("n4", "n5"):
+            await fleet.change(AddVoter(node=name))
         fleet.kill(await fleet.leader())
         await asyncio.sleep(DEAD + 3)
 
