@@ -10,7 +10,7 @@ step      when                                                      change
 resize    the voters have reached a size that an operator stated    record `intended_voters`
 handover  voters are stopping, and others can continue for them     swap or demote them at once
 promote   a learner has caught up, and a voter is absent            swap the two by joint consensus
-promote   a learner has caught up, and has a seat                   promote it
+promote   a learner has caught up, and has a seat                   promote it, and resize if due
 demote    a voter is silent, and there are more than intended       make it a learner
 retire    a learner is dead, and there are more than intended       remove it, and record that
 ========  ========================================================  ==============================
@@ -112,11 +112,12 @@ class Replacement:
         self._core.defer_promotions(is_deferred=self.is_enabled)
 
     def command(self, changes: Sequence[AnyChange], *, force: bool) -> EntryId:
-        """Append an operator's changes. Raises what `RaftCore.change_membership` raises."""
+        """Append an operator's changes, together with the intended size if they raise it."""
         added = {each.node for each in changes if isinstance(each, AddVoter)}
         leaving = {each.node for each in changes if isinstance(each, AddLearner | RemoveNode)}
-        size = _odd(len({*self._core.membership.voters, *added} - leaving)) if added - leaving else 0
-        entry = self._core.change_membership([*changes, *self._growth_to(size)], force=force)
+        count = len({*self._core.membership.voters, *added} - leaving)
+        growth = self._growth_to(count, is_commanded=True) if added - leaving else []
+        entry = self._append([*changes, *growth], force=force)
         self._invited.update(each.node for each in changes if isinstance(each, AddVoter | AddLearner))
         return entry
 
@@ -179,11 +180,19 @@ class Replacement:
             return
         for step in self._due_steps():
             try:
-                core.change_membership(step.changes)
+                self._append(step.changes)
             except (MembershipRefused, TryLater):
                 continue
-            logger.info("%s: %s", self._config.node_id, step.text)
+            if step.text:
+                logger.info("%s: %s", self._config.node_id, step.text)
             return
+
+    def _append(self, changes: Sequence[AnyChange], *, force: bool = False) -> EntryId:
+        size_before = self._core.membership.intended_voters
+        entry = self._core.change_membership(changes, force=force)
+        if (size := self._core.membership.intended_voters) > size_before:
+            logger.info("%s: the intended number of voters is %d", self._config.node_id, size)
+        return entry
 
     def _follow_commands(self) -> None:
         """Every node does this, so that a later leader completes what an operator has begun."""
@@ -241,9 +250,12 @@ class Replacement:
         if is_recording and self._core.membership.intended_voters:
             yield from self._retire()
 
-    def _size(self, added_voters: int = 0) -> int:
+    def _size(self) -> int:
         """The intended size, including what is about to be recorded, or cannot be recorded yet."""
-        count, recorded = len(self._core.membership.voters) + added_voters, self._core.membership.intended_voters
+        return self._size_with(len(self._core.membership.voters))
+
+    def _size_with(self, count: int) -> int:
+        recorded = self._core.membership.intended_voters
         stated = [size for size in (self._config.expected_size, *self._stated_sizes) if size <= count]
         # The first record adopts the voters as they are. Until then, some may be replacements.
         is_first = not recorded and self._announcer.required_version() >= VERSION_10
@@ -251,13 +263,15 @@ class Replacement:
 
     def _resize(self) -> Iterator[_Step]:
         if (size := self._size()) > self._core.membership.intended_voters:
-            yield _Step(f"the intended number of voters is {size}", [IntendVoters(count=size)])
+            yield _Step("", [IntendVoters(count=size)])
 
-    def _growth_to(self, size: int) -> list[IntendVoters]:
-        """What a promotion adds to its own entry, if it raises the recorded size.
+    def _growth_to(self, count: int, *, is_commanded: bool) -> list[IntendVoters]:
+        """Return the change that raises the size, if a promotion to `count` voters does that.
 
-        Only this leader may know that the growth is meant. The next would take it for a surplus.
+        It belongs in the promotion's entry, or a new leader could take the voter for a surplus.
+        The first size is left to `_resize`, which waits for cluster version 10.
         """
+        size = max(self._size_with(count), _odd(count) if is_commanded else 0)
         is_due = self.is_enabled and 0 < self._core.membership.intended_voters < size
         return [IntendVoters(count=size)] if is_due else []
 
@@ -314,9 +328,8 @@ class Replacement:
             # One more than an even number of voters needs no larger quorum.
             fills_vacancy = count % 2 == 0 and count < membership.intended_voters
             if fills_vacancy or (self._have_answered(learner) and not absent and self._has_seat(learner)):
-                growth = self._growth_to(size := self._size(added_voters=1))
-                note = f"; the intended number of voters is {size}" if growth else ""
-                yield _Step(f"promoting {learner}, which has caught up{note}", [promotion, *growth])
+                growth = self._growth_to(count + 1, is_commanded=learner in self._invited)
+                yield _Step(f"promoting {learner}, which has caught up", [promotion, *growth])
             elif absent:
                 text = f"{learner} takes the place of the voter {absent[0]}, which does not answer"
                 yield _Step(text, [promotion, AddLearner(node=absent[0])])

@@ -321,19 +321,23 @@ async def test_a_cluster_grows_and_keeps_its_stated_size():
         assert (membership.voters, membership.intended_voters) == (fleet.names, 5)
 
 
+async def leader_dies_once_all_vote(fleet):
+    leader, follower, size = await fleet.leader(), await fleet.follower(), len(fleet.names)
+    async with asyncio.timeout(20):
+        while len(fleet.nodes[follower].status().membership.voters) < size:
+            await asyncio.sleep(0.001)  # less than a tick
+    fleet.kill(leader)
+    await asyncio.sleep(DEAD + 3)
+
+    membership = await fleet.membership()
+    assert (membership.voters, membership.intended_voters) == (fleet.names, size), "the growth is undone"
+
+
 async def leader_dies_right_after_the_last_promotion(size):
     async with Fleet(size) as fleet:
-        leader, follower = await fleet.leader(), await fleet.follower()
         for name in fleet.names[3:]:
             await fleet.launch(name, expected_size=size)
-        async with asyncio.timeout(20):
-            while len(fleet.nodes[follower].status().membership.voters) < size:
-                await asyncio.sleep(0.001)
-        fleet.kill(leader)
-        await asyncio.sleep(DEAD + 3)
-
-        membership = await fleet.membership()
-        assert (membership.voters, membership.intended_voters) == (fleet.names, size), "the growth is undone"
+        await leader_dies_once_all_vote(fleet)
 
 
 @pytest.mark.parametrize("size", [4, 5])
@@ -347,20 +351,18 @@ def test_mutant_that_records_the_size_after_the_promotion():
         run(leader_dies_right_after_the_last_promotion(5))
 
 
+@pytest.mark.parametrize(("change", "size", "stated"), [(AddVoter, 5, 3), (AddLearner, 5, 3), (AddVoter, 4, 4)])
 @virtual
-async def test_a_commanded_size_outlives_the_leader_that_reached_it():
-    async with Fleet(5) as fleet:
-        for name in ("n4", "n5"):
-            await fleet.launch(name)
-        await fleet.settles(standbys=["n4", "n5"])
+async def test_a_commanded_size_outlives_the_leader_that_reached_it(change, size, stated):
+    async with Fleet(size, auto_promote=change is AddLearner) as fleet:
+        added = fleet.names[3:]
+        for name in added:
+            await fleet.launch(name, expected_size=stated)
+        await fleet.settles(standbys=added)
 
-        for name in ("n4", "n5"):
-            await fleet.change(AddVoter(node=name))
-        fleet.kill(await fleet.leader())
-        await asyncio.sleep(DEAD + 3)
-
-        membership = await fleet.membership()
-        assert (membership.voters, membership.intended_voters) == (fleet.names, 5)
+        for name in added:
+            await fleet.change(change(node=name))
+        await leader_dies_once_all_vote(fleet)
 
 
 @pytest.mark.parametrize("founders", [("n1",), ("n1", "n2")], ids=str)
