@@ -3,6 +3,7 @@
 import asyncio
 import importlib
 import itertools
+import re
 from contextlib import suppress
 from pathlib import Path
 
@@ -100,9 +101,16 @@ async def until_ready(cluster, name):
 
 
 def timeouts(cluster):
-    """How often a node has lost patience with its leader or its followers."""
-    logs = "".join(Path(node.log_path).read_text() for node in cluster.nodes.values())
-    return logs.count("election timeout") + logs.count("quorum lost")
+    """How often a node has lost patience with its leader or its followers, or begun an election.
+
+    A restarted node may time out before it has connected. That counts only if it wins its pre-vote.
+    """
+    count = 0
+    for node in cluster.nodes.values():
+        log = Path(node.log_path).read_text()
+        without_restarts = re.sub(r": stopped\n.*?: follows ", "", log, flags=re.DOTALL)
+        count += without_restarts.count("election timeout") + log.count("quorum lost") + log.count("pre-vote won")
+    return count
 
 
 @pytest.mark.parametrize("secure", [False, True], ids=["plain", "tls"])
