@@ -36,8 +36,10 @@ VERSION_12: Final = 12
 VERSION_13: Final = 13
 """No foreign key hinders a SQL statement while keys are off (`replog.sqlite.hidden_keys`)."""
 VERSION_14: Final = 14
-"""The format of release 0.16.0, whose rules may change until that release."""
-NEWEST_VERSION: Final = VERSION_14
+"""A schema takes effect together with its code (`replog.objects.evolution.switches`)."""
+VERSION_15: Final = 15
+"""The format of release 0.17.0, whose rules may change until that release."""
+NEWEST_VERSION: Final = VERSION_15
 """The newest one that this release supports."""
 
 

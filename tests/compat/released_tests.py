@@ -25,12 +25,9 @@ FOLDERS = ("integration", *(f"unit/{name}" for name in ("backup", "client", "kv"
 
 FAKES = ("tests/integration/served_node.py",)
 """Fakes of internal interfaces. They must match the new wheel, so the present ones are used."""
-MOVED: dict[str, str] = {"objects/access.py": "bridge/caller.py", "replog.objects.access": "replog.bridge.caller"}
+MOVED: dict[str, str] = {}
 """Text to replace in the release's files, when an internal name that they import has moved."""
-EXCLUDED: dict[str, str] = {
-    f"tests/integration/sql/test_unsupported.py::{test}": "it expects a warning that a view with REGEXP will fail"
-    for test in ("test_statements_and_migrations_are_reported", "test_a_script_is_reported_at_its_end")
-}
+EXCLUDED: dict[str, str] = {}
 """Id prefixes of tests that expect a result that has since been corrected, each with the reason."""
 
 

@@ -30,6 +30,7 @@ RELEASES = (
     "eb361df8",
     "b4bb88dc",
     "270eda3a",
+    "5fd111be",
 )
 """Add each numbered version here."""
 
