@@ -6,12 +6,13 @@ import sys
 import time
 from datetime import UTC, datetime
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
 from cluster.chaos.writers import Record, Writers, judge, read_everything
 from replog import ClusterConfig, Node, NodeConfig, ReplogClient
-from replog.backup import Catalog, layout, retention
+from replog.backup import Catalog, claims, layout, retention, shared_files
 from replog.backup.location import parse_location
 from replog.backup.store import open_store
 from replog.config import KIB, MIB
@@ -200,6 +201,49 @@ async def test_an_event_log_shares_its_files_in_a_bucket(s3, tmp_path, monkeypat
     assert 3000 * KIB < sum(store.files(f"{folder}/files").values()) < 3600 * KIB
     assert not Catalog(url).verify().defects
     assert [each for each in await restored_records(url, tmp_path / "new") if each != b"last"] == records
+
+
+async def test_the_leader_prunes_the_shared_files_of_expired_records(s3, tmp_path, monkeypatch):
+    monkeypatch.setattr(segments, "SEGMENT_BYTES", 64 * KIB)
+    monkeypatch.setattr(shipper, "MAINTENANCE_SECONDS_MAX", 3600)
+    url, random = s3.url("expiring"), Random(1)
+    store = open_store(parse_location("url", url))
+
+    async def back_up(count):
+        records = [random.randbytes(10 * KIB) for _ in range(count)]
+        await EventLog(node).append_batch([("a", each) for each in records])
+        await shipped(node)
+        await renew(node)
+        return records
+
+    async with embedded_node(tmp_path / "old", node=Node, backup_to=url, **NEVER) as node:
+        await shipped(node)
+        await back_up(40)
+        tenure = node._shipper._tenure
+        expiring = store.files(f"{tenure._folder}/files").keys()
+        await EventLog(node).set_retention(max_bytes=200 * KIB)
+        await back_up(40)
+        retained = await back_up(10)
+        index = node.applied_index
+        newest = await back_up(1)
+        await tenure._prune()
+        assert expiring < store.files(f"{tenure._folder}/files").keys()
+
+        pass_time(node, later := 8 * 86_400)
+        await node.read_barrier()
+        # Requests are signed with the time, so only the shipper's clock may run ahead.
+        monkeypatch.setattr(shipper, "time", SimpleNamespace(time=lambda: time.time() + later))
+        await tenure._prune()
+
+    snapshots = layout.list_snapshots(store, tenure._folder)
+    needed = {key for each in snapshots for key in claims.keys_of(store, each)}
+    assert len(expiring) > 10
+    assert expiring.isdisjoint(store.files(f"{tenure._folder}/files"))
+    assert {each.key for each in shared_files.list_stored(store, tenure._folder)} == needed
+    assert len(snapshots) == len(claims.list_claims(store, tenure._folder)) == 2
+    assert not Catalog(url).verify().defects
+    assert retained[0] in Catalog(url).select(index=index).open_snapshot().read()
+    assert (await restored_records(url, tmp_path / "new"))[-11:] == retained + newest
 
 
 def test_pruning_deletes_the_expired_objects_and_no_others(s3):

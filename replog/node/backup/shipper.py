@@ -95,7 +95,7 @@ class Shipper:
         self._task = asyncio.get_running_loop().create_task(self._run(), name="replog-backup")
 
     async def stop(self) -> None:
-        """Catch up if that is quick, while the node can still take a snapshot."""
+        """Catch up if that is quick, while the node still serves."""
         if self._task is None:
             return
         replica = self._group.started().replica
@@ -288,6 +288,8 @@ class _Tenure:
         self._folder = ""
         self._snapshot = ""
         """The name of the newest snapshot in the store; empty if the store must be inspected."""
+        self._is_end_unknown = False
+        """An upload has failed, and may have stored its file nevertheless."""
         self._new_folder = ""
         """The name for a folder whose first snapshot is not uploaded yet. Retries reuse it."""
         self._needs_fresh = False
@@ -312,7 +314,7 @@ class _Tenure:
         while True:
             began = self._group.clock()
             if not await self._attempt("upload", self._ship_once):
-                self._snapshot, began = "", self._group.clock()
+                self._is_end_unknown, began = True, self._group.clock()
             await sleep_unless(self._is_due, began + self._config.backup_interval_seconds - self._group.clock())
 
     async def maintain(self) -> None:
@@ -326,12 +328,15 @@ class _Tenure:
                 await self._maintain_once()
 
     async def _maintain_once(self) -> None:
-        await self._attempt("snapshot", self._renew_snapshot)
+        """A store that refuses uploads is still pruned, since it may be full."""
+        if "upload" not in self.errors:
+            await self._attempt("snapshot", self._renew_snapshot)
         if self._snapshot and self.verifier.is_due:
             self.verifier.record(is_intact=await self._attempt("verification", self._verify))
         if not self.verifier.is_failing:  # the old files may be the only intact ones
             await self._attempt("cleanup", self._prune)
-            await self._attempt("merge", self._merge)
+            if "upload" not in self.errors:
+                await self._attempt("merge", self._merge)
         await self._attempt("check", self._check_history)
 
     def hurry(self, index: Index) -> bool:
@@ -360,7 +365,7 @@ class _Tenure:
         """
         index = former.index
         with suppress(HistoryCompacted, BackupStoreFailed):
-            while index < last and former._snapshot:
+            while index < last and former._snapshot and not former._is_end_unknown:
                 if await self._worker.run(self._store.size, former._snapshot) is None:
                     return
                 export = await self._exporter.log_after(index, LOG_FILE_BYTES_MAX, last)
@@ -414,8 +419,16 @@ class _Tenure:
 
     async def _find_end(self) -> None:
         # The check detects an outage on an idle cluster, and a store that was emptied or unmounted.
-        is_in_place = self._snapshot and await self._worker.run(self._store.size, self._snapshot) is not None
-        if not is_in_place and not await self._resume():
+        is_known = bool(self._snapshot) and not self._is_end_unknown
+        try:
+            is_in_place = is_known and await self._worker.run(self._store.size, self._snapshot) is not None
+            is_found = is_in_place or await self._resume()
+        except Exception:
+            self._snapshot = ""  # no maintenance until the store can be read
+            raise
+        self._is_end_unknown = False
+        if not is_found:
+            self._snapshot = ""
             await self._start_folder()
 
     async def _catch_up(self, last: Index = INDEX_MAX) -> None:

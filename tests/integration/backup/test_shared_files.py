@@ -251,6 +251,33 @@ async def test_pruning_deletes_the_files_that_no_retained_point_needs(key, tmp_p
         assert has(contents(tmp_path, key), records)
 
 
+async def test_a_full_volume_is_pruned_and_the_backup_continues(tmp_path, wait, monkeypatch):  # noqa: F811
+    upload = folder.FolderStore.upload
+
+    def upload_if_pruned(*arguments, **options):
+        if expiring & copies(tmp_path):
+            raise BackupStoreFailed("No space left on device")
+        return upload(*arguments, **options)
+
+    async with node_in(tmp_path) as node:
+        await back_up(node, 100)
+        expiring, tenure = copies(tmp_path), node._shipper._tenure
+        await EventLog(node).set_retention(max_bytes=20_000)
+        for _ in range(4):
+            await back_up(node, 20)
+        monkeypatch.setattr(folder.FolderStore, "upload", upload_if_pruned)
+        await wait(node, 8 * DAY)
+        await EventLog(node).append("a", b"last")
+        tenure._is_due.set()
+        await until(lambda: "No space" in node.status().backup.error)
+        tenure._is_maintenance_due.set()
+
+        await until(lambda: not expiring & copies(tmp_path))
+        await shipped(node)
+
+    assert (await restored_records(tmp_path / "store", tmp_path / "new"))[-1] == b"last"
+
+
 # -- two leaders ----------------------------------------------------------------------------------
 
 
