@@ -10,7 +10,7 @@ import asyncio
 import time
 import zlib
 from collections.abc import AsyncIterator, Callable
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, closing
 from dataclasses import replace
 from io import BytesIO
 from itertools import islice
@@ -21,6 +21,7 @@ from replog.backup.manifest import EntryMark, Manifest, Source, unix_ms_of
 from replog.cluster_version import VERSION_5, VERSION_9
 from replog.config import KIB, MIB
 from replog.errors import HistoryCompacted, SnapshotCorrupt, Unavailable
+from replog.node.backup.abortable_writer import AbortableWriter
 from replog.node.backup.outcomes import FileEnd
 from replog.node.backup.wall_clock import WallClock
 from replog.node.group import Group
@@ -28,6 +29,7 @@ from replog.node.status import machine_name
 from replog.replica.application import Application
 from replog.replica.apply import Applier
 from replog.replica.disk_state import StoredLog
+from replog.replica.effects import TakeSnapshot
 from replog.replica.replica import Replica
 from replog.replica.sessions.table import read_sessions
 from replog.replica.snapshots.bundle import Bundle, Reader, verified
@@ -51,8 +53,6 @@ _FIRST_ENTRIES_MAX: Final = 64
 
 class Exporter:
     """The source of every backup file that this node contributes to."""
-
-    _can_take_snapshot = True
 
     def __init__(self, group: Group, machine: StateMachine | None, wall_clock: WallClock | None = None) -> None:
         self._group = group
@@ -276,12 +276,15 @@ class Exporter:
     def _mark(self, term: Term, digest: str = "") -> EntryMark:
         return EntryMark(term, digest, self._replica.nonce_of(term))
 
+    def _newest_snapshot(self) -> SnapshotMeta | None:
+        return self._replica.state.snapshots.meta
+
     def _usable_snapshot(self) -> SnapshotMeta | None:
-        meta = self._replica.state.snapshots.meta
+        meta = self._newest_snapshot()
         # A backup must not reach back before a restore or a recovery: those entries would get wrong
         # times, and could not be told from the backup of the former cluster.
         history = self._replica.core.membership.history
-        if meta is None or meta.membership.history != history or (meta.needs_files and not self._can_take_snapshot):
+        if meta is None or meta.membership.history != history:
             return None
         return meta if self._replica.state.snapshots.streams.can_send(meta) else None
 
@@ -295,15 +298,18 @@ class Exporter:
         return meta, zlib.crc32(body), BytesIO(body)
 
     async def _open_snapshot(self, *, fresh: bool, shares_files: bool = False) -> tuple[SnapshotMeta, int, BinaryIO]:
-        storage = self._replica.storage
         meta = None if fresh else self._usable_snapshot()
         # The log after an older snapshot could need two versions of the code for its replay.
-        if meta is None or (meta.index < self.code_since and self._can_take_snapshot):
+        if meta is None or meta.index < self.code_since:
             # One or two small files may be mostly expired data, and a copy of the rest is cheap.
             sizes = [each.size_bytes for each in self._replica.application.listed_files() or ()]
             is_large = len(sizes) > 2 or sum(sizes) > 32 * MIB
             meta = await self._group.take_snapshot(may_list_files=shares_files or is_large)
         assert meta is not None, "a read barrier has passed, so an entry is applied"
+        return await self._open(meta)
+
+    async def _open(self, meta: SnapshotMeta) -> tuple[SnapshotMeta, int, BinaryIO]:
+        storage = self._replica.storage
         checksum = storage.snapshot_checksum(meta)
         opening = asyncio.get_running_loop().run_in_executor(None, storage.open_snapshot, meta)
         try:
@@ -411,28 +417,45 @@ class Exporter:
 class _StoppedExporter(Exporter):
     """Reads the storage directly. Applied entries are committed, so it needs no quorum."""
 
-    _can_take_snapshot = False
-
     @asynccontextmanager
     async def export(
-        self,
-        *,
-        fresh: bool,
-        with_log: bool = True,
-        shares_files: bool = False,  # noqa: ARG002
+        self, *, fresh: bool, with_log: bool = True, shares_files: bool = False
     ) -> AsyncIterator[BackupExport]:
         self._check_readable()
-        if fresh or self._usable_snapshot() is None:
-            raise Unavailable("the backup needs a snapshot, and the node has none")
-        meta, checksum, body = await self._open_snapshot(fresh=False)
-        with body:
+        await self._group.started().snapshots.settle()
+        latest = None if fresh else self._usable_snapshot()
+        try:
+            meta, checksum, body = await self._open(latest or await self._take_snapshot())
+        except SnapshotCorrupt:
+            meta, checksum, body = await self._open(await self._take_snapshot())
+        with body, ExitStack() as pinned:
             await self._check_snapshot_exact(meta, body)
+            files: ExportedFiles | None = None
+            if meta.needs_files:
+                meta, checksum, body, files = await self._with_files(meta, body, pinned, shares_files=shares_files)
             last = max(meta.index, self._replica.applied_index) if with_log else meta.index
             manifest = self._manifest(meta.index, last, meta, checksum, await self._file_end())
-            yield BackupExport(manifest, self._blocks(manifest, body))
+            yield BackupExport(manifest, self._blocks(manifest, body), files)
+
+    def _newest_snapshot(self) -> SnapshotMeta | None:
+        """The replica does not learn of a snapshot that is completed after its last turn."""
+        return self._replica.storage.newest_snapshot()
+
+    async def _take_snapshot(self) -> SnapshotMeta:
+        self._check_exact()
+        threads = self._group.started().snapshots
+        if threads.local_failure is not None:
+            raise threads.local_failure
+        effect = self._replica.state.snapshots.take_after_stop()
+        with closing(AbortableWriter(effect.writer)) as writer:
+            threads.take(TakeSnapshot(effect.meta, writer))
+            await threads.settle()
+        if (meta := self._usable_snapshot()) is None:
+            raise Unavailable("the backup needs a snapshot, and the node could not write one")
+        return meta
 
     async def _file_end(self, *, digests_at_any_cost: bool = False) -> FileEnd:  # noqa: ARG002
-        """The state machine may be closed, so only the digests in the node's record are used."""
+        """The node has little time left, so only the digests in the node's record are used."""
         end = FileEnd(self._replica)
         end.capture()
         return end

@@ -126,7 +126,10 @@ class Shipper:
                 async with asyncio.timeout(_FINAL_UPLOAD_SECONDS):
                     if self._last_tenure is not None:
                         await tenure.extend(self._last_tenure, last)
-                    await tenure.finish(last, may_start=has_led)
+                    try:
+                        await tenure.finish(last, may_start=has_led)
+                    except SnapshotCorrupt:  # the next attempt takes a new snapshot
+                        await tenure.finish(last, may_start=has_led)
             except (ReplogError, OSError) as error:
                 logger.warning(
                     "%s: the backup may lack writes up to index %d: %s; the next leader uploads them",

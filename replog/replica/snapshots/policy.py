@@ -367,6 +367,17 @@ class Snapshots:
         writer = application.snapshot(index, may_be_empty=False)
         return partial(self._storage.write_snapshot, self.describe(index), writer)
 
+    def take_after_stop(self) -> TakeSnapshot:
+        """Begin a full snapshot for the last upload of a backup. No other may be in flight.
+
+        The log is not compacted. Raises `Unavailable` or `StateMachineFailed`.
+        """
+        if self._quarantine.reason() or not (self.can_freeze and self._trust.allows(Use.STORE)):
+            raise Unavailable("cannot take a snapshot: this node's state is incomplete or not verified")
+        meta = with_needs_files(self.describe(self._applier.applied_index), self._may_list_files())
+        self._application.snapshot_digests.is_requested = True
+        return TakeSnapshot(meta, self._writer(meta, is_full=True))
+
     def _is_full_wanted(self) -> bool:
         application = self._application
         # Earlier releases cannot open a directory with checkpoints.
