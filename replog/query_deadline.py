@@ -3,6 +3,9 @@
 `run_query` registers a query, and the node's watchdog thread calls `RunningQuery.interrupt`. That
 raises an exception in the query's thread, as Ctrl-C would. Python delivers it between bytecodes, so
 a query that is inside a C function ends only if `QuerySignal` can break that call.
+
+A query that is half way through a change, such as filling a cache, is left to finish. Nothing could
+repair that cache: it may be anywhere in the process, and later queries would answer from it.
 """
 
 from __future__ import annotations
@@ -12,12 +15,14 @@ import signal
 import sys
 import threading
 from collections.abc import Callable
+from functools import lru_cache
 from time import monotonic, sleep
-from types import FrameType
+from types import CodeType, FrameType
 from typing import Any, Final, TypeVar
 
 from replog.errors import DeadlineExceeded, LocalFailure
-from replog.system.stacks import called_by, of_application, package_of, places, stack_of
+from replog.system.shared_writes import SharedWrites, Verdict
+from replog.system.stacks import Stack, called_by, of_application, package_of, places, stack_of
 
 _T = TypeVar("_T")
 A_QUERY: Final = "a query"
@@ -51,6 +56,17 @@ class RunningQuery:
     """`interrupt` has begun. It sets this before it checks that the query is still running."""
     error = ""
     """Where the query was first interrupted."""
+    unfinished_write = ""
+    """The place of the write that has prevented the latest interrupt."""
+
+    def _stack(self) -> Stack:
+        return called_by((run_query.__code__,), stack_of(self.thread))
+
+    def examine(self) -> None:
+        """Read the query's source ahead of time, so that `interrupt` is not late."""
+        with _interrupting:
+            if own := of_application(self._stack()):
+                _judge(own)
 
     def interrupt(self) -> bool:
         """Interrupt the query from another thread, and return whether that was possible."""
@@ -58,8 +74,13 @@ class RunningQuery:
 
         self.is_targeted = True
         with _interrupting:
-            stack = called_by((run_query.__code__,), stack_of(self.thread))
+            if not (own := of_application(self._stack())):
+                return False
+            self.unfinished_write, writers = _judge(own)
+            judged, stack = own[-1][0], self._stack()  # the query may have run on meanwhile
             if running.get(self.thread) is not self or not (own := of_application(stack)):
+                return False
+            if self.unfinished_write or own[-1][0] is not judged or not {*own}.issuperset(writers):
                 return False
             if not _is_safe_point([frame for frame, _ in stack if frame.f_globals is not globals()], own[0][0]):
                 return False
@@ -70,6 +91,20 @@ class RunningQuery:
             )
             SIGNAL.send(self.thread)
             return True
+
+
+@lru_cache(maxsize=8)
+def _writes_of(_path: str, _query: CodeType) -> SharedWrites:
+    return SharedWrites()
+
+
+def _judge(own: Stack) -> Verdict:
+    query = own[-1][0].f_code
+    try:
+        return _writes_of(query.co_filename, query).judge(own)
+    except Exception as error:  # noqa: BLE001 - such as a RecursionError; the watchdog must go on
+        _writes_of.cache_clear()
+        return Verdict(f"an unknown place ({error!r})", [])
 
 
 def _is_safe_point(frames: list[FrameType], innermost_of_application: FrameType) -> bool:

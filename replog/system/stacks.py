@@ -40,9 +40,13 @@ def package_of(frame: FrameType) -> str:
     return str(frame.f_globals.get("__name__")).partition(".")[0]
 
 
+def is_of_application(package: str) -> bool:
+    return package != "replog" and package not in sys.stdlib_module_names
+
+
 def of_application(stack: Stack) -> Stack:
     """The frames that belong neither to replog nor to the standard library."""
-    return [each for each in stack if (name := package_of(each[0])) != "replog" and name not in sys.stdlib_module_names]
+    return [each for each in stack if is_of_application(package_of(each[0]))]
 
 
 def places(stack: Stack) -> str:

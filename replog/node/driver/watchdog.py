@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import math
 import threading
 import time
 from collections.abc import Callable
@@ -32,6 +33,7 @@ _POLL_SECONDS: Final = 1.0
 _POLLS_BEFORE_WARNING: Final = 5
 _POLLS_BETWEEN_WARNINGS: Final = 300
 _FRAMES_MAX: Final = 40
+_POLLS_BEFORE_EXAMINING: Final = 3
 _POLLS_BEFORE_INTERRUPT: Final = 5
 """An impatient caller does not get a query interrupted that is merely slow."""
 _POLLS_BEFORE_HANDOVER: Final = 20
@@ -129,6 +131,8 @@ class Watchdog:
         queries = filter(None, map(query_deadline.running.get, threads))
         self._queries = {query: self._queries.get(query, 0) + 1 for query in queries}
         for query, polls in self._queries.items():
+            if polls == _POLLS_BEFORE_EXAMINING and query.deadline < math.inf:
+                query.examine()
             seconds = query.deadline - _REPLY_SECONDS - time.monotonic()
             if polls > _POLLS_BEFORE_INTERRUPT and seconds < _POLL_SECONDS and not self._stopping.wait(seconds):
                 self._interrupt(query)
@@ -136,13 +140,20 @@ class Watchdog:
                 self._call_on_loop(self.on_stuck_query)
 
     def _interrupt(self, query: query_deadline.RunningQuery) -> None:
-        is_first = not query.error
+        is_first, was_spared = not query.error, bool(query.unfinished_write)
         for _ in range(_INTERRUPT_ATTEMPTS):  # the query may be inside a call of replog
             if query.interrupt() or self._stopping.wait(_POLL_SECONDS / 1000):
                 break
         if is_first and query.error:
             self._log("%s: %s", self._node_id, query.error)
             self._call_on_loop(self.on_interrupt, query.error)
+        elif query.unfinished_write and not was_spared:
+            self._log(
+                "%s: a query has timed out, but is not interrupted, because it may be half way through changing data"
+                " that outlives it, at %s. Build such data in a local variable, and store it with one assignment",
+                self._node_id,
+                query.unfinished_write,
+            )
 
     def _answer(self) -> None:
         self._has_answered = True

@@ -9,6 +9,7 @@ import sys
 import threading
 import time
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
 
 import pytest
 
@@ -229,3 +230,58 @@ def test_a_command_that_is_replayed_to_undo_a_query_is_not_interrupted():
     instance, machine = hosted(Replayed())
     apply(machine, instance.add)
     assert not can_be_interrupted(machine.hosted["Replayed"].shadow.catch_up, lambda _: runs)
+
+
+squares = {}
+
+
+def count_squares():
+    if not squares:
+        for number in range(3):
+            squares[number] = number * number
+            while not released.wait(0.001):
+                pass
+    return len(squares)
+
+
+class CachingObject(replog.Replicated):
+    @replog.query
+    def count(self) -> int:
+        return count_squares()
+
+
+class CachingTable(Table):
+    def read(self, db, request):
+        return b"%d" % count_squares()
+
+
+class CachingMachine(replog.StateMachine):
+    def apply(self, entry):
+        return b""
+
+    def snapshot(self):
+        return replog.BytesSnapshot(b"none")
+
+    def restore(self, source):
+        source.read()
+
+    def query(self, request):
+        return b"%d" % count_squares()
+
+
+@pytest.mark.parametrize("make", [CachingObject, CachingTable, CachingMachine])
+async def test_an_overdue_query_finishes_the_cache_that_it_is_filling(tmp_path, monkeypatch, make):
+    def warn(template, *arguments):
+        if "timed out" in (text := template % arguments):
+            runs.append(text)
+            released.set()
+
+    squares.clear()
+    monkeypatch.setattr(watchdog.logger, "warning", warn)
+    async with serving(tmp_path, make) as (_, client):
+        ask = partial(client.read, make().count) if make is CachingObject else partial(client.query, b"")
+        with suppress(DeadlineExceeded):
+            await ask()
+        assert int(await ask()) == 3
+    [warning] = runs
+    assert re.search(r"is not interrupted.* test_endless_queries.py:\d+", warning)
