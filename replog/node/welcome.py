@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from replog.node.driver.loop_user import HOST_PROGRAM
 from replog.node.driver.owner import Owner
 from replog.query_deadline import A_QUERY
 from replog.rpc import client_pb2 as pb
@@ -26,7 +27,8 @@ def cluster_view(owner: Owner, referrals: Sequence[str]) -> pb.Welcome:
     if (history := admission.identity.history) is not None:
         view.history, view.parent_history = history.id, history.parent
     for node, activity in owner.pulses.busy_peers().items():
-        view.busy.add(node=node, activity=activity, runs_query=activity.startswith(A_QUERY))
+        if not activity.startswith(HOST_PROGRAM):  # another node can serve the client meanwhile
+            view.busy.add(node=node, activity=activity, runs_query=activity.startswith(A_QUERY))
     node_id = replica.config.node.node_id
     if core.leader is not None and (own := core.membership.members.get(node_id)) and admission.identity.fence is None:
         others = admission.routes.others()

@@ -14,6 +14,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol, runtime_checkable
 
+from replog.system.stacks import Stack, stack_of
+
 _OLDEST_GENERATION: Final = 2
 _PAUSE_SECONDS_PER_BLOCK: Final = 2e-6
 """Bounds a full collection by the size of the heap. An idle machine needs a tenth of this."""
@@ -25,6 +27,8 @@ _POLLS_PER_HEAP_CHECK: Final = 10
 @runtime_checkable
 class _SimulatesThreads(Protocol):
     def _repeat_in_thread(self, seconds: float, step: Callable[[], None], is_over: Callable[[], bool]) -> None: ...
+
+    def _blocking_stack(self) -> Stack: ...
 
 
 class _Collections:
@@ -59,7 +63,9 @@ class PulseThread:
         self._loop = asyncio.get_running_loop()
         self._stopping = threading.Event()
         self._thread: threading.Thread | None = None
+        self.loop_stack: Callable[[], Stack] = partial(stack_of, threading.get_ident())
         if isinstance(self._loop, _SimulatesThreads):
+            self.loop_stack = self._loop._blocking_stack
             self._loop._repeat_in_thread(seconds, poll, self._stopping.is_set)
         else:
             self._thread = threading.Thread(target=self._run, name="replog-pulses", daemon=True)

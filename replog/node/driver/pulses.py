@@ -12,6 +12,10 @@ for the end of a slow command. A node sends one per heartbeat interval while it 
 
 Without a reason there are no pulses, so they cannot hide a broken connection. A node that makes no
 progress gives up: its pulses then name no leader, and the ordinary timeouts apply.
+
+A leader is excused only for work that its successor would have to do too. If the program that
+embeds it blocks the loop, as a web handler may, it gives up after half an election timeout. A
+follower does not, since its leader would gain nothing by stepping down.
 """
 
 from __future__ import annotations
@@ -21,9 +25,11 @@ from typing import Final
 
 from replog.node.driver.disk_monitor import DiskMonitor
 from replog.node.driver.inbox import Inbox
+from replog.node.driver.loop_user import HOST_PROGRAM, is_host_program
 from replog.node.driver.pulse_thread import PulseThread
 from replog.replica.messages import Pulse
 from replog.replica.replica import Replica
+from replog.system.stacks import of_application, places
 from replog.transport.interface import PulseSender
 from replog.types import NodeId, Term
 
@@ -34,6 +40,8 @@ _COMMANDS_MAX: Final = 2
 
 One call applies a whole batch, and may replay it for rollback. A new leader would have to as well.
 """
+_SAMPLES_TO_RECOVER: Final = 3
+"""A leader that gave up for its host program is excused again after so many polls in other work."""
 
 
 class Pulses:
@@ -61,6 +69,11 @@ class Pulses:
         self._progressed_at = clock()
         self._was_busy = False
         self._activity = ""
+        self._host_polls = 0
+        """The polls since the loop's last tick that found the host program, less the others."""
+        self._host_polls_max = max(1, cluster.election_timeout_ticks_min // cluster.heartbeat_ticks // 2)
+        self._has_loop_run = True
+        """The loop has had a tick since the previous poll."""
         self._latest: dict[NodeId, tuple[Pulse, float]] = {}
         """The latest pulse of each peer, and the time until which it holds."""
         self._partial_bytes: dict[NodeId, int] = {}
@@ -89,6 +102,7 @@ class Pulses:
     def on_tick(self, due: int) -> None:
         """Once per heartbeat interval, repeat the pulses that hold, and look for large messages."""
         self.note_role()
+        self._has_loop_run, self._host_polls = True, 0
         self._ticks_to_check -= due
         if self._ticks_to_check > 0 or self._transport is None:
             return
@@ -139,14 +153,26 @@ class Pulses:
         if before != self._polled:
             self._progressed_at = now
         was_busy, self._was_busy = self._was_busy, 2 * (self.ticks - before[0]) < self._cluster.heartbeat_ticks
+        host_activity = self._poll_host_program()
         if now > self._progressed_at and not self._disk.is_blocking:
             # Long-running code tends to call C functions that keep this thread from running.
             hold_ms = self._cluster.election_timeout_ticks_max * self._cluster.tick_ms
-            self._activity = self.describe()
+            self._activity = host_activity or self.describe()
             self._send(self._own(hold_ms=hold_ms))
         elif self._was_busy or was_busy:  # the first pulse that is not busy cancels the previous one
             self._activity = ""
             self._send(self._own())
+
+    def _poll_host_program(self) -> str:
+        """Count and describe a block of the loop by the host program; empty if there is none."""
+        has_run, self._has_loop_run, thread = self._has_loop_run, False, self._thread
+        stack = thread.loop_stack() if thread is not None and not has_run else []
+        if not is_host_program(stack):
+            # One sample must not excuse a handler that calls replog's functions now and then.
+            self._host_polls = max(0, self._host_polls - 1)
+            return ""
+        self._host_polls = min(self._host_polls + 1, self._host_polls_max + _SAMPLES_TO_RECOVER - 1)
+        return f"{HOST_PROGRAM} in {places(own)}" if (own := of_application(stack)) else HOST_PROGRAM
 
     def _announce_pause(self, seconds: float) -> None:
         self._was_busy = True
@@ -169,6 +195,8 @@ class Pulses:
         )
 
     def _has_given_up(self) -> bool:
+        if self._host_polls >= self._host_polls_max and self._view[1] == self._replica.config.node.node_id:
+            return True
         commands = min(self._replica.core.unapplied_entries, _COMMANDS_MAX)
         if self._replica.rollout.is_rehearsing:  # a new leader would only begin the same work again
             commands = _COMMANDS_MAX

@@ -40,6 +40,12 @@ PULSES: tuple[Mutant, ...] = (
         kills=_SLOW_CALLS,
     ),
     Mutant(
+        name="commands count as the host program",
+        breaks="a leader gives up during work that its successor has to repeat",
+        edits=(edit(Pulses._poll_host_program, "not is_host_program(stack)", "not stack"),),
+        kills=_SLOW_CALLS,
+    ),
+    Mutant(
         name="no pulses during a large message",
         breaks="a follower is silent while an append is arriving",
         edits=(edit(Pulses.on_tick, "self._send(self._own(is_receiving=True), peer)", "pass"),),

@@ -11,6 +11,8 @@ from concurrent.futures import Executor
 from contextvars import ContextVar, Token
 from typing import Final, Self
 
+from replog.system.stacks import Stack
+
 
 class Host:
     """One process on a named virtual machine.
@@ -27,6 +29,7 @@ class Host:
         """Whether the process is paused."""
         self.blocked = False
         """Whether it is paused because its own code is blocking."""
+        self._blocking_stack: Stack = []
         self.connections = 0
         """Its ends of connections."""
         self.connections_max: int | None = None

@@ -13,7 +13,9 @@ from __future__ import annotations
 import asyncio
 import gc
 import socket
+import sys
 import threading
+import traceback
 from collections import Counter, deque
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Executor
@@ -22,6 +24,7 @@ from heapq import heapify, heappop, heappush
 from random import Random
 from typing import Any, Final, NoReturn, TypeVar, TypeVarTuple
 
+from replog.system.stacks import Stack, called_by
 from replog.testing.shell.hosts import HOST, Host
 from replog.testing.shell.network import VirtualNetwork
 from replog.testing.shell.tasks import VirtualExecutors, VirtualFuture, VirtualTask, describe, is_step, owner_of
@@ -310,6 +313,13 @@ class VirtualLoop(asyncio.BaseEventLoop):
             raise RuntimeError("only code running on a host can block it")
         self._now += seconds  # so the rest of this callback sees the time that has gone by
         self._blocking = host
+        callers = traceback.walk_stack(sys._getframe(1))
+        host._blocking_stack = called_by((asyncio.Handle._run.__code__,), [*callers])
+
+    def _blocking_stack(self) -> Stack:
+        """The callback that is blocking the current host, as one of its threads would see it."""
+        host = HOST.get()
+        return host._blocking_stack if host is not None else []
 
     def _repeat_in_thread(self, seconds: float, step: Callable[[], None], is_over: Callable[[], bool]) -> None:
         """Call `step` periodically, as a thread of the current host would: also during `block`."""
@@ -334,7 +344,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self.call_at(until, self._unblock, host, context=Context())
 
     def _unblock(self, host: Host) -> None:
-        host.blocked = False
+        host.blocked, host._blocking_stack = False, []
         self._release(host)
 
     def _release(self, host: Host) -> None:

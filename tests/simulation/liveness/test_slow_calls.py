@@ -33,7 +33,7 @@ async def running(**settings):
 
 
 def block(cluster, name, seconds):
-    """Block the loop as a query does, or the program that embeds the node."""
+    """Block the loop as the node's own work does."""
     loop = asyncio.get_running_loop()
     with cluster.machine(name):
         loop.call_soon(loop.block, seconds)
@@ -181,3 +181,54 @@ async def test_all_nodes_run_a_slow_command_at_the_same_time(sync_mode):
         await asyncio.sleep(0.5)
         assert [node.state_machine.sleeps for node in cluster.nodes.values()] == [1, 1, 1]
         assert await slow == b"ok"
+
+
+def block_in_handler(cluster, name, seconds):
+    loop = asyncio.get_running_loop()
+    with cluster.machine(name):
+        loop.call_soon(lambda: loop.block(seconds))
+
+
+@pytest.mark.parametrize("calls", [1, 50])
+@virtual
+async def test_a_leader_that_its_host_program_blocks_is_replaced_soon(calls):
+    async with running() as (cluster, (name, follower, _)), cluster.client() as client:
+        await client.propose(b"key=value")
+        for _ in range(calls):
+            block_in_handler(cluster, name, 15 / calls)
+        await asyncio.sleep(0.01)
+        with cluster.machine(follower):
+            forwarded = asyncio.ensure_future(cluster.nodes[follower].propose(b"key=value", timeout=2.8))
+        await asyncio.gather(forwarded, client.propose(b"key=value", timeout=2.8))
+        assert "event loop in block_in_handler" in cluster.nodes[follower].status().busy_peers[name]
+
+        [successor] = {*cluster.leaders()} - {name}
+        await asyncio.sleep(15)
+        assert cluster.leaders() == [successor]
+
+
+@pytest.mark.parametrize(
+    ("busy", "seconds", "gap"), [([0], 1.3, 0.1), ([0], 0.6, 0.001), ([1, 2], 10, 0.1), ([0, 1, 2], 10, 0.5)]
+)
+@virtual
+async def test_short_pauses_of_the_leaders_program_and_long_ones_of_its_followers_cause_no_election(busy, seconds, gap):
+    async with running() as (cluster, names):
+        before = history(cluster)
+        for _ in range(int(30 / seconds)):
+            for each in busy:
+                block_in_handler(cluster, names[each], seconds)
+            await asyncio.sleep(seconds + gap)
+        assert history(cluster) == before
+
+
+@virtual
+async def test_a_slow_command_right_after_a_pause_of_the_program_causes_no_election():
+    async with running() as (cluster, (name, *_)):
+        before = history(cluster)
+        with cluster.machine(name):
+            slow = asyncio.ensure_future(cluster.nodes[name].propose(b"sleep=8"))
+        await asyncio.sleep(0.0001)
+        block_in_handler(cluster, name, 1)
+        await slow
+        await asyncio.sleep(2)
+        assert history(cluster) == before
