@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import cached_property
 from typing import Any, Final
 
 from django.core.exceptions import ImproperlyConfigured
+from django.db import Error
 from django.db.backends.sqlite3 import base as sqlite
 from django.db.backends.sqlite3 import features, introspection
 from django.utils.asyncio import async_unsafe
@@ -76,6 +79,28 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     def create_cursor(self, name: str | None = None) -> FormatCursor:  # noqa: ARG002
         self.connection.cursors.add(cursor := FormatCursor(self.connection))
         return cursor
+
+    def _savepoint_rollback(self, sid: str) -> None:
+        with self._postponing_failure():
+            super()._savepoint_rollback(sid)
+
+    def _savepoint_commit(self, sid: str) -> None:
+        with self._postponing_failure():
+            super()._savepoint_commit(sid)
+
+    @contextmanager
+    def _postponing_failure(self) -> Iterator[None]:
+        """Leave it to the next statement or the commit to report that the transaction has ended.
+
+        If a nested `atomic()` cannot leave its savepoint, Django hides that error, and later rolls
+        the outer block back without raising anything.
+        """
+        try:
+            yield
+        except Error:
+            transaction = self.connection and self.connection._transaction
+            if not (self.in_atomic_block and transaction and transaction.has_failed):
+                raise
 
     def get_database_version(self) -> tuple[int, ...]:
         if (cluster := connect_options(self.settings_dict)["cluster"]) not in _sqlite_versions:

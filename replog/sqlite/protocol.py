@@ -25,7 +25,9 @@ from replog.sqlite.database import RECORD_TABLE, RefusedSQL
 FORMAT: Final = b"\x01"
 PART_BYTES: Final = 1 << 20
 """Statements and rows travel in parts of about this size."""
-OWN_TABLES: Final = (RECORD_TABLE, "_replog_sql_version", "_replog_sql_parts")
+KILLS_TABLE: Final = "_replog_kills"
+OWN_TABLES: Final = (RECORD_TABLE, "_replog_sql_version", "_replog_sql_parts", KILLS_TABLE)
+KILLED: Final = "an operator has ended the transaction; roll it back"
 AWAITS_HANDOVER: Final = "handover"
 """A new leader holds the query back. This wait does not count towards the client's timeout."""
 CANDIDATE_SECONDS: Final = 60.0
@@ -139,18 +141,13 @@ class Speculate(Query, tag=1):
     resumes: bool = False
     """The transaction has already had the lock, so a new leader lets it go first."""
     client: str = ""
+    transaction: int = 0
+    """Distinguishes the transactions of a connection. Drivers before 0.17.0 do not send it."""
 
 
-class _Renewal(Query, tag=1):
-    """A `Speculate` without the optional fields."""
-
-    steps: list[SQLStep]
-    after: tuple[int, str]
-
-
-def renewal(serial: int, holder: str) -> Query:
+def renewal(serial: int, holder: str, transaction: int = 0) -> Query:
     """Takes or keeps the write lock. No steps have the serial -1, so every release runs nothing."""
-    return _Renewal(serial, [], (-1, holder))
+    return Speculate(serial, [], (-1, holder), transaction=transaction)
 
 
 def client_in(query: Query) -> str:
@@ -169,6 +166,9 @@ class Share(Query, tag=2):
 
 class Unlock(Query, tag=3):
     """Also cancels the unanswered reads and requests for the lock that have a lower serial."""
+
+    keeps_lock: bool = False
+    """The query only cancels. Releases before 0.17.0 ignore this, and free the lock."""
 
 
 class ExportFile(Query, tag=4):
@@ -247,8 +247,8 @@ def is_hello(data: bytes) -> bool:
 def kill_command(activity_id: str) -> bytes:
     """Return the command that ends a statement or transaction, on whichever node runs it.
 
-    It is a `Hello` under a reserved name, so it changes no state. Unlike a query, a command can be
-    restricted to admins, and gets an audit record.
+    It is a `Hello` under a reserved name, which the leader may turn into a write (`service.kills`).
+    Unlike a query, a command can be restricted to admins, and gets an audit record.
     """
     return _KILL + bytes.fromhex(activity_id) + encode(Hello())
 

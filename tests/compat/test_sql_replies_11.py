@@ -41,7 +41,7 @@ def reply_to(service, secret, query):
 
 
 def test_a_renewal_names_its_client():
-    assert protocol.encode(protocol.renewal(7, "process 1")) == RENEWAL
+    assert protocol.QUERIES.decode(RENEWAL) == protocol.renewal(7, "process 1")
 
 
 @pytest.mark.parametrize(

@@ -21,7 +21,6 @@ COLUMNS = b"\x97\xa2id\xa5state\xa7seconds\xaaholds_lock\xaablocked_by\xa6client
             protocol.Read(7, [STEP], streams=True, client="c"),
             b"\x96\0\x07\x91\x96\0\xc0\0\xc4\0\xa0\x09\xc4\0\xc3\xa1c",
         ),
-        (protocol.Speculate(7, [], None, resumes=True, client="c"), b"\x96\x01\x07\x90\xc0\xc3\xa1c"),
         (protocol.Share(7, "s", "c"), b"\x94\x02\x07\xa1s\xa1c"),
         (protocol.Fetch(7, b"", protocol.KEEPALIVE), b"\x94\x05\x07\xc4\0\xff"),
         (protocol.Fetch(7, b"", protocol.RUN_TO_END), b"\x94\x05\x07\xc4\0\xfe"),
@@ -45,3 +44,15 @@ def test_the_new_replies_wait_for_version_14_and_a_kill_is_always_a_hello(versio
         assert service._respond(protocol.pack(bytes(16), protocol.ListActivity(7))).startswith(start)
         job = service._start_read(b"", protocol.Read(8, [], streams=True), Future())
         assert job.may_stream == (version == VERSION_14)
+
+
+@pytest.mark.parametrize(
+    ("query", "released", "added"),
+    [
+        (protocol.Speculate(7, [], None, resumes=True, client="c"), b"\x96\x01\x07\x90\xc0\xc3\xa1c", b"\0"),
+        (protocol.Unlock(7), b"\x92\x03\x07", b"\xc2"),
+    ],
+)
+def test_a_query_has_only_gained_an_optional_field_at_its_end(query, released, added):
+    assert protocol.QUERIES.decode(released) == query
+    assert protocol.encode(query) == bytes([released[0] + 1]) + released[1:] + added

@@ -278,8 +278,10 @@ class SQLChannel:
         return paged
 
     def _cancel(self, query: protocol.Query, node: Affinity) -> None:
-        """Make the node interrupt the statement."""
-        if isinstance(query, protocol.Speculate | protocol.Share):
+        """Make the node interrupt the statement. A transaction that has had the lock keeps it."""
+        if isinstance(query, protocol.Speculate) and query.resumes:
+            self._clean_up(protocol.Unlock(self.serial(), keeps_lock=True), _CLEANUP_SECONDS)
+        elif isinstance(query, protocol.Speculate | protocol.Share):
             self.unlock()
         elif not isinstance(query, protocol.Fetch):  # the end of its cursor does that
             self._clean_up(protocol.Unlock(self.serial()), 0, node)

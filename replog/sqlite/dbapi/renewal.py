@@ -40,6 +40,9 @@ class LockRenewal:
         self._transaction: weakref.ref[object] | None = None
         self._process = f"process {os.getpid()} on {socket.gethostname()}"
         self._holder = ""
+        self._number = 0
+        self.killed_number: int | None = None
+        """The last transaction whose renewal was refused because an operator has ended it."""
         self._idle_since: float | None = None
         """None during a request of the program."""
         self._in_flight: Future[None] | None = None
@@ -49,12 +52,13 @@ class LockRenewal:
         """Name the calling thread, for operators and for the writers that it blocks."""
         return f"{self._process} (thread {threading.current_thread().name})"
 
-    def start(self, transaction: object) -> None:
+    def start(self, transaction: object, number: int) -> None:
         """Renew the lock until `stop`, or until the transaction is garbage collected."""
         if self._idle and self._transaction is None:
             self._idle.discard(self._secret)
         with self._mutex:
             self._transaction, self._holder = weakref.ref(transaction), self.describe_caller()
+            self._number = number
             had_timer, self._has_timer = self._has_timer, True
         if not had_timer and (client := self._client()):
             with suppress(errors.ReplogError, RuntimeError):  # the client has stopped
@@ -92,17 +96,20 @@ class LockRenewal:
                 return
             if self._in_flight is None or self._in_flight.done():
                 query: protocol.Query
-                if self._transaction() is None:
+                if self._transaction() is None or self._number == self.killed_number:
                     query, self._transaction = protocol.Unlock(self._serial()), None
                 else:
-                    query = protocol.renewal(self._serial(), self._holder)
+                    query = protocol.renewal(self._serial(), self._holder, self._number)
                 self._in_flight = client._loop_thread.submit(lambda: self._send(client, query))
 
     async def _send(self, client: ReplogClient | Node, query: protocol.Query) -> None:
         inner, request = client._inner, protocol.pack(self._secret, query)
-        with suppress(errors.ReplogError, protocol.SQLFailed, OSError):  # the next timer tries again
+        try:
             reply = protocol.REPLIES.decode(await inner.query(request, timeout=_TIMEOUT_SECONDS))
             if reply.status is protocol.Status.UNKNOWN_WRITER:
                 hello = protocol.pack(protocol.public_name(self._secret), protocol.Hello())
                 await inner.propose(hello, timeout=_TIMEOUT_SECONDS)
                 await inner.query(request, timeout=_TIMEOUT_SECONDS)
+        except (errors.ReplogError, protocol.SQLFailed, OSError) as error:  # the next timer tries again
+            if isinstance(query, protocol.Speculate) and protocol.KILLED in str(error):
+                self.killed_number = query.transaction

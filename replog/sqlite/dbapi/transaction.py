@@ -12,7 +12,18 @@ from typing import Final, NoReturn
 from replog.client.requests import Affinity
 from replog.sqlite.dbapi.channel import CommitUnknown, SQLChannel, in_parts, statement_of
 from replog.sqlite.dbapi.results import PagedReply, RemoteResult
-from replog.sqlite.protocol import Read, Speculate, SQLReply, SQLStep, Statement, Status, StepKind, error_of
+from replog.sqlite.protocol import (
+    KILLED,
+    Read,
+    Speculate,
+    SQLReply,
+    SQLStep,
+    Statement,
+    Status,
+    StepKind,
+    error_of,
+    interruption,
+)
 
 READS_MAX: Final = 10_000
 """Before the first write. More are forgotten, since a connection may never commit."""
@@ -33,6 +44,7 @@ class SerializationError(sqlite3.OperationalError):
 class ClientTransaction:
     def __init__(self, channel: SQLChannel, *, locks: bool, checks_reads: bool = True) -> None:
         self._channel = channel
+        self._number = channel.serial()
         self._checks_reads = checks_reads
         """Whether the reads before the first write belong to the transaction."""
         self._locks = locks
@@ -56,6 +68,16 @@ class ClientTransaction:
         self._seconds = 0.0
         self._failure: type[sqlite3.Error] | None = None
         """All further calls raise it, so that no retry commits only a part, or nothing."""
+        self._cause = ""
+
+    @property
+    def _is_killed(self) -> bool:
+        return self._cause == KILLED or self._channel.renewal.killed_number == self._number
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether all further statements, and the commit, will raise."""
+        return self._failure is not None or self._is_killed
 
     @property
     def depth(self) -> int:
@@ -63,7 +85,7 @@ class ClientTransaction:
 
     @property
     def has_only_read(self) -> bool:
-        return not (self._writes or self._savepoints or self._failure)
+        return not (self._writes or self._savepoints or self.has_failed)
 
     def has_outdated_snapshot(self) -> bool:
         """Whether others have written since the snapshot began. It checks only now and then."""
@@ -104,26 +126,37 @@ class ClientTransaction:
         depth = next((at for at in reversed(range(self.depth)) if self._savepoints[at][0] == name.lower()), None)
         if depth is None:
             raise sqlite3.OperationalError(f"no such savepoint: {name}")
-        if kind is StepKind.ROLLBACK_TO:
-            try:
-                self._run(SQLStep(kind, depth=depth))
-            except BaseException:
-                self._failure = self._failure or SerializationError  # a commit would include the unwanted writes
+        self._check_usable()
+        # The record decides what is committed, and a node that misses this step gets all steps
+        # again. So leaving a savepoint takes effect even if its request is cut short.
+        step = SQLStep(kind, depth=depth)
+        try:
+            if self._locks and self._after:
+                self.speculate([step])
+        except sqlite3.Error:
+            if self.has_failed:
                 raise
-            del self._writes[self._savepoints[depth][1] :], self._savepoints[depth + 1 :]
-        else:
-            self._run(SQLStep(kind, depth=depth))
-            del self._savepoints[depth:]
+        finally:
+            self._steps.append(step)
+            if kind is StepKind.ROLLBACK_TO:
+                del self._writes[self._savepoints[depth][1] :], self._savepoints[depth + 1 :]
+            else:
+                del self._savepoints[depth:]
 
     @contextmanager
     def atomically(self) -> Iterator[None]:
         """An exception takes back the statements of the block."""
         self.savepoint(StepKind.SAVEPOINT, "\0")
+        steps, savepoints = len(self._steps), [*self._savepoints]
         try:
             yield
+            steps = len(self._steps)
             self.savepoint(StepKind.RELEASE, "\0")
         except BaseException:
-            self.savepoint(StepKind.ROLLBACK_TO, "\0")
+            if self.depth < len(savepoints):  # the release was cancelled
+                self._steps, self._savepoints, self._after = self._steps[:steps], savepoints, None
+            if not self.has_failed:
+                self.savepoint(StepKind.ROLLBACK_TO, "\0")
             raise
 
     def _run(self, step: SQLStep) -> SQLReply:
@@ -201,17 +234,23 @@ class ClientTransaction:
 
     def speculate(self, steps: list[SQLStep]) -> SQLReply:
         """Run `steps` after the earlier ones, which are sent again if the node has dropped them."""
+        after, self._after = self._after, None
         self._complete_digests()
         node = Affinity()
-        after, self._after = self._after, None
         began, deadline, replay_seconds = time.monotonic(), None, 2 * self._seconds
         while True:
             if not after:  # a transaction that has run longer than the timeout could otherwise never resume
                 self._channel.statement_ends_at += replay_seconds
                 replay_seconds = 0
             for part in [steps] if after else in_parts(self._steps + steps):
-                query = Speculate(self._channel.serial(), part, after, self._has_had_lock)
-                reply = self._channel.query(query, "stale" if after else "linearizable", node=node)
+                query = Speculate(self._channel.serial(), part, after, self._has_had_lock, transaction=self._number)
+                try:
+                    reply = self._channel.query(query, "stale" if after else "linearizable", node=node)
+                except sqlite3.OperationalError as error:
+                    if str(error) == KILLED:
+                        self._cause = KILLED
+                        self.unlock()
+                    raise
                 if reply.status is Status.CONFLICT:
                     self._fail("another transaction has changed a result")
                 if reply.status is Status.STALE:
@@ -222,7 +261,7 @@ class ClientTransaction:
                     self._end_snapshot()
                 self._after, self._snapshot = after, b""  # the node has ended it
                 self._has_had_lock = True
-                self._channel.renewal.start(self)
+                self._channel.renewal.start(self, self._number)
                 self._seconds += time.monotonic() - began
                 return reply
             after, deadline = None, deadline or self._channel.deadline()
@@ -238,8 +277,11 @@ class ClientTransaction:
             raise
 
     def _check_usable(self) -> None:
+        if self._is_killed:
+            raise interruption(KILLED)
         if self._failure:
-            raise self._failure("an earlier error has ended the transaction; roll back before you continue")
+            cause = self._cause and f": {self._cause}"
+            raise self._failure(f"an earlier error has ended the transaction; roll back before you continue{cause}")
 
     def _commit(self) -> None:
         if not self._writes:
@@ -262,6 +304,6 @@ class ClientTransaction:
             self._channel.unlock()
 
     def _fail(self, cause: str) -> NoReturn:
-        self._failure = SerializationError
+        self._failure, self._cause = SerializationError, cause
         self.unlock()
         raise SerializationError(f"could not serialize the transaction; roll it back and run it again: {cause}")

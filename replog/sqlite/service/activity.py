@@ -25,10 +25,13 @@ class Origin:
     began_at: float = field(default_factory=time.monotonic)
     sql: str = ""
     """The last statement, without its parameters."""
+    transaction: int = 0
     _client: str = ""
 
     def note(self, query: protocol.Query) -> None:
         self._client = protocol.client_in(query)[:_CLIENT_CHARACTERS_MAX] or self._client
+        if isinstance(query, protocol.Speculate):
+            self.transaction = query.transaction
         if isinstance(query, protocol.Read | protocol.Speculate) and query.steps and query.steps[-1].statement:
             self.sql = query.steps[-1].statement.sql[:_SQL_CHARACTERS_MAX]
         elif isinstance(query, protocol.Share):
@@ -40,8 +43,12 @@ class Origin:
 
     @property
     def id(self) -> str:
-        """Each statement has its own id, so that a late kill spares the connection's next one."""
-        return sha256(b"%b %a" % (self.connection, self.began_at)).digest()[: protocol.ACTIVITY_ID_BYTES].hex()
+        """Each statement has its own id, so that a late kill spares the connection's next one.
+
+        A transaction has the same id on every node.
+        """
+        name = b"%b %a" % (self.connection, self.transaction or self.began_at)
+        return sha256(name).digest()[: protocol.ACTIVITY_ID_BYTES].hex()
 
 
 class Activity(NamedTuple):

@@ -89,6 +89,15 @@ class WriteLock:
             self.release(connection)
         return connection
 
+    def take_over(self, activity_id: str, connection: bytes) -> bool:
+        """Put a command ahead of all who wait, unless another transaction has the lock."""
+        first = next(iter(self._queue.values()), None)
+        if first and first.is_exclusive and first.origin.id != activity_id:
+            return False
+        claim = _Claim(is_exclusive=False, seen_at=time.monotonic(), origin=Origin(connection), is_granted=True)
+        self._queue = {connection: claim} | self._queue
+        return True
+
     def describe_holder(self) -> str:
         claim = next(iter(self._queue.values()), None)
         if claim is None or not claim.is_exclusive:

@@ -26,7 +26,7 @@ from typing import Any, BinaryIO, Final, TypeVar, final
 
 from prometheus_client.metrics_core import Metric
 
-from replog.cluster_version import VERSION_8, VERSION_11, VERSION_14
+from replog.cluster_version import VERSION_8, VERSION_11, VERSION_14, VERSION_15
 from replog.errors import DiskFull, LocalFailure, QueryFailed
 from replog.sqlite import protocol, unsupported
 from replog.sqlite.database import Database
@@ -35,7 +35,7 @@ from replog.sqlite.files import FILE_NAME
 from replog.sqlite.machine import SQLiteStateMachine, is_done_soon
 from replog.sqlite.memory import OUT_OF_MEMORY
 from replog.sqlite.protocol import SQLReply, Status, connection_of, describe, encode
-from replog.sqlite.service import activity, commands, reads, snapshots
+from replog.sqlite.service import activity, commands, kills, reads, snapshots
 from replog.sqlite.service.activity import Activity, Origin
 from replog.sqlite.service.gate import WriteGate
 from replog.sqlite.service.handover import Handover
@@ -65,7 +65,6 @@ _ABANDONED_WRITE_SECONDS: Final = 30.0
 _NO_SPACE: Final = "database or disk is full: the statement does not fit the leader's data or temporary directory"
 _AMPLE_BYTES: Final = 512 << 20
 _EXPORTS_MAX: Final = 4
-_KILLED: Final = "an operator has ended the transaction; roll it back"
 _LONG_SECONDS: Final = 0.1
 """A statement that has run this long starts over if reads wait for a checkpoint behind it."""
 _LONG_COMMIT_SECONDS: Final = 0.25
@@ -248,10 +247,25 @@ class SQLService(SQLiteStateMachine):
 
     def screen(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
         """Defer the writes that need a dry run, or would overtake a transaction."""
+        if not any(map(protocol.killed_by, payloads)):
+            return self._screen_writes(payloads)
+        screened = {each: self._screen_kill(each) for each in payloads if protocol.killed_by(each)}
+        others = iter(self._screen_writes([each for each in payloads if each not in screened]))
+        return [screened.get(each) or next(others) for each in payloads]
+
+    def _screen_kill(self, command: bytes) -> bytes:
+        """A kill acts before it is applied, since an earlier command may wait for its target."""
+        activity_id = protocol.killed_by(command)
+        is_recorded = (
+            self._cluster_version >= VERSION_15
+            and not any(job.reader and job.origin.id == activity_id for job in self._jobs.values())
+            and self._lock.take_over(activity_id, connection_of(command))
+        )
+        self._kill(activity_id)
+        return kills.recording(command) if is_recorded else _in_place_of(command)
+
+    def _screen_writes(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
         lock = self._lock
-        for each in payloads:  # also before it is applied, since a command may wait for its target
-            if activity_id := protocol.killed_by(each):
-                self._kill(activity_id)
         if lock.killed:
             payloads = [_in_place_of(each) if connection_of(each) in lock.killed else each for each in payloads]
         if self._handover.is_waiting:
@@ -310,6 +324,8 @@ class SQLService(SQLiteStateMachine):
 
     def frees_space(self, command: bytes) -> bool:
         """`DELETE` and `DROP` are accepted while the disks are nearly full."""
+        if protocol.killed_by(command):
+            return True
         with suppress(sqlite3.Error):
             match protocol.unpack(protocol.COMMANDS, command):
                 case protocol.RunStatements(statements, parts=0):
@@ -449,6 +465,9 @@ class SQLService(SQLiteStateMachine):
         connection = protocol.public_name(connection_of(request))
         reply: Future[bytes] = Future()
         self._lock.touch(connection)
+        if isinstance(query, protocol.Unlock) and query.keeps_lock:
+            self._cancel_speculations(connection, query.serial)
+            return encode(SQLReply())
         if isinstance(query, protocol.Unlock | protocol.Speculate | protocol.Share) and self._lock.is_overtaken(
             connection, query.serial, unlocks=isinstance(query, protocol.Unlock)
         ):
@@ -461,7 +480,7 @@ class SQLService(SQLiteStateMachine):
         if isinstance(query, protocol.Fetch) and (done := self._fetch_at_once(connection, query)):
             return encode(done)
         if connection in self._lock.killed and isinstance(query, protocol.Speculate | protocol.Share):
-            raise protocol.SQLFailed(describe(protocol.interruption(_KILLED)))
+            raise protocol.SQLFailed(describe(protocol.interruption(protocol.KILLED)))
         job = self._jobs.get((connection, query.serial))
         if job is None and isinstance(query, protocol.Speculate | protocol.Share):
             self._snapshots.release(connection)
@@ -496,6 +515,13 @@ class SQLService(SQLiteStateMachine):
         elif job.reader:
             self._advance(job, job.reader)
         return reply
+
+    def _cancel_speculations(self, connection: bytes, serial: int) -> None:
+        """Interrupt the statements before `serial`, including one that has yet to arrive."""
+        self._lock.is_overtaken(connection, serial, unlocks=True)
+        for (owner, earlier), job in self._jobs.items():
+            if owner == connection and earlier < serial:
+                job.cancellation = job.cancellation or "interrupted"
 
     def _unlock(self, connection: bytes, serial: int) -> None:
         if self._lock.is_held_by(connection) and self._speculation is not None:
@@ -644,6 +670,12 @@ class SQLService(SQLiteStateMachine):
         finally:
             self._running = None
 
+    def _is_cancelled(self) -> bool:
+        """A stopping node has no more ticks, and its last checkpoint waits for the statement."""
+        if (job := self._running) and job.cancellation:
+            self._replog_interrupt()
+        return super()._is_cancelled()
+
     def _run_background_step(self) -> None:
         super()._run_background_step()
         now = clock.monotonic()
@@ -757,7 +789,7 @@ class SQLService(SQLiteStateMachine):
             self._submit_query(self._speculation.end, connection)
         for (owner, _), job in self._jobs.items():
             if owner == connection:
-                job.cancellation = _KILLED
+                job.cancellation = protocol.KILLED
             elif job.reader and job.origin.id == activity_id:
                 job.reader.cancel("an operator has ended it")
 

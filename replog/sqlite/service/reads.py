@@ -323,7 +323,7 @@ def export(spools: Spools, db: Database) -> SQLReply:
             copy.execute("PRAGMA journal_mode = OFF")
             copy.execute("PRAGMA secure_delete = ON")  # the record holds other clients' results
             for table in OWN_TABLES:
-                copy.execute(f"DROP TABLE {table}")
+                copy.execute(f"DROP TABLE IF EXISTS {table}")
             copy.executescript("PRAGMA incremental_vacuum")
         with path.open("rb") as file:
             return spools.collect(zip(iter(partial(file.read, PART_BYTES), b"")))

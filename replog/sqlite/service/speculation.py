@@ -22,6 +22,7 @@ from replog.sqlite.failures import as_local_failure
 from replog.sqlite.files import DatabaseFile
 from replog.sqlite.memory import SpareMemory, heap_bytes
 from replog.sqlite.protocol import (
+    KILLED,
     Speculate,
     SQLReply,
     SQLStep,
@@ -30,9 +31,11 @@ from replog.sqlite.protocol import (
     connection_of,
     describe,
     encode,
+    interruption,
     is_commit,
 )
-from replog.sqlite.service import commands
+from replog.sqlite.service import commands, kills
+from replog.sqlite.service.activity import Origin
 from replog.sqlite.service.gate import WriteGate
 from replog.sqlite.service.reads import run_steps, select
 from replog.sqlite.service.spools import Spools
@@ -125,6 +128,11 @@ class Speculation:
     def run(self, owner: bytes, request: Speculate, cluster_version: int) -> SQLReply:
         """After an exception, call `end`."""
         file, began, self._budget = self._file, time.thread_time(), None
+        continues = request.after is not None and self._db is file._database and owner == self._owner
+        if request.transaction and (request.resumes or request.after) and not continues:
+            self.end()
+            if file.call("query", partial(kills.is_recorded, Origin(owner, transaction=request.transaction).id)):
+                raise interruption(KILLED)
         if request.after is None:
             self.end()
             file.trim_statements()  # not again, since the commit will keep all of them too

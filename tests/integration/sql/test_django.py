@@ -94,3 +94,27 @@ def test_settings_are_translated_or_explained():
         connect_options(settings | {"OPTIONS": {"sslmode": "require"}})
     with pytest.raises(ImproperlyConfigured, match="transaction_mode"):
         transaction_mode({"OPTIONS": {"transaction_mode": "later"}})
+
+
+KILLED_IN_A_NESTED_BLOCK = """
+import contextlib
+from django.db import OperationalError, connection, transaction
+from replog.sqlite import protocol
+
+try:
+    with transaction.atomic():
+        connection.cursor().execute("INSERT INTO t (v) VALUES (1)")
+        with contextlib.suppress(KeyError), transaction.atomic():
+            channel = connection.connection._channel
+            (holder,) = channel.query(protocol.ListActivity(channel.serial())).rows
+            channel._client.propose(protocol.kill_command(holder[0]))
+            raise KeyError
+except OperationalError as error:
+    print(error)
+"""
+
+
+@pytest.mark.long
+def test_a_block_raises_if_its_transaction_has_ended_behind_a_caught_error(manage, auto):
+    assert "an operator has ended" in manage("shell", "-c", KILLED_IN_A_NESTED_BLOCK)
+    assert column(auto) == []
