@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import re
 from typing import Any
 
 import msgspec
@@ -11,7 +10,7 @@ import msgspec
 from replog.errors import UnknownCall
 from replog.objects.calls import ObjectMethod
 from replog.objects.encoding import tags
-from replog.objects.encoding.json_values import NotJson, named_values, within
+from replog.objects.encoding.json_values import NotJson, annotation_text, named_values, within
 from replog.objects.evolution.lineage import ObjectLineage
 from replog.objects.machine import ObjectMachine
 from replog.objects.moments import Moment, at
@@ -86,18 +85,12 @@ def describe_objects(machine: ObjectMachine) -> dict[str, Any]:
 
 def _described(method: ObjectMethod, function: object) -> dict[str, Any]:
     parameters = [
-        {"name": name, "type": _annotation(hint)}
+        {"name": name, "type": annotation_text(hint)}
         | ({"default": method.defaults[name]} if name in method.defaults else {})
         for name, hint in _hints(method).items()
     ]
-    result, doc = _annotation(method.result_hint), inspect.getdoc(function) or ""
+    result, doc = annotation_text(method.result_hint), inspect.getdoc(function) or ""
     return {"kind": method.kind, "parameters": parameters, "result": result, "doc": doc}
-
-
-def _annotation(hint: Any) -> str:
-    """The annotation as its author would write it, without the names of modules."""
-    text = inspect.formatannotation(hint).replace("NoneType", "None")
-    return re.sub(r"""('[^']*'|"[^"]*")|(?:[A-Za-z_]\w*\.|<locals>\.)+""", lambda found: found[1] or "", text)
 
 
 def state_of(lineage: ObjectLineage) -> dict[str, Any]:

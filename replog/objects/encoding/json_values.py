@@ -7,17 +7,20 @@ pydantic's types follow pydantic's own rules in both directions.
 
 from __future__ import annotations
 
+import inspect
 import json
 import math
+import re
 from collections import Counter, abc, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from decimal import Decimal
-from enum import Enum
+from enum import Enum, IntEnum
 from importlib import import_module
+from itertools import chain, repeat
 from pathlib import PurePath
 from types import NoneType, UnionType
-from typing import Any, Final, Literal, Union, get_args, get_origin
+from typing import Annotated, Any, Final, Literal, NamedTuple, Union, get_args, get_origin
 
 import msgspec
 
@@ -30,6 +33,9 @@ from replog.text.escaping import readable
 
 _NOT_FINITE: Final = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
 """JSON has no such numbers, so they are strings."""
+_TYPE: Final = "$type"
+_VALUE: Final = "$value"
+"""With these keys, a caller names the member of a union."""
 _encode: Final = msgspec.json.Encoder(decimal_format="number").encode
 _encode_sorted: Final = msgspec.json.Encoder(decimal_format="number", order="sorted").encode
 
@@ -42,13 +48,17 @@ class NotJson(Exception):
         self.problem, self.path = problem, path
 
 
+class _Ambiguous(NotJson):
+    """The JSON fits several classes of a union."""
+
+
 @contextmanager
 def within(step: str) -> Iterator[None]:
     """Report any failure, such as a validator's, as `NotJson` with `step` before its path."""
     try:
         yield
     except NotJson as error:
-        raise NotJson(error.problem, step + error.path) from None
+        raise type(error)(error.problem, step + error.path) from None
     except RecursionError:
         raise NotJson("the value is nested too deeply", step) from None
     except Exception as error:  # noqa: BLE001 - the application's constructors may raise anything
@@ -97,27 +107,95 @@ def render(value: Any) -> bytes:
 # -- from JSON ------------------------------------------------------------------------------------
 
 
-def from_json(hint: Any, tree: Any) -> Any:
+class _Reading(NamedTuple):
+    """The state of one conversion.
+
+    A union first tries all of its members. Those trials convert each JSON object at most once for
+    each class, since a recursive union would otherwise double the work at each level. Their values
+    thus share parts, which a constructor may have changed, so the chosen member is built anew.
+    """
+
+    trials: dict[tuple[Any, int], tuple[Any, Any]]
+    """For a record's type and the `id` of some JSON: that JSON, and its value or its `NotJson`."""
+    sources: dict[int, Any]
+    """The JSON of each value in `trials`, by the value's `id`."""
+    is_trial: bool
+
+
+def from_json(hint: Any, tree: Any, reading: _Reading | None = None) -> Any:
     """Build a value of the type `hint` from the result of `parse`. Call it inside `within`."""
-    bare, _ = unwrap(hint)
+    bare, constraints = unwrap(hint)
     cls, arguments = get_origin(bare) or bare, get_args(bare)
     if cls is Any or cls is object:
         return _untyped(tree)
     if cls is Literal:
         return _choice(tree, {(type(each), each): each for each in arguments})
     if cls is Union or cls is UnionType:
-        return _union(bare, tree)
+        return _union(bare, tree, reading)
     if (custom := scalars.REGISTERED.get(cls)) is not None:
-        return custom.decode(from_json(custom.stored_as, tree))
-    if _is_pydantic(cls):
-        return _adapter(bare).validate_json(_encode(tree))
-    if records.is_record(cls) or records.is_named_tuple(cls) or records.is_typed_dict(cls):
-        return _record(bare, cls, tree)
+        return custom.decode(from_json(custom.stored_as, tree, reading))
+    if _is_pydantic(cls) or _has_fields(cls):
+        convert = _pydantic if _is_pydantic(cls) else _record
+        if reading is None or not reading.is_trial:
+            return convert(bare, cls, tree, reading)
+        if (key := (bare, id(tree))) not in reading.trials:
+            try:
+                with within(""):
+                    outcome = convert(bare, cls, tree, reading)
+            except NotJson as error:
+                outcome = type(error)(error.problem, error.path)  # without the frames of its traceback
+            reading.trials[key], reading.sources[id(outcome)] = (tree, outcome), tree
+        if isinstance(outcome := reading.trials[key][1], NotJson):
+            raise type(outcome)(outcome.problem, outcome.path)
+        return outcome
     if cls in ITEMS:
-        return _items(bare, cls, tree)
+        return _items(bare, cls, tree, reading)
     if cls in (*MAPPINGS, abc.Mapping, abc.MutableMapping):
-        return _mapping(cls, arguments, tree)
-    return _scalar(cls, tree)
+        return _mapping(cls, arguments, tree, reading)
+    value = _scalar(cls, tree)
+    if constraints and reading and cls in (int, float, str):  # they may tell the members of a union apart
+        msgspec.convert(value, Annotated[cls, *constraints])
+    return value
+
+
+@records.cached_per_class
+def _has_fields(cls: Any) -> bool:
+    return isinstance(cls, type) and (
+        records.is_record(cls) or records.is_named_tuple(cls) or records.is_typed_dict(cls)
+    )
+
+
+@records.cached_per_class
+def _fields(hint: Any) -> dict[str, records.RecordField]:
+    return {each.encoded_name: each for each in records.fields_of(hint)}
+
+
+def annotation_text(hint: Any) -> str:
+    """The annotation as its author would write it, without the names of modules."""
+    text = inspect.formatannotation(hint).replace("NoneType", "None")
+    return re.sub(r"""('[^']*'|"[^"]*")|(?:[A-Za-z_]\w*\.|<locals>\.)+""", lambda found: found[1] or "", text)
+
+
+def _names(hint: Any) -> tuple[str, str]:
+    """The values of `$type` for a member: its name, and its name with the module."""
+    bare, _ = unwrap(hint)
+    return annotation_text(bare), inspect.formatannotation(bare)
+
+
+def _without_name(hint: Any, tree: Any) -> Any:
+    if type(tree) is dict and _TYPE in tree and tree[_TYPE] in _names(hint):
+        return {key: each for key, each in tree.items() if key != _TYPE}
+    return tree
+
+
+def _pydantic(hint: Any, cls: Any, tree: Any, _reading: _Reading | None) -> Any:
+    return _adapter(hint).validate_json(_encode(_for_pydantic(hint, cls, tree)))
+
+
+def _for_pydantic(hint: Any, cls: Any, tree: Any) -> Any:
+    """A model may have a field whose alias is `$type`."""
+    stripped, fields = _without_name(hint, tree), getattr(cls, "__pydantic_fields__", {}).values()
+    return tree if stripped is tree or any(_TYPE in str(each.validation_alias) for each in fields) else stripped
 
 
 def _expected(what: str, tree: Any) -> NotJson:
@@ -167,32 +245,133 @@ def _scalar(cls: Any, tree: Any) -> Any:
     return cls(tree) if is_text else msgspec.convert(tree, cls)
 
 
-def _union(hint: Any, tree: Any) -> Any:
-    """The first member that fits. `float` comes last, since it would also take an integer."""
+def _union(hint: Any, tree: Any, reading: _Reading | None) -> Any:
     members = [each for each in members_of(hint) if each is not msgspec.UnsetType]
-    failures = []
-    for member in sorted(members, key=lambda each: each is float):
+    if tree is not None:
+        members = [each for each in members if each is not NoneType] or members
+    if type(tree) is dict and _TYPE in tree:
+        members, tree = _named_members(members, tree)
+    if len(members) == 1:
+        return from_json(members[0], tree, reading)
+    trial = _Reading(reading.trials, reading.sources, True) if reading else _Reading({}, {}, True)
+    fitting, failures = [], []
+    for member in sorted(members, key=lambda each: each is float):  # a float would also take an integer
         try:
             with within(""):
-                return from_json(member, tree)
+                fitting.append((member, from_json(member, tree, trial)))
+        except _Ambiguous:
+            raise
         except NotJson as error:
-            if member is not NoneType:
-                failures.append(error)
-    deepest = max(failures, key=lambda each: len(each.path))
-    if deepest.path:
-        raise deepest
-    raise NotJson("; or ".join(dict.fromkeys(each.problem for each in failures)))
+            failures.append((error.problem, error.path))
+        if fitting and type(fitting[0][1]) in (str, int, float, bool, NoneType):
+            return fitting[0][1]
+    if not fitting:
+        problem, path = max(failures, key=lambda each: len(each[1]))
+        if path == f".{_TYPE}":
+            problem = f"expected one of {', '.join(json.dumps(_names(each)[0]) for each in members)}"
+        raise NotJson(problem if path else "; or ".join(dict.fromkeys(each for each, _ in failures)), path)
+    member, value = _chosen(fitting, trial.sources)
+    if (reading and reading.is_trial) or not trial.trials or (reading is None and _is_pydantic(type(value))):
+        return value
+    return from_json(member, tree, _Reading(trial.trials, trial.sources, False))
 
 
-def _each(hints: Iterable[Any], trees: list[Any]) -> list[Any]:
+def _named_members(members: list[Any], tree: dict[str, Any]) -> tuple[list[Any], Any]:
+    """Apply `$type`. If it names no member, it is an ordinary key, as a dict may have."""
+    named = [each for each in members if tree[_TYPE] in _names(each)]
+    if named and tree.keys() == {_TYPE, _VALUE}:
+        return named, tree[_VALUE]
+    bare = (unwrap(each)[0] for each in named)
+    return [each for each in bare if _has_fields(get_origin(each) or each)] or members, tree
+
+
+class _Fit(IntEnum):
+    """How well JSON fits a class. A negative number counts the keys that pydantic has ignored."""
+
+    COERCED = 0
+    """pydantic has converted a value of another type."""
+    PARTIAL = 1
+    """A field has got its default."""
+    EXACT = 2
+
+
+def _chosen(fitting: list[tuple[Any, Any]], sources: Mapping[int, Any]) -> tuple[Any, Any]:
+    """Return the first member and its value, unless the caller may have meant another class.
+
+    Results have all of their fields. So a later class is ruled out if it needs a default where the
+    first one needs none, but JSON that fits both equally could be either.
+    """
+    (member, value), rival = fitting[0], None
+    for other, other_value in fitting[1:]:
+        if not _differ_in_class(value, other_value):
+            continue
+        fit, other_fit = _fit_of(value, other_value, sources), _fit_of(other_value, value, sources)
+        if fit <= _Fit.COERCED and other_fit > fit:
+            member, value, rival = other, other_value, None
+        elif other_fit >= fit:
+            rival = other
+    if rival is None:
+        return member, value
+    first, second = next(
+        (pair for pair in zip(_names(member), _names(rival), strict=True) if pair[0] != pair[1]), _names(member)
+    )
+    rest = "..." if _has_fields(type(value)) else f'"{_VALUE}": ...'
+    raise _Ambiguous(
+        f'the value is ambiguous, since it fits {first} and {second}; name one, as in {{"{_TYPE}": "{second}", {rest}}}'
+    )
+
+
+def _is_of_application(cls: type) -> bool:
+    return _has_fields(cls) or issubclass(cls, Enum) or cls in scalars.REGISTERED
+
+
+def _parts(value: Any) -> Iterable[Any]:
+    if _has_fields(type(value)):
+        return [each for name, each in records.values_of(value).items() if not name.startswith("__")]
+    if isinstance(value, Mapping):
+        return value.items()
+    return value if isinstance(value, (*ORDERED, *UNORDERED)) else ()
+
+
+def _differ_in_class(one: Any, other: Any) -> bool:
+    """Whether two readings of some JSON have different classes of the application at one place."""
+    if one is other:
+        return False
+    is_own = _is_of_application(type(one)), _is_of_application(type(other))
+    if type(one) is not type(other) and any(is_own):
+        return all(is_own)
+    return any(map(_differ_in_class, _parts(one), _parts(other)))
+
+
+def _fit_of(value: Any, other: Any, sources: Mapping[int, Any]) -> int:
+    """The worst fit of the records in `value`, except in the parts that it shares with `other`."""
+    cls, fit = type(value), _Fit.EXACT
+    if type(tree := sources.get(id(value))) in (dict, list) and _has_fields(cls):
+        count = len(tree.keys() - {_TYPE, *_tag_of(cls)} if type(tree) is dict else tree)
+        if records.is_model(cls):
+            if type(tree) is dict and count > (used := len(value.model_fields_set & cls.model_fields.keys())):
+                return used - count
+            try:
+                _adapter(cls).validate_json(_encode(_for_pydantic(cls, cls, tree)), strict=True)
+            except ValueError:
+                return _Fit.COERCED
+        if count < len(value if records.is_named_tuple(cls) else records.field_names(cls)):
+            fit = _Fit.PARTIAL
+    others = [*_parts(other)]
+    shared, counterparts = {*map(id, others)}, chain(others, repeat(None))
+    pairs = zip(_parts(value), counterparts, strict=False)
+    return min([fit, *(_fit_of(part, beside, sources) for part, beside in pairs if id(part) not in shared)])
+
+
+def _each(hints: Iterable[Any], trees: list[Any], reading: _Reading | None) -> list[Any]:
     values = []
     for position, (hint, tree) in enumerate(zip(hints, trees, strict=True)):
         with within(f"[{position}]"):
-            values.append(from_json(hint, tree))
+            values.append(from_json(hint, tree, reading))
     return values
 
 
-def _items(hint: Any, cls: Any, tree: Any) -> Any:
+def _items(hint: Any, cls: Any, tree: Any, reading: _Reading | None) -> Any:
     if type(tree) is not list:
         raise _expected("an array", tree)
     hints = get_args(hint)
@@ -200,19 +379,19 @@ def _items(hint: Any, cls: Any, tree: Any) -> Any:
         hints = (hints[0] if hints else Any,) * len(tree)
     if len(hints) != len(tree):
         raise NotJson(f"expected {len(hints)} items, got {len(tree)}")
-    return ITEMS[cls][0](_each(hints, tree))
+    return ITEMS[cls][0](_each(hints, tree, reading))
 
 
-def _mapping(cls: Any, arguments: tuple[Any, ...], tree: Any) -> Any:
+def _mapping(cls: Any, arguments: tuple[Any, ...], tree: Any, reading: _Reading | None) -> Any:
     defaults: tuple[Any, ...] = (Any, Any) if cls is not Counter or not arguments else (int | float,)
     key_hint, value_hint, *_ = *arguments, *defaults
     if type(tree) is list:
-        pairs = _each([tuple[key_hint, value_hint]] * len(tree), tree)  # type: ignore[valid-type]
+        pairs = _each([tuple[key_hint, value_hint]] * len(tree), tree, reading)  # type: ignore[valid-type]
     elif type(tree) is dict:
         pairs = []
         for key, each in tree.items():
             with within(f"[{json.dumps(key):.80}]"):
-                pairs.append((_key(key_hint, key), from_json(value_hint, each)))
+                pairs.append((_key(key_hint, key, reading), from_json(value_hint, each, reading)))
     else:
         raise _expected("an object", tree)
     found = dict(pairs)
@@ -221,21 +400,28 @@ def _mapping(cls: Any, arguments: tuple[Any, ...], tree: Any) -> Any:
     return defaultdict(None, found) if cls is defaultdict else cls(found) if cls in MAPPINGS else found
 
 
-def _key(hint: Any, text: str) -> Any:
+def _key(hint: Any, text: str, reading: _Reading | None) -> Any:
     """A key whose JSON is not a string, such as an integer, is written as the text of that JSON."""
     try:
         with within(""):
-            return from_json(hint, text)
+            return from_json(hint, text, reading)
+    except _Ambiguous:
+        raise
     except NotJson as as_string:
         try:
             tree = parse(text)
         except NotJson:
             raise as_string from None
-    return from_json(hint, tree)
+    return from_json(hint, tree, reading)
 
 
 def named_values(
-    given: Mapping[str, Any], hints: Mapping[str, Any], required: Iterable[str], owner: object, noun: str
+    given: Mapping[str, Any],
+    hints: Mapping[str, Any],
+    required: Iterable[str],
+    owner: object,
+    noun: str,
+    reading: _Reading | None = None,
 ) -> dict[str, Any]:
     """Convert the fields of a record, or the arguments of a method, which is their `owner`.
 
@@ -244,34 +430,42 @@ def named_values(
     """
     declaration, values = declared(owner), {}
     current = {old: name for name, former in declaration.renamed.items() for old in former}
+    ambiguity = None
     for written, tree in given.items():
-        name = written if written in hints else current.get(written)
-        with within(f".{written:.80}"):
-            if name is None and written in declaration.removed:
-                continue
-            if name is None or name not in hints:
-                raise NotJson(f"there is no such {noun}; there are: {', '.join(hints) or 'none'}")
-            if name in values:
-                raise NotJson(f"`{name}` is given under two names")
-            values[name] = from_json(hints[name], tree)
+        name, step = written if written in hints else current.get(written), f".{written:.80}"
+        if name is None and written in declaration.removed:
+            continue
+        if name is None or name not in hints:
+            raise NotJson(f"there is no such {noun}; there are: {', '.join(hints) or 'none'}", step)
+        if name in values:
+            raise NotJson(f"`{name}` is given under two names", step)
+        try:
+            with within(step):
+                values[name] = from_json(hints[name], tree, reading)
+        except _Ambiguous as error:  # it does not matter if another field rules this class out
+            values[name], ambiguity = None, ambiguity or error
     for name in required:
         if name not in values:
             raise NotJson(f"this {noun} is required", f".{name}")
+    if ambiguity:
+        raise ambiguity
     return values
 
 
-def _record(hint: Any, cls: Any, tree: Any) -> Any:
-    fields = {each.encoded_name: each for each in records.fields_of(hint)}
+def _record(hint: Any, cls: Any, tree: Any, reading: _Reading | None) -> Any:
+    fields = _fields(hint)
     if type(tree) is list and records.is_named_tuple(cls) and len(tree) <= len(fields):
         tree = dict(zip(fields, tree, strict=False))
     if type(tree) is not dict:
         raise _expected(f"an object with the fields of {cls.__name__}", tree)
-    given = dict(tree)
+    given = dict(tree if _TYPE in fields else _without_name(hint, tree))
     for name, tag in _tag_of(cls).items():
         if given.pop(name, tag) != tag:
             raise NotJson(f"expected {json.dumps(tag)}", f".{name}")
     hints, required = {name: each.hint for name, each in fields.items()}, (n for n in fields if fields[n].is_required)
-    values = {fields[name].name: each for name, each in named_values(given, hints, required, cls, "field").items()}
+    values = {
+        fields[name].name: each for name, each in named_values(given, hints, required, cls, "field", reading).items()
+    }
     attributes = getattr(cls, "__attrs_attrs__", ())
     if attributes and all(each.init for each in attributes):  # only the constructor runs validators
         return cls(**{each.alias: values[each.name] for each in attributes if each.name in values})

@@ -1,0 +1,152 @@
+"""JSON selects one member of a union, or is refused, with work in proportion to its size."""
+
+import enum
+import json
+import operator
+import random
+from dataclasses import dataclass, make_dataclass
+from datetime import date
+from decimal import Decimal
+from functools import reduce
+from typing import Annotated, Any, Literal, TypedDict
+
+import msgspec
+import pydantic
+import pytest
+
+from replog.objects.encoding import json_values
+from replog.objects.encoding.json_values import NotJson, to_json
+from tests.unit.objects.test_json_values import Cat, Colour, Dog, read
+
+Credit = make_dataclass("Credit", [("n", int)])
+Debit = make_dataclass("Debit", [("n", int)])
+Fee = make_dataclass("Fee", [("n", int), ("note", str, "")])
+Gain = make_dataclass("Gain", [("n", Annotated[int, msgspec.Meta(gt=0)])])
+Loss = make_dataclass("Loss", [("n", Annotated[int, msgspec.Meta(lt=0)])])
+One = make_dataclass("One", [("entry", Credit), ("kind", Literal[1])])
+Either = make_dataclass("Either", [("entry", Credit | Debit), ("kind", Literal[2])])
+Buy = pydantic.create_model("Buy", n=(int, ...))
+Sell = pydantic.create_model("Sell", n=(int, ...), __config__={"extra": "forbid"})
+Limit = pydantic.create_model("Limit", n=(int, ...), price=(int, ...))
+Alert = enum.Enum("Alert", {"RED": "red"})
+
+
+class Amount(TypedDict):
+    n: int
+
+
+@dataclass
+class Sum:
+    terms: "list[Sum | Product | int]"
+    op: Literal["+"] = "+"
+
+
+@dataclass
+class Product:
+    terms: "list[Sum | Product | int]"
+    op: Literal["*"] = "*"
+
+
+@pytest.mark.parametrize(
+    ("hint", "tree"),
+    [
+        (Credit | Debit | None, {"n": 1}),
+        (Fee | Credit, {"n": 1}),
+        (Buy | Sell, {"n": 1}),
+        (Cat | Dog, {"petName": "Rex"}),
+        (Colour | Alert, "red"),
+        (list[Credit] | list[Debit], [{"n": 1}]),
+        (list[Credit | Debit] | list[dict[str, int]], [{"n": 1}]),
+        (dict[Colour | Alert, int], {"red": 1}),
+    ],
+)
+def test_a_value_that_fits_two_classes_is_refused(hint, tree):
+    with pytest.raises(NotJson, match=r"ambiguous.*\$type"):
+        read(hint, json.dumps(tree))
+
+
+@pytest.mark.parametrize(
+    ("hint", "tree", "value"),
+    [
+        (Credit | Debit, {"$type": "Debit", "n": 1}, Debit(1)),
+        (Buy | Sell, {"$type": "Sell", "n": 1}, Sell(n=1)),
+        (Debit | None, {"$type": "Debit", "n": 1}, Debit(1)),
+        (list[Credit] | list[Debit], [{"$type": "Debit", "n": 1}], [Debit(1)]),
+        (list[Buy] | list[Sell], {"$type": "list[Sell]", "$value": [{"n": 1}]}, [Sell(n=1)]),
+        (Colour | Alert, {"$type": "Alert", "$value": "red"}, Alert.RED),
+        (str | date, {"$type": "date", "$value": "2026-01-02"}, date(2026, 1, 2)),
+        (Buy | Limit, {"n": 1, "price": 2}, Limit(n=1, price=2)),
+        (Gain | Loss, {"n": -1}, Loss(-1)),
+        # Release 0.16.0 reads the following ones alike.
+        (Limit | Buy, {"n": 1, "price": "2", "other": 3}, Limit(n=1, price=2)),
+        (Credit | Fee, {"n": 1}, Credit(1)),
+        (Either | One, {"entry": {"n": 1}, "kind": 1}, One(Credit(1), 1)),
+        (list[Credit] | list[Debit], [], []),
+        (date | str, "2026-01-02", date(2026, 1, 2)),
+        (float | Decimal, 0.5, Decimal("0.5")),
+        (Credit | dict[str, Any], {"n": 1}, Credit(1)),
+        (Amount | dict[str, int], {"n": 1}, {"n": 1}),
+        (int | dict[str, str], {"$type": "int"}, {"$type": "int"}),
+    ],
+)
+def test_a_value_selects_its_member(hint, tree, value):
+    assert repr(read(hint, json.dumps(tree))) == repr(value)
+
+
+def test_a_name_of_no_member_is_refused():
+    with pytest.raises(NotJson, match='one of "Credit", "Debit"'):
+        read(Credit | Debit, '{"$type": "Fee", "n": 1}')
+
+
+def test_a_member_that_is_not_chosen_cannot_change_the_value():
+    def spoil(self):
+        self.entry.n = 0
+        raise ValueError
+
+    spoiler = make_dataclass("Spoiler", [("entry", Credit), ("kind", int)], namespace={"__post_init__": spoil})
+    assert read(spoiler | One, '{"entry": {"n": 1}, "kind": 1}') == One(Credit(1), 1)
+
+
+@pytest.mark.parametrize(("leaf", "fields"), [(1, {"op": "*"}), ("wrong", {}), (1, {})])
+def test_the_work_for_a_recursive_union_grows_with_its_depth(leaf, fields, monkeypatch):
+    depth, tree, calls, unwrap = 60, leaf, [], json_values.unwrap
+
+    def counted(hint):
+        calls.append(hint)
+        if len(calls) > 60 * depth:
+            pytest.fail("too many conversions")
+        return unwrap(hint)
+
+    monkeypatch.setattr(json_values, "unwrap", counted)
+    for _ in range(depth):
+        tree = {"terms": [tree], **fields}
+    if fields:
+        assert to_json(read(Sum | Product, json.dumps(tree))) == tree
+    else:
+        with pytest.raises(NotJson):
+            read(Sum | Product, json.dumps(tree))
+
+
+def generated(rng, depth):
+    """Return an annotation, a value of it, and the JSON that names all of the value's classes."""
+    if not depth:
+        return rng.choice([(int, 1, 1), (str, "a", "a")])
+    members = []
+    for name in "ABC"[: rng.randint(1, 3)]:
+        hint, value, tree = generated(rng, rng.randrange(depth))
+        if rng.random() < 0.3:
+            hint, value, tree = list[hint], [value], [tree]
+        cls = make_dataclass(name, [(field := rng.choice("xy"), hint), *[("z", int, 0)] * rng.randrange(2)])
+        members.append((cls, cls(value), {"$type": name, field: tree}))
+    return reduce(operator.or_, [each[0] for each in members]), *rng.choice(members)[1:]
+
+
+def test_a_result_that_is_passed_back_is_the_same_value_or_is_refused():
+    for seed in range(100):
+        hint, value, named = generated(random.Random(seed), 3)
+        assert read(hint, json.dumps(named)) == value, seed
+        try:
+            found = read(hint, json.dumps(to_json(value)))
+        except NotJson as error:
+            found = error.problem
+        assert found == value or "ambiguous" in str(found), seed
