@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import sqlite3
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cached_property
 from typing import Any, Final
 
@@ -68,7 +69,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     @async_unsafe
     def get_new_connection(self, conn_params: dict[str, Any]) -> Connection:
         try:
-            connection = pool.connect(**conn_params)
+            connection = pool.connect(name=self.settings_dict["NAME"], **conn_params)
         except ConfigError as error:
             raise ImproperlyConfigured(f"DATABASES[{self.alias!r}]: {error}") from error
         connection.execute("PRAGMA foreign_keys = ON")
@@ -79,6 +80,17 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     def create_cursor(self, name: str | None = None) -> FormatCursor:  # noqa: ARG002
         self.connection.cursors.add(cursor := FormatCursor(self.connection))
         return cursor
+
+    def prepare_database(self) -> None:
+        """`migrate` calls this, so a deployment records its name even without new migrations."""
+        self.check_name()
+        with suppress(sqlite3.Error):  # a reader may run `migrate --check`, and a write tries again
+            self.connection.claim_name()
+
+    def check_name(self) -> None:
+        self.ensure_connection()
+        with self.wrap_database_errors:
+            self.connection.check_name()
 
     def _savepoint_rollback(self, sid: str) -> None:
         with self._postponing_failure():

@@ -17,6 +17,11 @@ _FLAGS: Final = {"cluster": "--endpoints", "tls": "--certificates", "timeout": "
 class DatabaseClient(BaseDatabaseClient):
     executable_name = "replog"
 
+    def runshell(self, parameters: list[str]) -> None:
+        if self.connection.settings_dict["NAME"]:
+            self.connection.check_name()
+        super().runshell(parameters)
+
     @classmethod
     def settings_to_cmd_args_env(cls, settings_dict: dict[str, Any], parameters: list[str]) -> tuple[list[str], None]:
         options = connect_options(settings_dict)

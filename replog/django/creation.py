@@ -10,6 +10,7 @@ from contextlib import closing
 from functools import cached_property
 from pathlib import Path
 
+from django.db import connections
 from django.db.backends.base.creation import BaseDatabaseCreation
 
 from replog.django import pool, private_node
@@ -27,7 +28,25 @@ class DatabaseCreation(BaseDatabaseCreation):
         """As with SQLite, only a test database that has a name can be kept for the next run."""
         name = self.connection.settings_dict["TEST"]["NAME"]
         path = Path(self._temporary_directory, "test") if name in (None, "", ":memory:") else Path(name).absolute()
-        return f"{private_node.NAME_PREFIX}{path}.replog"
+        return f"{private_node.NAME_PREFIX}{path}{self._suffix}.replog"
+
+    @cached_property
+    def _suffix(self) -> str:
+        """Separates this alias from an earlier one whose test database has the same name.
+
+        They share a database only if they have one `HOST`, and the project has chosen that name.
+        Under xdist, pytest-django makes one up, which is the same for all aliases without a `NAME`.
+        """
+        own, alias = self.connection.settings_dict, self.connection.alias
+        name = own["TEST"]["NAME"]
+        namesakes = {
+            other: each["HOST"]
+            for other, each in connections.settings.items()
+            if (each["ENGINE"], each["TEST"]["NAME"]) == (own["ENGINE"], name) and not each["TEST"]["MIRROR"]
+        }
+        if not str(name).startswith(f"test_{own['NAME']}_"):
+            alias = next((other for other, host in namesakes.items() if host == own["HOST"]), alias)
+        return "" if alias == next(iter(namesakes), alias) else f"-{alias}"
 
     def test_db_signature(self) -> tuple[str]:
         return (self._get_test_db_name(),)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Sequence
 from contextlib import closing
+from typing import Any
 
 from django.db.backends.sqlite3 import operations
 
@@ -32,6 +33,10 @@ class DatabaseOperations(operations.DatabaseOperations):
         with closing(sqlite3.connect(":memory:")) as local:
             literals = [local.execute("SELECT quote(?)", [value]).fetchone()[0] for value in bindings_of(params)]
         return tuple(map(without_rules, literals))
+
+    def sql_flush(self, *arguments: Any, **options: Any) -> Any:
+        self.connection.check_name()  # `flush` would hide the message of a later refusal
+        return super().sql_flush(*arguments, **options)
 
     def force_group_by(self) -> list[str]:
         """SQLite accepts `HAVING` without a `GROUP BY` from 3.39 on."""

@@ -26,7 +26,8 @@ FORMAT: Final = b"\x01"
 PART_BYTES: Final = 1 << 20
 """Statements and rows travel in parts of about this size."""
 KILLS_TABLE: Final = "_replog_kills"
-OWN_TABLES: Final = (RECORD_TABLE, "_replog_sql_version", "_replog_sql_parts", KILLS_TABLE)
+NAMES_TABLE: Final = "_replog_django_names"
+OWN_TABLES: Final = (RECORD_TABLE, "_replog_sql_version", "_replog_sql_parts", KILLS_TABLE, NAMES_TABLE)
 KILLED: Final = "an operator has ended the transaction; roll it back"
 AWAITS_HANDOVER: Final = "handover"
 """A new leader holds the query back. This wait does not count towards the client's timeout."""

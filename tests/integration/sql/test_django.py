@@ -5,11 +5,14 @@ import os
 import re
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured
+from django.db.utils import ConnectionHandler
 
+from replog.django import pool
 from replog.django.options import connect_options, transaction_mode
 from tests.integration.sql.conftest import AMPLE_SECONDS, column
 
@@ -24,7 +27,7 @@ DAYS = "SELECT day FROM django_project_order"
 
 @pytest.fixture
 def manage(node, tmp_path):
-    def manage(*arguments, **settings):
+    def manage(*arguments, code=0, **settings):
         options = {} if "ENGINE" in settings else OPTIONS
         database = {"ENGINE": "replog.django", "HOST": node.bound_address, "OPTIONS": options, **settings}
         environment = os.environ | {
@@ -34,7 +37,7 @@ def manage(node, tmp_path):
         }
         command = [sys.executable, "-m", "django", *arguments]
         done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=280)
-        assert done.returncode == 0, done.stdout + done.stderr
+        assert done.returncode == code, done.stdout + done.stderr
         return done.stdout + done.stderr
 
     order = {"model": "django_project.order", "fields": {"at": "2020-01-01T20:00:00Z"}}
@@ -118,3 +121,49 @@ except OperationalError as error:
 def test_a_block_raises_if_its_transaction_has_ended_behind_a_caught_error(manage, auto):
     assert "an operator has ended" in manage("shell", "-c", KILLED_IN_A_NESTED_BLOCK)
     assert column(auto) == []
+
+
+@pytest.mark.long
+def test_the_commands_refuse_a_second_name_until_it_is_allowed(manage, auto):
+    manage("migrate", "--run-syncdb", NAME="shop")
+    manage("loaddata", "order.json", NAME="shop")
+    for command in (["flush", "--noinput"], ["dbshell", "--", "DELETE FROM django_project_order"], ["migrate"]):
+        refusal = manage(*command, NAME="staging", code=1)
+        assert "NAME is 'staging'" in refusal
+    assert len(column(auto, DAYS)) == 1
+    auto.execute(re.findall(r"INSERT INTO .*\)", refusal)[-1])
+    manage("flush", "--noinput", NAME="staging")
+    assert column(auto, DAYS) == []
+
+
+@pytest.fixture
+def named(node, auto):
+    yield lambda name: closing(pool.connect(name=name, cluster=node.bound_address, tls=""))
+    pool.forget(node.bound_address)
+
+
+@pytest.mark.parametrize("first", ["shop", ""])
+def test_a_second_name_can_only_read(first, named):
+    with named(first) as production, named("staging") as staging:
+        assert column(staging) == []
+        for ending in ("ROLLBACK", "COMMIT"):
+            production.executescript(f"BEGIN; INSERT INTO t (v) VALUES (1); INSERT INTO t (v) VALUES (2); {ending}")
+        for script in ("DELETE FROM t", "DROP TABLE t", "BEGIN; UPDATE t SET v = -v"):
+            with pytest.raises(ImproperlyConfigured, match="NAME is 'staging'"):
+                staging.executescript(script)
+        assert column(staging) == [1, 2]
+
+
+def test_a_file_name_in_another_directory_and_no_name_mean_the_same_database(named, auto):
+    for name in (Path("/releases/1/db.sqlite3"), "/releases/2/db.sqlite3", r"C:\site\db.sqlite3", "", None):
+        with named(name) as db:
+            db.execute("INSERT INTO t DEFAULT VALUES")
+    assert len(column(auto)) == 5
+
+
+@pytest.mark.parametrize(("name", "hosts", "count"), [("test__gw0", "aa", 2), ("t", "ab", 2), ("t", "aa", 1)])
+def test_aliases_share_a_test_database_only_on_request(name, hosts, count, monkeypatch):
+    entries = [{"ENGINE": "replog.django", "HOST": host, "TEST": {"NAME": name}} for host in hosts]
+    handler = ConnectionHandler(dict(zip(("default", "other"), entries, strict=True)))
+    monkeypatch.setattr("replog.django.creation.connections", handler)
+    assert len({each.creation.test_db_signature() for each in handler.all()}) == count

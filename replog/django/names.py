@@ -1,0 +1,42 @@
+"""Keeps settings with another `NAME` from writing to a project's database.
+
+On a database server, "shop" and "shop_staging" at one `HOST` are two databases, but a cluster has
+only one. So the first write records its `NAME` in a table, and other names can then only read.
+"""
+
+# ruff: noqa: S608 - the name of the table is a constant
+from __future__ import annotations
+
+from pathlib import PureWindowsPath
+
+from django.core.exceptions import ImproperlyConfigured
+
+from replog.sqlite.dbapi import Connection
+from replog.sqlite.protocol import NAMES_TABLE
+
+
+def comparable(name: object) -> str:
+    """A `NAME` that is left over from SQLite is a path, whose directory differs between servers."""
+    return PureWindowsPath(str(name or "").partition("?")[0]).name
+
+
+def check(connection: Connection, name: str) -> bool:
+    """Raise if the database belongs to another name. Return whether it belongs to any."""
+    if not connection._run("SELECT 1 FROM sqlite_master WHERE name = ?", "read", [NAMES_TABLE]).rows:
+        return False
+    names = [each for (each,) in connection._run(f"SELECT name FROM {NAMES_TABLE}", "read", []).rows]
+    if name and name not in names:
+        owner = " or ".join(repr(each) for each in names if each) or "settings without a NAME"
+        literal = name.replace("'", "''")
+        raise ImproperlyConfigured(
+            f"NAME is {name!r} in DATABASES, but the cluster has only one database, which belongs to {owner}."
+            " A separate database needs a cluster of its own. To use the same data under this name too,"
+            f" run this with `replog sql`: INSERT INTO {NAMES_TABLE} VALUES ('{literal}')"
+        )
+    return True
+
+
+def record(connection: Connection, name: str) -> None:
+    """One statement creates and fills the table, so only one of two concurrent names succeeds."""
+    connection._run(f"CREATE TABLE IF NOT EXISTS {NAMES_TABLE} AS SELECT ? AS name", "definition", [name])
+    check(connection, name)
