@@ -1,11 +1,15 @@
 """The event log's HTTP API, against a node in this process."""
 
 import json
+import random
+import socket
 import ssl
 from contextlib import closing, contextmanager
-from http.client import HTTPConnection, HTTPSConnection
+from http.client import HTTPConnection, HTTPResponse, HTTPSConnection
 from pathlib import Path
 
+import h2.connection
+import h2.events
 import pytest
 
 from replog import blocking
@@ -123,3 +127,51 @@ def test_a_reader_cannot_append(tmp_path):
 
         assert call(node, "read", context=context, host="replog.example")[0] == 200
         assert call(node, "append", {"stream": "a", "data": ""}, context)[0] == 403
+
+
+def over_http1(link, target):
+    link.sendall(b"GET %b HTTP/1.1\r\nhost: localhost\r\n\r\n" % target)
+    with HTTPResponse(link) as response:
+        response.begin()
+        return response.read()
+
+
+def over_http2(link, target):
+    client, body = h2.connection.H2Connection(), b""
+    client.initiate_connection()
+    fields = {":method": "GET", ":scheme": "http", ":authority": "localhost", ":path": target}
+    client.send_headers(1, [*fields.items()], end_stream=True)
+    link.sendall(client.data_to_send())
+    while data := link.recv(65536):
+        for event in client.receive_data(data):
+            body += event.data if isinstance(event, h2.events.DataReceived) else b""
+            if isinstance(event, h2.events.StreamEnded):
+                return body
+    raise ConnectionError
+
+
+@pytest.fixture(params=[over_http1, over_http2])
+def read_url(request, node):
+    def read(query):
+        with socket.create_connection(node.bound_address.rsplit(":", 1)) as link:
+            return json.loads(request.param(link, b"/v1/events/read?" + query))
+
+    return read
+
+
+def test_a_url_may_escape_any_of_its_characters(node, read_url):
+    rng = random.Random(1)
+    for number in range(25):
+        name = "".join(rng.choices("aüß€𝄞Ã/=;?&+%# ", k=6)) + str(number)
+        call(node, "append", {"stream": name, "data": "x"})
+        written = ("%" + each.encode().hex("%") if each in "&+%# " or rng.random() < 0.3 else each for each in name)
+        assert [each["stream"] for each in read_url(f"stream={''.join(written)}".encode())["records"]] == [name]
+
+
+def test_no_part_of_a_url_is_dropped_or_replaced(node, read_url):
+    call(node, "append", {"stream": "ü", "data": "x"})
+    for query in (b"stream=\xfc", "stream=ü&stream=%C3%BC".encode()):
+        assert len(read_url(query)["records"]) == 1
+    for query in (b"stream=a&stream=b", b"stream=a&%73tream=", b"stream=%FC"):
+        assert read_url(query)["error"]["argument"] == "stream"
+    assert call(node, "read?stream=a", {"stream": "b"})[0] == 400

@@ -10,6 +10,7 @@ requires.
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Mapping
 from contextlib import aclosing
 from http import HTTPStatus
@@ -18,7 +19,7 @@ from typing import Final, cast
 import h11
 
 from replog.errors import Busy
-from replog.net.http1.messages import Handle, HttpRequest, Response, Upgrade, path_of, until_time_for
+from replog.net.http1.messages import Handle, HttpRequest, Response, Upgrade, path_of, percent_encoded, until_time_for
 from replog.net.slots import ConnectionSlot
 from replog.net.transports import SendProgress, close_gracefully, switch_protocol, wake
 from replog.text.loggers import named_logger
@@ -37,6 +38,7 @@ ANSWER_SECONDS_MAX: Final = 30.0
 """Timeout for producing a response, and for the client to read its next part."""
 _CLOSE_SECONDS_MAX: Final = 1.0
 """Time for a final response to reach the client."""
+_REQUEST_LINE: Final = re.compile(rb"[A-Z]+ ")
 _FED_BYTES_MAX: Final = 4 * 1024
 """Input is fed to `h11` in steps, since it would parse headers of any size in one go."""
 _TOO_LARGE: Final = f"request body too large: at most {BODY_BYTES_MAX} bytes"
@@ -160,6 +162,8 @@ class Http1(asyncio.Protocol):
                 if self._connection.they_are_waiting_for_100_continue:
                     self._send(h11.InformationalResponse(status_code=100, headers=[]))
                 return False
+            if self._connection.their_state is h11.IDLE and not self._escape_request_line():
+                return False
             self._connection.receive_data(bytes(self._received[:_FED_BYTES_MAX]))  # empty means EOF
             del self._received[:_FED_BYTES_MAX]
         elif isinstance(event, h11.Request):
@@ -170,6 +174,19 @@ class Http1(asyncio.Protocol):
             self._begin_answer()
         else:  # ConnectionClosed
             self._close()
+        return True
+
+    def _escape_request_line(self) -> bool:
+        """h11 accepts only ASCII there. Returns False if the rest of the line must arrive first."""
+        end = self._received.find(b"\n", 0, HEAD_BYTES_MAX)
+        if (line := self._received[: end if end >= 0 else HEAD_BYTES_MAX]).isascii():
+            return True
+        earlier = self._connection.trailing_data[0]
+        if b"\n" in earlier or not _REQUEST_LINE.match(earlier + line):
+            return True
+        if end < 0:
+            return self._has_ended or len(line) == HEAD_BYTES_MAX
+        self._received[:end] = percent_encoded(bytes(line)).encode()
         return True
 
     def _take_head(self, head: h11.Request) -> None:

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
+from urllib.parse import quote
 
 from replog.net.slots import ConnectionSlot
 from replog.security.callers import ANONYMOUS, Principal
@@ -58,6 +59,18 @@ class Response:
 Handle = Callable[[HttpRequest], Awaitable[Response]]
 Upgrade = Callable[[HttpRequest], "asyncio.Protocol | Response"]
 """Returns the protocol that takes over the connection, or a refusal."""
+
+
+def percent_encoded(raw: bytes) -> str:
+    """Escape what is not ASCII in a request target, which curl sends as the user has typed it.
+
+    Bytes that are not UTF-8 are read as Latin-1, the traditional encoding of header fields.
+    """
+    try:
+        text = raw.decode()
+    except UnicodeDecodeError:
+        text = raw.decode("latin-1")
+    return text if text.isascii() else quote(text, safe=bytes(range(128)))
 
 
 def path_of(target: str) -> str:

@@ -180,6 +180,9 @@ def _cursor(reader: Reader, scan: protocol.Scan, records: list[Record]) -> str |
 def _arguments(kind: type[_Subscribe], request: HttpRequest, parameters: Mapping[str, str]) -> Any:
     """The arguments may be in the URL or in a JSON body."""
     given = msgspec.json.decode(request.body, type=dict[str, Any]) if request.body.strip() else {}
+    for name in ("stream", "prefix"):  # the URL may override the others, as with the next page's cursor
+        if given.get(name) and given[name] != parameters.get(name, given[name]):
+            raise wrong_argument(name, "the URL and the body have different values")
     given |= {name: value for name, value in parameters.items() if name != "timeout"}
     if isinstance(since := given.get("since"), str):
         given["since"] = since[:11] + since[11:].replace(" ", "+")  # a URL turns an offset's plus into a space

@@ -144,7 +144,7 @@ class HttpApi:
 
     async def _run(self, request: HttpRequest, route: Route) -> Body:
         shared, client = self._shared, request.caller.quota_key(request.peer)
-        parameters = dict(parse_qsl(request.query, keep_blank_values=True))
+        parameters = _parameters_in(request.query)
         allowed = ("timeout", *route.parameters)
         for name in sorted(parameters.keys() - allowed):
             raise wrong_argument(name, f"the URL may only have {', '.join(allowed)}; arguments belong in the body")
@@ -196,6 +196,19 @@ class HttpApi:
 
 async def converted(size_bytes: int, convert: Callable[[], _T]) -> _T:
     return convert() if size_bytes <= _INLINE_BYTES_MAX else await asyncio.to_thread(convert)
+
+
+def _parameters_in(query: str) -> dict[str, str]:
+    """Raises `HttpError` instead of dropping a value or replacing a character."""
+    parameters: dict[str, str] = {}
+    for name, value in parse_qsl(query, keep_blank_values=True, errors="surrogateescape"):
+        try:
+            value.encode()
+        except UnicodeEncodeError:
+            raise wrong_argument(name, "its percent-encoded bytes are not UTF-8") from None
+        if parameters.setdefault(name, value) != value:
+            raise wrong_argument(name, "the URL has it twice, with different values")
+    return parameters
 
 
 def seconds_in(parameters: Mapping[str, str], name: str) -> float | None:
