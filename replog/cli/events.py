@@ -218,18 +218,28 @@ def consumers(request: Request = Request()) -> None:
             state = "shared" if each.is_shared else "held" if each.is_held else "free"
             source = each.stream or (f"(prefix {each.prefix})" if each.prefix else "(whole log)")
             fields = each.name, source, f"committed {each.committed}", f"lag {each.lag}", state
-            _print(request, [(asdict(each), [field.encode() for field in fields])])
+            loss = [f"expired {each.expired}"] if each.expired else []
+            _print(request, [(asdict(each), [field.encode() for field in (*fields, *loss)])])
 
 
 @events.command("reset-consumer")
 def reset_consumer(
     name: Annotated[str, typer.Argument(help="The consumer's name.")], start: Start = None, request: Request = Request()
 ) -> None:
-    """Rewind a named consumer to the oldest retained record, or move it to --start."""
+    """Rewind a named consumer to the oldest retained record, or move it to --start.
+
+    If a shared consumer has expired records, the command without --start only accepts their loss.
+    """
     with _connected(request) as log:
+        has_loss = start is None and any(each.name == name and each.expired for each in log.consumers())
         if not log.reset_consumer(name, start=start):
             raise NegativeAnswer(f"there is no consumer {name!r}")
-    print_result(request.as_json, {"reset": name}, f"reset the consumer {name}")
+    done = (
+        f"the consumer {name} has accepted its loss, and keeps its commits"
+        if has_loss
+        else f"reset the consumer {name}"
+    )
+    print_result(request.as_json, {"reset": name}, done)
 
 
 @events.command("delete-consumer")

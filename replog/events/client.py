@@ -265,6 +265,9 @@ class EventLog:
         Without `start`, a holder begins at the record that is then the oldest, until one commits.
         Returns whether it exists. A holder gets `LeaseLost`, and the consumer can be entered again
         once that hold would have expired. Raises the errors of `read` for `start`.
+
+        If a shared consumer has lost unfinished records to retention, a call without `start` only
+        accepts that loss, and keeps the commits.
         """
         check_name("name", name)
         check_optional("start", start)

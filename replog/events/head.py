@@ -96,6 +96,8 @@ class Extension(Struct, array_like=True):
     """A stream is forgotten if it was last appended to or deleted before this position."""
     kept_versions: dict[str, int] = {}
     """The streams that had a consumer when the horizon last moved, and so are not forgotten."""
+    expired: dict[str, int] = {}
+    """From version 15 on: the unfinished records that each pool has lost since its reset."""
 
 
 class Head(Struct, array_like=True):
@@ -117,8 +119,10 @@ class Head(Struct, array_like=True):
     extension: Extension | None = None
 
     def encode(self) -> bytes:
-        """Without an extension, this gives the same bytes as earlier releases."""
-        return encode(self if self.extension is not None else astuple(self)[:-1])
+        """Trailing fields that are unused are left out, which gives earlier releases' bytes."""
+        if (extension := self.extension) is None:
+            return encode(astuple(self)[:-1])
+        return encode(self if extension.expired else (*astuple(self)[:-1], astuple(extension)[:-1]))
 
     def consumed_streams(self) -> list[str]:
         return sorted({each.stream for each in self.consumers.values() if each.stream is not None})

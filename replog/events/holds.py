@@ -41,6 +41,10 @@ class Holds:
     def _prefixes(self) -> dict[str, str]:
         return self._head.extension.prefixes if self._head.extension is not None else {}
 
+    @property
+    def expired(self) -> dict[str, int]:
+        return self._head.extension.expired if self._head.extension is not None else {}
+
     # -- both kinds of consumer -------------------------------------------------------------------
 
     def claim(self, claim: protocol.Claim, time: int) -> int | None:
@@ -97,11 +101,20 @@ class Holds:
             pool.drop_before(key, commit.number + 1)
             consumer.progress = 0  # the pool has the progress, and no longer follows the oldest record
 
-    def reset(self, reset: protocol.ResetConsumer, *, may_follow_oldest: bool) -> bool:
+    def reset(self, reset: protocol.ResetConsumer, *, may_follow_oldest: bool, passes_expired: bool) -> bool:
         """A holder loses the consumer, but may be at work until its hold would have expired."""
         if (consumer := self._consumers.get(reset.consumer)) is None:
             return False
         start = self._start(consumer.stream, reset.start)
+        has_lost = self.expired.pop(reset.consumer, 0)
+        pool = (
+            self.pools.get(reset.consumer) if passes_expired and reset.start is None and not consumer.stream else None
+        )
+        if pool is not None and start <= pool.next_number and (has_lost or pool.first_unfinished < start):
+            # This reset accepts a loss. A rewind would repeat what other streams have committed.
+            for key in list(pool.lanes):
+                pool.drop_before(key, start)
+            return True
         # In a log that is at its limit, the oldest record is gone before the next holder arrives.
         consumer.progress = -start if reset.start is None and may_follow_oldest else start - 1
         if consumer.holder is not None:
@@ -112,6 +125,7 @@ class Holds:
 
     def delete(self, name: str) -> bool:
         self.pools.pop(name, None)
+        self.expired.pop(name, None)
         self._prefixes.pop(name, None)
         consumer = self._consumers.pop(name, None)
         self._deleted = {each: self._deleted[each] for each in self._head.consumed_streams()}
@@ -159,9 +173,9 @@ class Holds:
                 unseen = self._head.last_position - seen
             else:
                 unseen = self._ledger.versions.get(each.stream, seen) - max(seen, self._deleted.get(each.stream, 0))
-            prefix = self._prefixes.get(name, "")
+            prefix, expired = self._prefixes.get(name, ""), self.expired.get(name, 0)
             found.append(
-                ConsumerInfo(name, each.stream, committed, waiting + unseen, is_held, prefix, pool is not None)
+                ConsumerInfo(name, each.stream, committed, waiting + unseen, is_held, prefix, pool is not None, expired)
             )
         return found
 
@@ -229,13 +243,18 @@ class Holds:
                 records.append((record.version if source.stream else record.position, key_of(record.stream)))
         return protocol.Offer(scan.start, following, self._head.anchor_at(self._head.last_position), records)
 
-    def take(self, take: protocol.Take, time: int) -> protocol.Delivery | None:
+    def take(self, take: protocol.Take, time: int, *, passes_expired: bool) -> protocol.Delivery | None:
         (consumer, pool), head, offer = self._shared(take.source), self._head, take.offer
         if consumer.follows_oldest:
             oldest = self._start(consumer.stream, None)
             pool.next_number = max(pool.next_number, oldest)
             for key in list(pool.lanes):
                 pool.drop_before(key, oldest)
+        elif head.oldest.position > 1 and passes_expired and consumer.stream is None:
+            if pool.first_unfinished < head.oldest.position:
+                self._start(None, pool.next_number)  # it refuses if records of unknown streams are gone
+                if count := pool.drop_expired(head.oldest.position, take.holder, take.ticket):
+                    self.expired[take.source.consumer] = self.expired.get(take.source.consumer, 0) + count
         elif head.oldest.position > 1:
             self._start(consumer.stream, pool.first_unfinished)  # it refuses if retention has removed that
         # The offer is outdated if another worker was first, or the log was restored meanwhile.

@@ -86,6 +86,18 @@ class Pool(Struct, array_like=True):
             else:
                 self.lanes[key] = Lane(numbers[count:])
 
+    def drop_expired(self, oldest: int, holder: int, ticket: int) -> int:
+        """Remove the records before `oldest` for a worker's request, and return their count.
+
+        A handler that is at work has its record already, and may still commit it. A worker that
+        repeats its ticket has found its record gone.
+        """
+        waiting = self.waiting
+        for key, lane in list(self.lanes.items()):
+            if lane.deadline is None or lane.holder is None or (lane.holder, lane.ticket) == (holder, ticket):
+                self.drop_before(key, oldest)
+        return waiting - self.waiting
+
     def leave(self, holder: int, unused_ticket: int, *, has_failed: bool) -> None:
         """Take back a worker's records. After a failure, the deadline delays the next attempt."""
         for lane in self.lanes.values():

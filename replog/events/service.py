@@ -41,6 +41,8 @@ from replog.types import CommandError, Entry, EntryKind
 _STREAMS_PER_PAGE: Final = 1000
 _VERSION_14: Final = 14
 """The cluster version that has added the files' hashes, and the commands of the `Extension`."""
+_VERSION_15: Final = 15
+"""From this cluster version on, a shared consumer continues after an unfinished record expires."""
 
 
 class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallClock, HasMetrics):
@@ -122,13 +124,14 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
                 case protocol.Release():
                     holds.release(command)
                 case protocol.Take():
-                    result = holds.take(command, entry.time)
+                    result = holds.take(command, entry.time, passes_expired=self._cluster_version >= _VERSION_15)
                 case protocol.Leave():
                     holds.leave(command)
                 case protocol.DeleteConsumer():
                     result = holds.delete(command.consumer)
                 case protocol.ResetConsumer():
-                    result = holds.reset(command, may_follow_oldest=is_14)
+                    is_15 = self._cluster_version >= _VERSION_15
+                    result = holds.reset(command, may_follow_oldest=is_14, passes_expired=is_15)
                 case protocol.DeleteStream():
                     result = self._delete(command)
                 case protocol.Erase():
@@ -227,7 +230,10 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
             case protocol.IsFree(name):
                 return self._holds.is_free(name)
             case protocol.ListConsumers():
-                return [each if each.prefix or each.is_shared else astuple(each)[:5] for each in self._holds.describe()]
+                return [
+                    each if each.expired else astuple(each)[: 7 if each.prefix or each.is_shared else 5]
+                    for each in self._holds.describe()
+                ]
             case protocol.GetOffer(source):
                 return self._holds.offer(source)
             case protocol.GetErasure(number):
@@ -299,6 +305,15 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
         for consumer in self._holds.describe() if self._is_loaded else ():
             lag.add_metric([consumer.name], consumer.lag)
         yield lag
+
+    def _replog_warnings(self) -> dict[str, str]:
+        if not (self._is_loaded and (expired := self._holds.expired.copy())):
+            return {}
+        return {
+            "event_records_expired": "retention has removed unfinished records of the consumer"
+            f" {', '.join(map(repr, sorted(expired))):.500}; `replog events consumers` counts them,"
+            " and `replog events reset-consumer NAME` accepts the loss"
+        }
 
     # -- files ------------------------------------------------------------------------------------
 

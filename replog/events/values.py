@@ -108,3 +108,5 @@ class ConsumerInfo(Struct, frozen=True, array_like=True):
     """The consumer reads only the streams whose names begin with this prefix."""
     is_shared: bool = False
     """Whether several workers share it."""
+    expired: int = 0
+    """The unfinished records that the workers have lost to retention since the last reset."""

@@ -20,6 +20,7 @@ Kind = Literal[
     "certificate_reload_failed",
     "client_certificate_expiring",
     "config_reload_failed",
+    "event_records_expired",
     "restart_needed",
     "revocation_list_unreadable",
     "sql_lock_held",

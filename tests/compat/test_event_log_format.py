@@ -7,10 +7,11 @@ its response in Latin-1. `snapshot` and `files` hold the state after all of them
 import io
 import json
 import shutil
-from contextlib import closing
+from contextlib import closing, nullcontext
 
 import pytest
 
+from replog.errors import RecordsRemoved
 from replog.events import EventLogService, Record, head, ids, index, ledger, pool, protocol
 from replog.types import Entry, EntryKind
 from tests import ROOT
@@ -101,3 +102,22 @@ def test_a_reset_follows_the_oldest_record_from_cluster_version_14_on(version, p
         driver.apply(protocol.ResetConsumer("c", None))
 
         assert protocol.encode(service._head.consumers["c"]) == protocol.encode(["a", progress, 2**62, 1000, 1000])
+
+
+@pytest.mark.parametrize(("version", "ending"), [(14, b"\x90\x00\x80"), (15, b"\x90\x00\x80\x81\xa1c\x01")])
+def test_a_pool_passes_and_counts_an_expired_record_from_cluster_version_15_on(version, ending, tmp_path):
+    driver, source = Driver(tmp_path, version), protocol.Source("c", None, "in")
+    driver.apply(protocol.Append([("in1", b""), *[("other", bytes(5000))] * 9, ("in2", b"")], {}, None))
+    driver.apply(protocol.Join("c", 1, 1000, None, None, "in", True))
+    driver.apply(protocol.Take(source, 1, 1, 1000, driver.ask(protocol.GetOffer(source))))
+    driver.apply(protocol.SetRetention(None, 11_000))
+
+    with pytest.raises(RecordsRemoved) if version == 14 else nullcontext():
+        assert driver.apply(protocol.Take(source, 1, 1, 1000, None))[:2] == [11, 1]
+    driver.checkpoint()()
+    driver.restart()
+
+    with closing(driver.service) as service:
+        assert service._head.encode().endswith(ending)
+        assert driver.ask(protocol.ListConsumers())[0][7:] == [1] * (version - 14)
+        assert ("event_records_expired" in service._replog_warnings()) == (version == 15)

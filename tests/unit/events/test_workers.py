@@ -123,8 +123,8 @@ async def test_a_deleted_stream_leaves_the_pool_and_gets_no_output():
 
 
 @virtual
-async def test_a_pool_behind_retention_says_so_until_it_is_reset():
-    async with event_log() as (_, log), worker(log) as consumer:
+async def test_a_pool_of_one_stream_behind_retention_says_so_until_it_is_reset():
+    async with event_log() as (_, log), worker(log, "a") as consumer:
         await log.append_batch([("a", bytes(5000))] * 9)
         await consumer.commit(await anext(consumer))
         await log.set_retention(max_bytes=11_000)
@@ -187,3 +187,50 @@ async def test_a_record_that_was_taken_with_a_commit_keeps_its_attempts_when_the
 
         async with worker(log, max_attempts=1, idle_timeout=0.5) as consumer:
             assert await data_of(consumer) == [b"3"]
+
+
+async def commit_all_but_stuck(log):
+    done = []
+    async with worker(log, prefix="in", ttl=600) as consumer:
+        async for record in consumer:
+            if record.data != b"stuck":
+                await consumer.commit(record)
+                done.append(record.data)
+    return done
+
+
+FILLER = [("other", bytes(5000))] * 9
+
+
+@pytest.mark.parametrize("resets_first", [False, True])
+@virtual
+async def test_an_expired_record_is_counted_and_neither_stops_nor_repeats_the_others(resets_first):
+    async with event_log() as (_, log):
+        await log.append_batch([("in1", b"stuck"), ("in1", b"behind"), *FILLER, ("in2", b"a"), ("in1", b"b")])
+        assert await commit_all_but_stuck(log) == [b"a"]
+        await log.set_retention(max_bytes=11_000)
+        await log.append("in3", b"c")
+        if resets_first:
+            await log.reset_consumer("c")
+
+        assert await commit_all_but_stuck(log) == [b"b", b"c"]
+
+        if not resets_first:
+            assert (await log.consumers())[0].expired == 2
+            await log.reset_consumer("c")
+        assert (await commit_all_but_stuck(log), (await log.consumers())[0].expired) == ([], 0)
+        await log.reset_consumer("c")  # without a loss, this asks for a rewind
+        assert await commit_all_but_stuck(log) == [b"a", b"b", b"c"]
+
+
+@virtual
+async def test_a_record_that_expires_during_its_handler_can_still_be_committed():
+    async with event_log() as (_, log), worker(log, prefix="in", ttl=600) as consumer:
+        await log.append_batch([("in1", b"slow"), *FILLER, ("in2", b"quick")])
+        slow = await anext(consumer)
+        await log.set_retention(max_bytes=11_000)
+
+        await consumer.commit(await anext(consumer))
+        await consumer.commit(slow)
+
+        assert [(each.lag, each.expired) for each in await log.consumers()] == [(0, 0)]
