@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from itertools import chain
 from time import perf_counter, thread_time
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -24,7 +24,8 @@ from replog.objects.rollback.copying import Copier
 from replog.objects.rollback.dry_run import DryRun, close_generators
 from replog.objects.rollback.imprint import Imprint
 from replog.objects.rollback.muting import muted_logging
-from replog.objects.rollback.undo import Attempt, ShadowCopy
+from replog.objects.rollback.undo import Attempt, ScratchCopies, ShadowCopy
+from replog.objects.routing import Router
 from replog.objects.state import SMALL, TINY, Attributes, StateCodec, first_change
 from replog.system.interrupts import reraise_if_interrupt
 from replog.text.loggers import named_logger
@@ -70,10 +71,23 @@ class Runner(NamedTuple):
     hosted: Hosted
 
 
+class Host(Protocol):
+    """What an object needs of `replog.objects.host.ObjectHost`."""
+
+    machine: Applying
+    router: Router
+
+    def previous_state(self, instance: Replicated) -> Replicated:
+        """Return the shadow copy of a hosted instance, or a view of it if it has none."""
+
+    def renew_shadow(self, hosted: Hosted) -> None:
+        """Give `hosted` a shadow copy with its present state, also if it has had none."""
+
+
 class Hosted:
     """An object on a node. Invariant: it has `attributes_count` attributes between commands."""
 
-    def __init__(self, name: str, instance: Replicated, by: Applying) -> None:
+    def __init__(self, name: str, instance: Replicated, host: Host) -> None:
         """Raises `WrongClass`."""
         if instance._replog is not None and instance._replog.is_hosted:
             raise WrongClass(f"{name}: this object belongs to a node already; make a new {type(instance).__name__}()")
@@ -82,19 +96,20 @@ class Hosted:
         self.methods = methods_of(name, instance)
         if not self.methods:
             raise WrongClass(f"{type(instance).__name__}: has no @command and no @query")
-        self._by = by
+        self._host = host
+        self._by = by = host.machine
         self.state = StateCodec(instance, self.methods.values(), lambda: by.cluster_version)
         cls = type(instance)
         self.advances = cls.advance is not Replicated.advance
         self._runs = {call_type: method.run for method in self.methods.values() for call_type in method.call_types}
-        needs_shadow = any(method.kind == "command" and method.undo for method in self.methods.values())
+        self.rolls_back = any(method.kind == "command" and method.undo for method in self.methods.values())
         self._decode = CallDecoder(method for method in self.methods.values() if method.kind == "command")
-        self.shadow = ShadowCopy(instance, self._run) if needs_shadow else None
+        self.shadow = self.new_shadow() if self.rolls_back else None
         self._dry_run = DryRun()
-        self._judged: dict[tuple[frozenset[str], bool], SpecialMethods] = {}
+        self._judged: dict[tuple[frozenset[type], frozenset[str], bool], SpecialMethods] = {}
         self.attributes_count = len(vars(instance))
         self._reads = Counter[str]()
-        self._is_built_in = cls.__module__.startswith("replog.objects.recipes.")
+        self.is_built_in = cls.__module__.startswith("replog.objects.recipes.")
         self._has_reported_failure = False
         self._catches_up = 0
         self._differed: set[str] = set()
@@ -103,6 +118,14 @@ class Hosted:
         self._prepared: dict[str, int] = {}
         """By command, the last count for which `prepare_check` has done its work."""
         instance._replog = Binding(name, self.methods, by)
+
+    def new_shadow(self) -> ShadowCopy:
+        return ShadowCopy(self.instance, self.run, self._isolate)
+
+    def _isolate(self, attempt: Attempt, copy: Replicated) -> object:
+        copies = ScratchCopies(self._host.previous_state)
+        copies.by_id[id(self.instance)] = copy
+        return self._host.router.repeat(copies, attempt, copy)
 
     def runner(
         self, method: ObjectMethod, call_type: type[msgspec.Struct], check: Callable[[bytes], None] | None = None
@@ -113,7 +136,7 @@ class Hosted:
         return Runner(self.instance, method.run, encode_result, check or note, self)
 
     def _note_for(self, shadow: ShadowCopy, name: str) -> Callable[[bytes | int], None]:
-        return shadow.note_varying if name in self._suspects else shadow.steps.append
+        return shadow.note_varying if name in self.suspects else shadow.steps.append
 
     def prepare_check(self, method: ObjectMethod, count: int) -> None:
         """Make the shadow copy exact before the `count`th call of `method`, if that is checked.
@@ -133,7 +156,7 @@ class Hosted:
 
     def _is_first_suspect(self, method: ObjectMethod, count: int) -> bool:
         """A pass over a large state is affordable for a command that is likely to fail."""
-        return count == 1 and self._by.cluster_version >= VERSION_10 and method.name in self._suspects
+        return count == 1 and self._by.cluster_version >= VERSION_10 and method.name in self.suspects
 
     def check_call(self, method: ObjectMethod, payload: bytes, count: int, seconds: float = 0.0) -> None:
         """Check and record the `count`th call of `method`, which has just run for `seconds`.
@@ -154,14 +177,14 @@ class Hosted:
     def _is_slow(self, seconds: float) -> bool:
         return seconds >= SLOW_SECONDS and self._by.cluster_version >= VERSION_14
 
-    def _is_copy_faster(self, seconds: float) -> bool:
+    def is_copy_faster(self, seconds: float) -> bool:
         """Whether to copy the state instead of repeating commands that took `seconds`."""
         values_max = int(seconds * _COPIED_VALUES_PER_SECOND)
         return self._is_slow(seconds) and not has_more_values(vars(self.instance), values_max)
 
     def skip_replay(self, seconds: float) -> None:
         """The latest commands took `seconds`. Renew the shadow copy if that beats their replay."""
-        if self.shadow is not None and self.shadow.steps and self._is_copy_faster(seconds):
+        if self.shadow is not None and self.shadow.steps and self.is_copy_faster(seconds):
             with suppress(Exception):  # a state that cannot be copied can still be replayed
                 self.shadow.reset(Copier().attributes(self.instance))
 
@@ -171,7 +194,7 @@ class Hosted:
             self.state.check_small(self.instance)
         except TypeError:
             if self.shadow is not None and self.shadow.catch_up() and self.state.is_exact(self.shadow.instance):
-                self._roll_back(self.shadow, partial(self._run, payload=payload), self.shadow.undo_all)
+                self.roll_back(self.shadow, partial(self.run, payload=payload), self.shadow.undo_all)
                 raise
 
     def _check_repeatable(
@@ -194,11 +217,11 @@ class Hosted:
             # The values of an earlier call must not count against this one.
             first = shadow.rerun(payload, encode_result, reorder_sets=False)[0] if shadow.may_differ else None
             runs = [shadow.rerun(payload, encode_result, reorder_sets=each) for each in reorderings]
-            found = next(filter(None, (self._difference(state, first) for state, _ in runs)), "")
+            found = next(filter(None, (self.difference(state, first) for state, _ in runs)), "")
         except Exception as error:  # noqa: BLE001 - it did not raise before
             runs, found = [], f"it has raised {type(error).__name__}: {error}"
         if found:
-            self._roll_back(shadow, partial(self._run, payload=payload), shadow.undo_all)
+            self.roll_back(shadow, partial(self.run, payload=payload), shadow.undo_all)
             raise NotRepeatable(f"{method.name} does not do the same on every node: run again, {found}. {ADVICE}")
         one, other = runs[0][1], runs[-1][1]
         if one != other and method.name not in self._differed:
@@ -212,7 +235,7 @@ class Hosted:
             )
 
     @property
-    def _suspects(self) -> set[str]:
+    def suspects(self) -> set[str]:
         """The commands whose code refers to a clock or to randomness, and `advance` if its does."""
         cls, is_exact = type(self.instance), self._by.cluster_version >= VERSION_14
         if is_exact not in self._suspects_by_rule:
@@ -230,7 +253,7 @@ class Hosted:
         codecs = chain(self.state.codecs.values(), *(method.codecs for method in self.methods.values()))
         return {type(self.instance)}.union(*(each.model.classes for each in codecs))
 
-    def _difference(self, state: Attributes, first: Attributes | None = None) -> str:
+    def difference(self, state: Attributes, first: Attributes | None = None) -> str:
         """How the `state` of a rerun differs from `first`, by default the object's; or empty."""
         first = vars(self.instance) if first is None else first
         changed = first_change(first, state)
@@ -273,7 +296,7 @@ class Hosted:
                 )
             shadow.reset()
 
-    def _run(self, instance: Replicated, payload: bytes) -> object:
+    def run(self, instance: Replicated, payload: bytes) -> object:
         try:
             call = self._decode.fast(payload)
         except msgspec.DecodeError:
@@ -287,7 +310,8 @@ class Hosted:
 
     def query(self, method: ObjectMethod, arguments: tuple[Any, ...]) -> Any:
         """Run a query. Raises `WrongClass` if one of its first calls changes the state."""
-        return self._run_read_only(method.name, "is a query", _READ_BUDGET, method.run, *arguments)
+        run = partial(self._host.router.forward, method.run) if self._host.router.is_forwarding else method.run
+        return self._run_read_only(method.name, "is a query", _READ_BUDGET, run, *arguments)
 
     def wakes_at(self) -> int | None:
         """Call the object's `wakes_at`.
@@ -308,7 +332,7 @@ class Hosted:
 
     def _run_read_only(self, name: str, what: str, budget: int, function: Callable[..., Any], *arguments: Any) -> Any:
         """Call the read-only `function`, and undo any change that it is seen to make."""
-        if self._is_built_in:
+        if self.is_built_in:
             return function(self.instance, *arguments)
         self._reads[name] += 1
         is_early = self._reads[name] <= CHECKED_CALLS
@@ -338,7 +362,7 @@ class Hosted:
             return True
         shadow = self.shadow
         if shadow is not None and (encoded is None or not shadow.may_differ) and shadow.catch_up():
-            self._roll_back(shadow, attempt, shadow.undo_all)
+            self.roll_back(shadow, attempt, shadow.undo_all)
             return True
         if encoded is not None:
             self.replace(encoded)()
@@ -372,24 +396,23 @@ class Hosted:
             elif not self.shadow.catch_up():
                 pass  # the previous state is unknown
             elif method is None:
-                self._roll_back(self.shadow, lambda each: each.advance(time), self.shadow.undo)
-            elif not self.shadow.may_differ and self._is_copy_faster(seconds):
+                self.roll_back(self.shadow, lambda each: each.advance(time), self.shadow.undo)
+            elif not self.shadow.may_differ and self.is_copy_faster(seconds):
                 self.shadow.undo()  # a dry run would take as long as the call
-            elif obstacle := self._obstacle(self.shadow, method, payload, error):
-                began, cpu_began = perf_counter(), thread_time()
-                self._roll_back(self.shadow, partial(self._run, payload=payload), self.shadow.undo)
-                # A busy machine inflates the one clock, and the other is coarse on Windows.
-                self._report_rollback(method, obstacle, min(perf_counter() - began, thread_time() - cpu_began))
+            else:
+                attempt = partial(self.run, payload=payload)
+                roll_back = partial(self.roll_back, self.shadow, attempt, self.shadow.undo)
+                self.undo_call(method, payload, error, [self], roll_back)
         except Exception:  # the node would apply the whole batch again after an error
             logger.exception("a failed command of %s could not be rolled back", type(self.instance).__name__)
         self.attributes_count = len(vars(self.instance))
 
-    def _roll_back(self, shadow: ShadowCopy, attempt: Attempt, copy_back: Callable[[], None]) -> None:
+    def roll_back(self, shadow: ShadowCopy, attempt: Attempt, copy_back: Callable[[], None]) -> None:
         """Undo `attempt`, with `copy_back` unless that would replace acknowledged values."""
         if self._by.cluster_version >= VERSION_10 and shadow.may_differ:
             after, difference = shadow.after_failure(attempt), ""
             with suppress(TypeError, ValueError, OverflowError, RecursionError):  # the command has left a mess
-                difference = self._difference(after) if after.keys() == vars(self.instance).keys() else ""
+                difference = self.difference(after) if after.keys() == vars(self.instance).keys() else ""
             # A loop over a set may fail elsewhere on the copy, which proves nothing.
             has_sets = any(codec.model.has_sets for codec in self.state.codecs.values())
             if difference and not (has_sets and shadow.may_read_set_order(attempt)):
@@ -405,21 +428,39 @@ class Hosted:
                 return
         copy_back()
 
-    def _obstacle(self, shadow: ShadowCopy, method: ObjectMethod, payload: bytes, error: BaseException) -> str:
-        """Why the failed call needs a full rollback; empty if the object has its previous state."""
-        special = self._special_methods()
+    def undo_call(
+        self,
+        method: ObjectMethod,
+        payload: bytes,
+        error: BaseException,
+        members: Sequence[Hosted],
+        roll_back: Callable[[], None],
+    ) -> None:
+        """Call `roll_back`, unless a dry run shows that the call has changed none of `members`."""
+        special, shadows = self._special_methods(members), [each.shadow for each in members if each.shadow]
         if special.writer:
-            return f"{special.writer} may change the state"
-        with muted_logging, at(shadow.moment):
-            arguments = msgspec.structs.astuple(self._decode(payload))
-            return self._dry_run.obstacle(method.run, arguments, error, shadow.instance, self.instance, special)
+            obstacle = f"{special.writer} may change the state"
+        else:
+            with muted_logging, at(shadows[0].moment):
+                arguments = partial(self._arguments, payload)
+                obstacle = self._dry_run.obstacle(method.run, arguments, error, shadows, self._host.router, special)
+        if obstacle:
+            began, cpu_began = perf_counter(), thread_time()
+            roll_back()
+            # A busy machine inflates the one clock, and the other is coarse on Windows.
+            self._report_rollback(method, obstacle, min(perf_counter() - began, thread_time() - cpu_began))
 
-    def _special_methods(self) -> SpecialMethods:
+    def _arguments(self, payload: bytes) -> tuple[Any, ...]:
+        return msgspec.structs.astuple(self._decode(payload))
+
+    def _special_methods(self, members: Sequence[Hosted]) -> SpecialMethods:
         """A command may store the first `defaultdict` at any time."""
-        names = frozenset(name for name, value in vars(self.instance).items() if type(value) is defaultdict)
-        key = names, bool(self.state.nesting_defaultdicts())
+        attributes = (item for each in members for item in vars(each.instance).items())
+        names = frozenset(name for name, value in attributes if type(value) is defaultdict)
+        classes = frozenset[type]().union(*(each._classes for each in members))
+        key = classes, names, any(each.state.nesting_defaultdicts() for each in members)
         if key not in self._judged:
-            self._judged[key] = SpecialMethods(self._classes, names, has_nested=key[1])
+            self._judged[key] = SpecialMethods(classes, names, has_nested=key[2])
         return self._judged[key]
 
     def _report_rollback(self, method: ObjectMethod, obstacle: str, seconds: float) -> None:
@@ -444,15 +485,7 @@ class Hosted:
                 self.state.check_restored(self.state.survey(self.instance), attributes)
                 self.replace(attributes)()
 
-    def advance(self, time: int) -> None:
-        """Call the object's `advance`. If it raises, roll back and re-raise."""
-        try:
-            self.instance.advance(time)
-            if len(vars(self.instance)) != self.attributes_count:
-                self.check_attributes()
-        except BaseException as error:
-            self.undo(None, b"", error, time)
-            raise
+    def note_advance(self, time: int) -> None:
         if self.shadow is not None:
             self._note_for(self.shadow, _ADVANCE)(time)
 

@@ -15,7 +15,7 @@ from typing import Any, BinaryIO, Final
 
 import msgspec
 
-from replog.cluster_version import VERSION_2, VERSION_4, VERSION_10, VERSION_14
+from replog.cluster_version import VERSION_2, VERSION_4, VERSION_10, VERSION_14, VERSION_15
 from replog.errors import (
     IncompatibleSchema,
     LocalFailure,
@@ -47,13 +47,15 @@ from replog.objects.evolution.versions import (
     targets_of,
 )
 from replog.objects.exceptions import with_details, without_details
+from replog.objects.host import ObjectHost
 from replog.objects.hosted import ADVICE, CHECKED_CALLS, SLOW_SECONDS, Hosted, NotRepeatable, Runner
 from replog.objects.moments import NEEDS_CLOCK, LoggedClock, NoClock, current
 from replog.objects.position import Position
 from replog.objects.recipes.barriers import BARRIERS_NAME, Barriers
 from replog.objects.recipes.locks import LOCKS_NAME, Locks
 from replog.objects.recipes.queue import Queue
-from replog.objects.replicated import Replicated
+from replog.objects.references import link
+from replog.objects.replicated import Replicated, step
 from replog.objects.snapshot import Writer, check_format, decode_snapshot, discarded, prepare_restore
 from replog.objects.whole_digest import whole_digest
 from replog.statemachine import (
@@ -114,7 +116,9 @@ class ObjectMachine(VersionedStateMachine):
         self.versions = Versions()
         removed: list[str] = []
         everything = {**dict(_named(objects, removed)), LOCKS_NAME: Locks(), BARRIERS_NAME: Barriers()}
-        self.code = Code([ObjectLineage(name, instance, self) for name, instance in everything.items()], removed)
+        link(everything.values())
+        self.__host = host = ObjectHost(self, self.__renew_runners)
+        self.code = Code([ObjectLineage(name, instance, host) for name, instance in everything.items()], removed)
         self.own_objects = [instance for name, instance in everything.items() if name not in _BUILT_IN]
         """The application's objects, without the built-in ones."""
         self.hosted: dict[str, Hosted] = {}
@@ -138,6 +142,7 @@ class ObjectMachine(VersionedStateMachine):
         """When the current command began, or earlier: the hot path times only whole batches."""
         self._time: Time = 0
         self.__position = Position(self.__target_of)
+        self._admit()
         if announced:
             self.__position.clock = _CLOCK_WITHOUT_CLUSTER
             self._announce(Announcement([""], {"": self.commands}, targets=targets_of([self.code.schema])), 0)
@@ -149,6 +154,7 @@ class ObjectMachine(VersionedStateMachine):
             return
         self.hosted = hosted
         self.own_hosted = [each for name, each in hosted.items() if name not in _BUILT_IN]
+        self._replog_route()
         self._methods = {
             call_type: (each, method)
             for each in hosted.values()
@@ -157,6 +163,12 @@ class ObjectMachine(VersionedStateMachine):
         }
         self._decode = CallDecoder(method for _, method in self._methods.values() if method.kind == "command")
         self._decode_query = CallDecoder(method for _, method in self._methods.values() if method.kind == "query")
+
+    def _replog_route(self) -> None:
+        self.__host.set_objects(self.code.lineages[each.name] for each in self.own_hosted)
+
+    def __renew_runners(self, hosted: Hosted) -> None:
+        self._runners.update({each: self._runner(each) for each in self._runners if self._methods[each][0] is hosted})
 
     # -- commands ---------------------------------------------------------------------------------
 
@@ -178,6 +190,7 @@ class ObjectMachine(VersionedStateMachine):
         self.__position.begin_batch(first_index, time, payloads, results)
         began = self.__call_began = self._step_clock()
         self.thread, outer, current.source = get_ident(), current.source, self.__position.draws
+        step.is_running = self.cluster_version >= VERSION_15
         try:
             self._apply(payloads, results)
         except IncompatibleSchema:
@@ -185,6 +198,7 @@ class ObjectMachine(VersionedStateMachine):
             raise
         finally:
             self.thread, current.source = 0, outer
+            self.__host.release()
         seconds = self._step_clock() - began
         if seconds >= SLOW_SECONDS:
             for each in self.own_hosted:
@@ -195,7 +209,7 @@ class ObjectMachine(VersionedStateMachine):
         return results
 
     def _apply(self, payloads: Sequence[bytes], results: list[bytes | CommandError]) -> list[bytes | CommandError]:
-        append, decode, runners = results.append, self._decode.fast, self._runners
+        append, decode, runners, host = results.append, self._decode.fast, self._runners, self.__host
         for payload in payloads:
             call = None
             try:
@@ -204,10 +218,16 @@ class ObjectMachine(VersionedStateMachine):
                 except msgspec.DecodeError:
                     call = self._decode(payload)
                 instance, function, encode_result, note, hosted = runners[type(call)]
+                if hosted is not host.focused:
+                    host.focus(hosted)
                 result = encode_result(function(instance, *_as_tuple(call)))
                 if len(instance.__dict__) != hosted.attributes_count:
                     hosted.check_attributes()
-                if note is not None:
+                if host.touched:
+                    seconds = self._step_clock() - self.__call_began
+                    host.commit(hosted, self._methods[type(call)][1], payload, seconds, self._checked)
+                    self.__call_began = self._step_clock()
+                elif note is not None:
                     note(payload)
                 append(result)
             except BaseException as error:  # noqa: BLE001 - whatever a command raises is its result
@@ -223,8 +243,12 @@ class ObjectMachine(VersionedStateMachine):
         self._steps_bytes += steps_bytes
         if self._steps_bytes > _STEPS_BYTES_MAX:
             self._steps_bytes = 0
-            for each in self.hosted.values():
-                each.catch_up()
+            try:
+                for each in self.hosted.values():
+                    self.__host.focus(each)  # or each replay would guard all objects anew
+                    each.catch_up()
+            finally:
+                self.__host.release()
         self.changed()
 
     def _failed(self, payload: bytes, call: msgspec.Struct | None, error: BaseException) -> bytes | CommandError:
@@ -236,7 +260,7 @@ class ObjectMachine(VersionedStateMachine):
             return self._apply_foreign(payload, is_decoded=call is not None, exact=exact)
         hosted, method = self._methods[type(call)]
         if self._checked.get(method.name) != _REFUSED:  # otherwise the state is restored, or was not touched
-            hosted.undo(method, payload, error, seconds=self._step_clock() - self.__call_began)
+            self.__host.undo(hosted, method, payload, self._step_clock() - self.__call_began, error)
             self.__call_began = self._step_clock()
         if isinstance(error, NoClock):
             return Declined(UPGRADE_PENDING, without_details(NEEDS_CLOCK))
@@ -354,6 +378,9 @@ class ObjectMachine(VersionedStateMachine):
             for each in self.hosted.values():
                 each.normalize_numbers()
         self.cluster_version = version
+        # A new cluster is at version 2 until all members are up. No earlier release had references.
+        has_references = any(each._replog_references for each in self.own_objects)
+        self.__host.router.is_enabled = has_references or not VERSION_2 < version < VERSION_15
         # Under version 4, a command that stored a msgpack extension failed its check.
         for lineage in self.code.lineages.values():
             for generation in lineage.generations:
@@ -428,12 +455,14 @@ class ObjectMachine(VersionedStateMachine):
                     install()
                 if after.keeps_ints and (old != new or not before.keeps_ints):
                     each.restore_ints(new)
+            self._admit()
+            for each, _, _, install in prepared:
                 if install is not None and time and each.active.hosted.advances:
                     with suppress(Exception):  # it is rolled back, and the next `advance` reports it
                         self.__advance(each.active.hosted, time, "first advance")
         finally:
             self.thread = 0
-        self._admit()
+            self.__host.release()
         self.announced()
         self.changed()
 
@@ -473,6 +502,14 @@ class ObjectMachine(VersionedStateMachine):
             needs_version_4 = method.needs_version_4 or arguments is method.exact_arguments
             if self.versions.admits(method.tag) and (self.cluster_version >= VERSION_4 or not needs_version_4):
                 self._runners[arguments] = self._runner(arguments)
+        self.__advancing = [each for each in self.hosted.values() if each.advances]
+        if self.__host.router.is_enabled:
+            # A timer may delay a job, so the queues need the new time first.
+            self.__advancing.sort(key=lambda each: (not isinstance(each.instance, Queue), each.name))
+        if self.cluster_version >= VERSION_15 and self.versions.recorded:
+            # Only some nodes have an unrecorded object, so its timer must not change the others.
+            lineages = self.code.lineages
+            self.__advancing = [each for each in self.__advancing if self.versions.stored(lineages[each.name].names)]
 
     def _runner(self, arguments: type[msgspec.Struct]) -> Runner:
         hosted, method = self._methods[arguments]
@@ -521,14 +558,14 @@ class ObjectMachine(VersionedStateMachine):
         failure: BaseException | None = None
         self.thread = get_ident()
         try:
-            for each in self.hosted.values():
-                if each.advances:
-                    try:
-                        self.__advance(each, time, "advance")
-                    except BaseException as error:  # noqa: BLE001 - raised below
-                        failure = failure if isinstance(failure, LocalFailure) else error
+            for each in self.__advancing:
+                try:
+                    self.__advance(each, time, "advance")
+                except BaseException as error:  # noqa: BLE001 - raised below
+                    failure = failure if isinstance(failure, LocalFailure) else error
         finally:
             self.thread = 0
+            self.__host.release()
         self._applied(_STEP_BYTES)
         if failure is not None:
             raise failure
@@ -536,8 +573,19 @@ class ObjectMachine(VersionedStateMachine):
     def __advance(self, hosted: Hosted, time: Time, kind: str) -> None:
         self.__position.begin_timer(kind, time, hosted)
         outer, current.source = current.source, self.__position.draws
+        step.is_running = self.cluster_version >= VERSION_15
+        self.__host.focus(hosted)
         try:
-            hosted.advance(time)
+            hosted.instance.advance(time)
+            if len(vars(hosted.instance)) != hosted.attributes_count:
+                hosted.check_attributes()
+            if self.__host.touched:
+                self.__host.commit(hosted, None, time, 0.0, self._checked)
+            else:
+                hosted.note_advance(time)
+        except BaseException as error:
+            self.__host.undo(hosted, None, time, 0.0, error)
+            raise
         finally:
             current.source = outer
 
@@ -563,7 +611,7 @@ class ObjectMachine(VersionedStateMachine):
                     instance._replog_void_holds()
 
     def wakes_at(self) -> Time | None:
-        times = [time for each in self.hosted.values() if each.advances and (time := each.wakes_at()) is not None]
+        times = [time for each in self.__advancing if (time := each.wakes_at()) is not None]
         if not times:
             return None
         # A wake-up time in the past means that `advance` failed. Back off, or the leader would

@@ -27,16 +27,29 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import wraps
 from inspect import CO_NEWLOCALS, isfunction
-from threading import get_ident
+from threading import get_ident, local
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, Protocol, Self, TypeVar, get_origin, overload
 
 from replog.errors import WrongClass
+from replog.objects.encoding.scalars import REGISTERED
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 MARK: Final = "__replog__"
 """The attribute of a method that holds its `Exported`."""
 NEEDS_VERSION_4: Final = "_replog_needs_version_4"
+HOW_TO_REFER: Final = (
+    "To use another object, keep it in an attribute of its own, and give both to the node:"
+    " `mails = Queue[str]()`, and then `[Shop(mails), mails]`"
+)
+
+
+class _Step(local):
+    is_running = False
+    """Whether this thread applies a command or an `advance` under cluster version 15 or later."""
+
+
+step: Final = _Step()
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,9 +93,9 @@ class Binding:
         return self._by is not None
 
     @property
-    def applying(self) -> int:
-        """The ID of the thread that may run the object's commands directly; 0 for none."""
-        return self._by.thread if self._by is not None else get_ident()
+    def is_applying(self) -> bool:
+        """Whether this thread is applying commands for the node that hosts the object."""
+        return self._by is not None and self._by.thread == get_ident()
 
 
 class Replicated:
@@ -91,13 +104,20 @@ class Replicated:
     All attributes that `__init__` sets, including private ones, form the replicated state.
     `replog.objects.state` lists the supported types. The object passed to a node is the initial
     state, so every node must construct it identically.
+
+    An attribute may also refer to another object of the same node. A command that uses it takes
+    effect in both objects or in neither.
     """
 
-    __slots__ = ("_replog", "_replog_cache")
+    __slots__ = ("_replog", "_replog_cache", "_replog_is_scratch", "_replog_references")
     _replog: Binding | None
     """None if the object is not bound to a node."""
     _replog_cache: Any
     """Data that the collections derive from the state. It is not replicated."""
+    _replog_is_scratch: bool
+    """A command has created the object for its own use, or the node has, as a copy."""
+    _replog_references: Mapping[str, Replicated]
+    """See `replog.objects.references`."""
     _replog_names: ClassVar[Mapping[str, Any]] = {}
     """Local names of the function that defined the class, for resolving its annotations."""
     _replog_known: ClassVar[dict[Any, Any]] = {}
@@ -108,6 +128,7 @@ class Replicated:
         def __new__(cls, *_: Any, **__: Any) -> Self:
             made = super().__new__(cls)
             made._replog = made._replog_cache = None
+            made._replog_is_scratch, made._replog_references = step.is_running, {}
             return made
 
     def __init_subclass__(cls, **options: Any) -> None:
@@ -131,7 +152,7 @@ class Replicated:
 
     def __getstate__(self) -> object:
         """Copies are not bound to a node."""
-        return dict(vars(self))
+        return {**vars(self), **getattr(self, "_replog_references", {})}
 
     def __repr__(self) -> str:
         """Omit the memory address, which would differ between nodes."""
@@ -179,7 +200,13 @@ def command(function: Any = None, /, *, since: int = 1, undo: bool = True, frees
         @wraps(function)
         def run(self: Replicated, /, *args: Any, **kwargs: Any) -> Any:
             binding = self._replog
-            if binding is not None and binding.applying != get_ident():
+            is_here = binding is not None and binding.is_applying
+            if not (is_here or self._replog_is_scratch) and step.is_running and type(self) not in REGISTERED:
+                name = type(self).__name__ if binding is None else binding.name
+                raise TypeError(
+                    f"{name}.{function.__name__} would change an object that this node does not host. {HOW_TO_REFER}"
+                )
+            if not is_here and binding is not None and binding.is_hosted:
                 name = function.__name__
                 raise RuntimeError(
                     f"{binding.name}.{name} would change only this node's state; "
@@ -209,6 +236,20 @@ def since_version_4(function: _F, /) -> _F:
 def set_state(instance: Replicated, attributes: dict[str, Any]) -> None:
     """Replace an object's state atomically, because other threads may be reading it."""
     instance.__dict__ = attributes  # type: ignore[misc]  # each subclass has a `__dict__`
+
+
+def with_state(instance: Replicated, attributes: dict[str, Any]) -> Replicated:
+    """Return an object like `instance` that has these attributes, and belongs to no node."""
+    cls = instance.__class__  # these reads bypass a guard (`replog.objects.routing`)
+    made = cls.__new__(cls)
+    made._replog_is_scratch, made._replog_references = True, object.__getattribute__(instance, "_replog_references")
+    set_state(made, attributes)
+    return made
+
+
+def live_view(instance: Replicated) -> Replicated:
+    """Return an unguarded object that shares the attributes of `instance`."""
+    return with_state(instance, object.__getattribute__(instance, "__dict__"))
 
 
 def exported(method: object) -> Exported | None:

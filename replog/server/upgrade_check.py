@@ -128,14 +128,23 @@ def trial_machine(objects: StateMachine | Objects) -> TrialMachine:
     if isinstance(objects, StateMachine):
         raise ConfigError("objects", type(objects).__name__, "replicated objects; a StateMachine has no schema")
 
+    copies: dict[int, Any] = {}  # shared, so that references between the objects lead to the copies
+    originals: dict[int, Replicated] = {}
+
     def copied(each: Any) -> Any:
         if not isinstance(each, Replicated) or (each._replog is not None and each._replog.is_hosted):
             return each  # the machine rejects it, or it is a declaration
-        return named(name_in_cluster(each), deepcopy(each), renamed_from=each._replog.former if each._replog else ())
+        originals[id(copy := deepcopy(each, copies))] = each
+        return named(name_in_cluster(each), copy, renamed_from=each._replog.former if each._replog else ())
 
     if isinstance(objects, Mapping):
-        return TrialMachine({name: copied(each) for name, each in objects.items()})
-    return TrialMachine(list(map(copied, objects)) if isinstance(objects, list | tuple) else copied(objects))
+        machine = TrialMachine({name: copied(each) for name, each in objects.items()})
+    else:
+        machine = TrialMachine(list(map(copied, objects)) if isinstance(objects, list | tuple) else copied(objects))
+    for lineage in map(machine.code.lineages.__getitem__, map(name_in_cluster, machine.own_objects)):
+        lineage.stand_ins.append(originals[id(lineage.newest.hosted.instance)])  # global variables still hold it
+    machine._replog_route()
+    return machine
 
 
 async def check_cluster(

@@ -16,8 +16,9 @@ from textwrap import dedent
 from typing import Any, ClassVar, Final, get_args, get_origin, get_type_hints
 
 from replog.errors import WrongClass
-from replog.objects.encoding.records import Variables, class_variables, substitute
-from replog.objects.replicated import Replicated
+from replog.objects.encoding.records import Variables, class_variables, is_record, substitute
+from replog.objects.encoding.scalars import REGISTERED
+from replog.objects.replicated import HOW_TO_REFER, Replicated
 from replog.text.source import parse_source
 
 _CONTAINERS: Final = (list, dict, set, frozenset, tuple, deque)
@@ -54,6 +55,7 @@ def attribute_types(instance: Replicated, variables: Variables) -> dict[str, Any
     cls = type(instance)
     bases = [base for base in reversed(cls.__mro__) if issubclass(base, Replicated) and base is not Replicated]
     hints: dict[str, Any] = {}
+    references = instance._replog_references
     for base in bases:
         hints.update(_class_annotations(base))
     if vars(instance).keys() - hints:
@@ -64,11 +66,21 @@ def attribute_types(instance: Replicated, variables: Variables) -> dict[str, Any
                 known["hints"] = dict(_method_annotations(base))  # cached: parsing the source is slow
             in_methods.update(known["hints"])
         hints = {**in_methods, **hints}
-    found = {name: substitute(hint, variables) for name, hint in hints.items()}
+    found = {name: substitute(hint, variables) for name, hint in hints.items() if name not in references}
     for name, value in vars(instance).items():
+        _check_holds_no_object(cls, name, value)
         if name not in found:
             found[name] = _type_of(cls, name, value)
     return found
+
+
+def _check_holds_no_object(cls: type, name: str, value: object) -> None:
+    parts = value.values() if isinstance(value, dict) else value if isinstance(value, _CONTAINERS) else [value]
+    for kind in set(map(type, parts)):
+        if issubclass(kind, Replicated) and not (kind in REGISTERED or is_record(kind)):
+            raise WrongClass(
+                f"{cls.__name__}.{name}: a {kind.__name__} cannot be encoded as part of another object. {HOW_TO_REFER}"
+            )
 
 
 def check_constants(cls: type[Replicated]) -> None:

@@ -13,6 +13,7 @@ from __future__ import annotations
 import datetime
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import chain, islice
 from operator import attrgetter
 from sys import getrefcount
@@ -127,12 +128,35 @@ def _check_shared(path: str, values: list[Any], once: int, shared: dict[int, str
             continue
         other = shared.get(id(value))
         if other is not None:
-            where = f"twice in {path}" if other == path else f"in {other} and in {path}"
-            raise TypeError(
-                f"the same {type(value).__name__} is stored {where}, but a snapshot would restore two separate objects."
-                " Store a copy or a key, or make the value immutable"
-            )
+            raise _aliased(value, other, path)
         shared[id(value)] = path
+
+
+def _aliased(value: object, first: str, second: str) -> TypeError:
+    where = f"twice in {first}" if first == second else f"in {first} and in {second}"
+    return TypeError(
+        f"the same {type(value).__name__} is stored {where}, but a snapshot would restore two separate objects."
+        " Store a copy or a key, or make the value immutable"
+    )
+
+
+def check_disjoint(states: Mapping[str, Mapping[str, object]]) -> None:
+    """Raise `TypeError` if two of the named objects share a mutable value."""
+    earlier: dict[int, str] = {}
+    for name, attributes in states.items():
+        own: dict[int, str] = {}
+        todo: list[tuple[str, list[Any]]] = [(f"{name}.{key}", [value]) for key, value in attributes.items()]
+        while todo:
+            path, values = todo.pop()
+            for kind in set(map(type, values)) - PLAIN:
+                same = [each for each in values if type(each) is kind and id(each) not in own]
+                for each in same if _can_change(kind) else ():
+                    if id(each) in earlier:
+                        raise _aliased(each, earlier[id(each)], path)
+                own.update(dict.fromkeys(map(id, same), path))
+                with suppress(AttributeError):  # a field is unset, which a snapshot reports
+                    todo += [(path + part, list(inside)) for part, inside in _parts(kind, same)]
+        earlier |= own
 
 
 def _check_fields(path: str, kind: Any, values: list[Any]) -> None:

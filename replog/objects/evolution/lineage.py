@@ -27,7 +27,7 @@ from msgspec import Raw
 from replog.cluster_version import VERSION_14
 from replog.errors import IncompatibleSchema, ReplogError, SnapshotCorrupt, UpgradePending, WrongClass
 from replog.objects import moments
-from replog.objects.binding import check_object
+from replog.objects.binding import check_object, name_in_cluster
 from replog.objects.calls import ObjectMethod, encode
 from replog.objects.declarations import declared, migrations_of
 from replog.objects.encoding import tags
@@ -49,10 +49,12 @@ from replog.objects.encoding.shapes import Shape, default_limits
 from replog.objects.evolution import remedies
 from replog.objects.evolution.initial_values import InitialValue
 from replog.objects.evolution.versions import Stored, Versions
-from replog.objects.hosted import Hosted
+from replog.objects.hosted import Host, Hosted
 from replog.objects.moments import Moment
-from replog.objects.replicated import Applying, Replicated, set_state
-from replog.objects.state import Attributes
+from replog.objects.references import create_previous, link_previous
+from replog.objects.replicated import Replicated, live_view, set_state, with_state
+from replog.objects.rollback.undo import ScratchCopies
+from replog.objects.state import Attributes, first_change
 from replog.system.interrupts import reraise_if_interrupt
 from replog.text.escaping import readable
 
@@ -183,10 +185,7 @@ class Generation:
         return self.instance_with(self.hosted.state.restored(attributes))
 
     def instance_with(self, values: dict[str, Any]) -> Replicated:
-        cls = type(self.hosted.instance)
-        instance = cls.__new__(cls)
-        set_state(instance, values)
-        return instance
+        return with_state(self.hosted.instance, values)
 
     def unchanged(self, stored: Shape | None) -> set[str]:
         """Return the attributes that have the same type in this class as in `stored`."""
@@ -197,26 +196,32 @@ class Generation:
 class ObjectLineage:
     """An object's classes, the newest first. Invariant: `active` holds the state."""
 
-    def __init__(self, name: str, instance: Replicated, by: Applying) -> None:
+    def __init__(self, name: str, instance: Replicated, by: Host) -> None:
         """Create a generation for `instance`, and one for each previous class of its migrations.
 
         Raises `WrongClass` if a previous class cannot be instantiated, or a class is invalid.
         """
         former = former_names(name, instance)
-        self.names = (name, *former)
+        self.names, self._router = (name, *former), by.router
         self.generations = [Generation(Hosted(name, instance, by), former, None)]
         while (first := (last := self.generations[-1]).migrations.get(last.base)) and first.previous:
             try:
-                previous = first.previous()
+                previous = create_previous(first.previous, instance)
                 check_object("previous", previous)
             except Exception as error:
                 raise WrongClass(
                     f"{first.function.__qualname__}: cannot create the previous object: {error}"
                 ) from error
+            link_previous(previous, instance)
             self.generations.append(Generation(Hosted(name, previous, by), former, last.base - 1))
+        self.stand_ins: list[Replicated] = []
         self.newest = self.active = self.generations[0]
         if len(self.generations) > 1 and not hasattr(type(instance), "__getattr__"):
             type(instance).__getattr__ = _missing_attribute  # type: ignore[attr-defined]
+
+    def instances(self) -> list[Replicated]:
+        """Return the instances by which application code may refer to the object."""
+        return [self.active.hosted.instance, self.newest.hosted.instance, *self.stand_ins]
 
     def at(self, version: int) -> Generation | None:
         """Return the generation that holds the state at `version`, or None if there is none."""
@@ -319,10 +324,10 @@ class ObjectLineage:
                 function = generation.migrations[version].function
                 doing = f"the migration {function.__qualname__} to version {version}"
                 if generation is old:
-                    function(instance := generation.detached(attributes))
+                    self._migrate(function, instance := generation.detached(attributes))
                 else:
                     instance = generation.detached(_carried_over(old, generation, attributes, keeps))
-                    function(instance, old.detached(attributes))
+                    self._migrate(function, instance, old.detached(attributes))
                 codec = generation.hosted.state
                 # A migration may pass mistyped values on, but must not introduce the first one.
                 attributes = codec.encode(instance, strictly=not any(map(has_mistyped, attributes.values())))
@@ -332,6 +337,21 @@ class ObjectLineage:
             problem = f"{doing} failed: {type(error).__name__}: {readable(error)}; deploy a corrected version"
             raise IncompatibleSchema([problem]) from error
         return generation, attributes
+
+    def _migrate(self, function: Callable[..., Any], instance: Replicated, *old: Replicated) -> None:
+        """Run a migration, which sees the other objects as they were before all migrations."""
+        copies, reached = ScratchCopies(live_view), dict[int, Replicated]()
+
+        def copy_of(other: Replicated) -> Replicated:
+            return instance if other is self.active.hosted.instance else copies(reached.setdefault(id(other), other))
+
+        self._router.repeat(copy_of, function, instance, *old)
+        for other in reached.values():
+            if (name := first_change(vars(other), vars(copies(other)))) is not None:
+                raise TypeError(
+                    f"it changes {name_in_cluster(other)}.{name}, but a migration may only read other objects. Make"
+                    " that change in a migration of that object, or in a command"
+                )
 
 
 def _carried_over(old: Generation, new: Generation, attributes: Attributes, keeps: Keeps) -> Attributes:

@@ -5,16 +5,17 @@ each node began to replay, so recording it resets them. A leader therefore takes
 switch is due for its code (`replog.replica.rollout`), and nothing that it acknowledges is reset.
 
 What puts no acknowledged value at risk still waits until all members have it, so that the remaining
-old nodes can follow the log: new objects, new commands, and a migration from a previous class.
+old nodes can follow the log: new commands, and a migration from a previous class. So does a new
+object before cluster version 15, from which on the commands of other objects can change it.
 """
 
 from __future__ import annotations
 
-from replog.cluster_version import VERSION_14
+from replog.cluster_version import VERSION_14, VERSION_15
 from replog.errors import IncompatibleSchema
 from replog.objects.encoding.schema import ObjectSchema, accepts, bare
 from replog.objects.evolution.compatibility import Code
-from replog.objects.evolution.lineage import ObjectLineage
+from replog.objects.evolution.lineage import Generation, ObjectLineage
 from replog.objects.evolution.versions import SchemaSwitch, Stored, Tag, Versions, agreed_objects, object_of
 from replog.objects.moments import Moment
 from replog.objects.rollback.muting import muted_logging
@@ -33,7 +34,9 @@ class SchemaSwitches:
         states = {}
         for name, lineage in self._code.lineages.items():
             stored = versions.stored(lineage.names)
-            if stored is not None and (target := self._target(versions, lineage, stored)) is not None:
+            if stored is None and versions.cluster_version >= VERSION_15 and self._has_own_classes(versions):
+                states[name] = self._state_at(versions, lineage.newest, lineage.newest.schema.version)
+            elif stored is not None and (target := self._target(versions, lineage, stored)) is not None:
                 states[name] = target
         withdrawn = [tag for tag, _ in versions.commands() if not self._can_apply(versions, tag)]
         return SchemaSwitch(states, withdrawn) if states or withdrawn else None
@@ -50,6 +53,15 @@ class SchemaSwitches:
         generation = lineage.holding(stored._replace(version=version))
         if (version, generation.state) == (stored.version, stored.state):
             return None
+        return self._state_at(versions, generation, version)
+
+    def _has_own_classes(self, versions: Versions) -> bool:
+        """Whether the cluster uses a class of the application, which could reach a new object."""
+        lineages = self._code.lineages.values()
+        return any(versions.stored(each.names) and not each.active.hosted.is_built_in for each in lineages)
+
+    def _state_at(self, versions: Versions, generation: Generation, version: int) -> ObjectSchema:
+        name, schemas = generation.hosted.name, versions.schemas.values()
         alike = [it for each in schemas if (it := each.objects.get(name)) and bare(it.state) == generation.state]
         initial = generation.schema.initial
         shared = {key: value for key, value in initial.items() if all(it.initial.get(key) == value for it in alike)}
@@ -72,7 +84,8 @@ class SchemaSwitches:
                 raise IncompatibleSchema([problem])
             lineage = self._code.lineages[name]
             before, after = versions.stored(lineage.names), Stored(name, target.version, target.state)
-            assert before is not None
+            if before is None:
+                continue
             try:
                 with muted_logging:
                     lineage.prepare(before, after, Moment.local(), versions)

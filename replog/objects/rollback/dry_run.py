@@ -12,6 +12,9 @@ the constructor of a pydantic model. Python code that is given a part is instrum
 
 The special methods that operators, iteration, formatting and copying call are not intercepted. So
 they must not change the state; `replog.objects.code_search.SpecialMethods` looks for ones that may.
+
+A reference to a hosted object leads to its shadow copy, and always counts as a part of the state.
+Code that runs as it is can still reach one, through a global variable. That stops the run too.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ import sys
 from abc import ABCMeta
 from bisect import bisect_left, bisect_right
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from enum import Enum
 from functools import partial, reduce
@@ -53,11 +56,15 @@ from typing import Any, Final, NoReturn
 
 import msgspec
 
+from replog.objects import routing
 from replog.objects.code_search import SpecialMethods, is_application
 from replog.objects.encoding import records
 from replog.objects.encoding.converters import MAPPINGS
+from replog.objects.references import Reference
+from replog.objects.replicated import Replicated
 from replog.objects.rollback.copying import IMMUTABLE
 from replog.objects.rollback.instrumentation import instrumented_code
+from replog.objects.rollback.undo import ShadowCopy
 from replog.system.interrupts import reraise_if_interrupt
 from replog.text.source import nested_code
 
@@ -71,7 +78,7 @@ _SURVEYED_ITEMS_MAX: Final = 1_000
 _ABSENT: Final[Any] = object()
 _PLAIN_DESCRIPTORS: Final = frozenset(
     {FunctionType, staticmethod, classmethod, MemberDescriptorType, GetSetDescriptorType, MethodDescriptorType}
-    | {WrapperDescriptorType, type(vars(dict)["fromkeys"]), type(vars(records.Default)["value"])}
+    | {WrapperDescriptorType, type(vars(dict)["fromkeys"]), type(vars(records.Default)["value"]), Reference}
 )
 """Reading one of these runs no application code."""
 _COPYING_FUNCTIONS: Final = frozenset(map(id, (list, set, dict, sorted, deque, Counter, OrderedDict)))
@@ -90,6 +97,7 @@ _READING_METHODS: Final = frozenset(
     | {"decode", "hex", "startswith", "endswith"}
     | {"issubset", "issuperset", "isdisjoint", "union", "intersection", "difference", "symmetric_difference"}
 )
+_READING_OPERATORS: Final = frozenset({"__contains__", "__len__", "__iter__", "__bool__", "__repr__", "__str__"})
 _LOOKUP_IN_TEMPLATE: Final = re.compile(r"\{[^{}:!]*[.\[]")
 """As in `"{0.total}".format(order)`."""
 _REPLACE_IN_TUPLE: Final = records.Default._replace.__code__
@@ -170,33 +178,43 @@ class DryRun:
         self._defaults: list[tuple[dict[Any, Any], Any]] = []
         """The keys that a `defaultdict` of the state has added when they were read."""
         self._obstacle = ""
+        self._shadows: Sequence[ShadowCopy] = ()
         self._special = SpecialMethods((), frozenset(), has_nested=False)
 
     def obstacle(
         self,
         function: Callable[..., Any],
-        arguments: tuple[Any, ...],
+        decode_arguments: Callable[[], tuple[Any, ...]],
         error: BaseException,
-        shadow: object,
-        live: object,
+        shadows: Sequence[ShadowCopy],
+        router: routing.Router,
         special: SpecialMethods,
     ) -> str:
-        """Why `live` needs a rollback after `function` has raised `error`; empty if it does not.
+        """Why a rollback is needed after `function` has raised `error`; empty if it is not.
 
-        `shadow` has the previous state, and keeps it.
+        `shadows` have the previous states of the objects that it has used, and keep them. The
+        function is a method of the first one.
         """
-        self._obstacle, self._special, is_repeated = "", special, False
+        self._obstacle, self._special, self._shadows, is_repeated = "", special, shadows, False
+
+        def run() -> None:
+            self._adopt(arguments := decode_arguments())
+            own = shadows[0].original if len(shadows) > 1 else shadows[0].instance
+            try:
+                self._call_instrumented(function, (own, *arguments), {})
+            except BaseException as again:
+                close_generators(again)
+                raise
+
         try:
             try:
-                self._adopt(arguments)
-                self._call_instrumented(function, (shadow, *arguments), {})
+                router.repeat(self._shadow_of, run)
             except BaseException as again:  # noqa: BLE001 - a command may raise anything
                 reraise_if_interrupt(again)
-                close_generators(again)
                 is_repeated = self._is_same_failure(error, again)
             if self._obstacle or not is_repeated:
                 return self._obstacle or "it was not the command that raised, or it did not raise alike when repeated"
-            return self._drop_live_defaults(shadow, live) if self._defaults else ""
+            return self._drop_live_defaults() if self._defaults else ""
         finally:
             for mapping, key in self._defaults:
                 mapping.pop(key, None)
@@ -209,10 +227,30 @@ class DryRun:
         lines = {line for frame, line in walk_tb(again.__traceback__) if id(frame.f_code) in self._own_code}
         return bool(lines) and lines <= {line for _, line in walk_tb(first.__traceback__)}
 
-    def _drop_live_defaults(self, shadow: object, live: object) -> str:
+    def _shadow_of(self, instance: Replicated) -> Replicated:
+        """Stop unless this guard asks, or a special method that instrumented code has triggered."""
+        outermost = None
+        for frame, _ in walk_stack(sys._getframe(1)):
+            if frame.f_globals is globals() or id(frame.f_code) in self._own_code:
+                break
+            if frame.f_globals is not vars(routing):
+                outermost = frame.f_code
+        if outermost is not None:
+            name = outermost.co_name
+            method = _class_attribute(type(instance).__mro__, name) if name in _READING_OPERATORS else None
+            if getattr(method, "__code__", None) is not outermost:
+                self._stop(f"calls {outermost.co_qualname}, which uses {type(instance).__name__}")
+        found = next((each.instance for each in self._shadows if each.original is instance), None)
+        if found is None:
+            self._stop(f"uses {type(instance).__name__} only when it is repeated")
+        return found
+
+    def _drop_live_defaults(self) -> str:
+        live = {id(each.instance): each.original for each in self._shadows}
+
         def counterpart(value: object) -> Any:
-            if value is shadow:
-                return live
+            if id(value) in live:
+                return live[id(value)]
             parent, read, key, _ = self._paths.pop(id(value))  # popped, in case the state has a cycle
             found = read(counterpart(parent), key)
             self._paths[id(value)] = parent, read, key, value
@@ -253,7 +291,7 @@ class DryRun:
         return len(values) <= _SURVEYED_ITEMS_MAX and all(map(self._is_harmless, values))
 
     def _note(self, value: Any, kind: int) -> Any:
-        if type(value) not in _VALUES:
+        if type(value) not in _VALUES and not issubclass(type(value), routing.Guard):
             self._kinds.setdefault(id(value), (kind, value))
         return value
 
@@ -354,6 +392,8 @@ class DryRun:
         if self._is_harmless(owner):
             return self._part_of(owner, getattr(owner, name))
         cls: Any = type(owner)
+        if issubclass(cls, routing.Guard) and (shadow := routing.destination(owner)) is not owner:
+            return routing.rebound(self.get_attribute(shadow, name), shadow, owner)
         bases = cls.__mro__
         if cls is super:
             bases = owner.__self_class__.__mro__
@@ -432,6 +472,8 @@ class DryRun:
             return function(*args, **kwargs)  # the run has created it, so its closure may have the state
         is_builtin = issubclass(cls, (BuiltinFunctionType, MethodWrapperType))
         holder = function.__self__ if is_builtin else None if cls is FunctionType else function
+        if cls is FunctionType and len(self._shadows) > 1 and self._is_helper(function):
+            return self._call_instrumented(function, args, kwargs)
         if self._is_harmless(holder) and self._are_harmless(args) and self._are_harmless(kwargs.values()):
             result = function(*args, **kwargs)
             return (
@@ -449,6 +491,11 @@ class DryRun:
         if is_builtin and holder is not None and type(holder) is not ModuleType:
             return self._call_method(function, holder, args, kwargs)
         return self._call_other(function, args, kwargs)
+
+    def _is_helper(self, function: FunctionType) -> bool:
+        """Whether `function` is in the package of an object, and so may well name that object."""
+        packages = {type(each.instance).__module__.partition(".")[0] for each in self._shadows} - {"replog"}
+        return (function.__module__ or "").partition(".")[0] in packages
 
     def _copy_or_dump(self, function: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Call a library function that only reads `args[0]`; `_ABSENT` for any other function."""

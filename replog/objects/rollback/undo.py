@@ -7,21 +7,24 @@ unless a comparison shows that it is unchanged (`replog.objects.rollback.compari
 
 The cost is a second run of each command, memory for a second state, and a pass over the state for
 each failure after a change. `@command(undo=False)` opts out for commands that raise before they
-change anything. If all commands of an object opt out, it has no shadow copy.
+change anything. If all commands of an object opt out, it has no shadow copy until a command of
+another object uses it (`replog.objects.joint`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any, NoReturn
 
 from replog.objects.calls import encode
 from replog.objects.moments import Moment, at, current, source_of
-from replog.objects.replicated import Replicated, set_state
+from replog.objects.replicated import Replicated, set_state, with_state
 from replog.objects.rollback.comparison import unchanged_attributes
 from replog.objects.rollback.copying import Copier, DeepCopier
 from replog.objects.rollback.merging import without_change
 from replog.objects.rollback.muting import muted_logging
+from replog.objects.routing import CopyOf
 from replog.system.interrupts import reraise_if_interrupt
 from replog.text.loggers import named_logger
 
@@ -31,28 +34,45 @@ Step = bytes | int | Moment
 """An encoded command, a time that `advance` was called with, or the moment of the next of these."""
 Attempt = Callable[[Replicated], object]
 """Runs the command, query or `advance` that is being rolled back, on the given object."""
+Isolate = Callable[[Attempt, Replicated], object]
+"""Runs code on a copy of the object, such that no reference leads it to a live state."""
+
+
+class ScratchCopies:
+    """Gives a repeated run a copy of each object that it reaches, made at the first access."""
+
+    def __init__(self, source_of_copy: CopyOf, shadows: Iterable[ShadowCopy] = ()) -> None:
+        """The objects of `shadows` lead to those instead."""
+        self.by_id = {id(each.original): each.instance for each in shadows}
+        self._source_of_copy = source_of_copy
+
+    def __call__(self, instance: Replicated) -> Replicated:
+        if (found := self.by_id.get(id(instance))) is None:
+            found = self.by_id[id(instance)] = with_state(instance, _copy_state(self._source_of_copy(instance)))
+        return found
 
 
 class ShadowCopy:
     """A copy of `original`, and the successful steps that it has not replayed yet."""
 
-    def __init__(self, original: Replicated, run: Callable[[Replicated, bytes], object]) -> None:
+    def __init__(self, original: Replicated, run: Callable[[Replicated, bytes], object], isolate: Isolate) -> None:
         """`run` applies an encoded command to an object."""
         self.steps: list[Step] = []
         self.moment: Moment | None = None
         """The time and seed of the last step that asked for them, which may still be running."""
         self.may_differ = False
         """A step that refers to a clock or to randomness has run since both states were equal."""
-        self._original = original
+        self.original = original
         self._run = run
-        self.instance = type(original).__new__(type(original))
+        self._isolate = isolate
+        self.instance = with_state(original, {})
         self.reset()
 
     def reset(self, attributes: dict[str, Any] | None = None) -> None:
         """Restart from the original's state. `attributes` is a copy of it, if there is one."""
         self.steps.clear()
         self.may_differ = False
-        set_state(self.instance, _copy_state(self._original) if attributes is None else attributes)
+        set_state(self.instance, _copy_state(self.original) if attributes is None else attributes)
 
     def note_varying(self, step: Step) -> None:
         """Record a step whose replay may store other values."""
@@ -70,22 +90,25 @@ class ShadowCopy:
             return True
         try:
             with muted_logging, at(self.moment):
-                for step in steps:
-                    if type(step) is Moment:
-                        self.moment, current.source = step, source_of(step)
-                    elif type(step) is int:
-                        self.instance.advance(step)
-                    else:
-                        self._run(self.instance, step)  # type: ignore[arg-type]  # the lines above narrow it
+                self._isolate(partial(self._replay, steps), self.instance)
         except Exception:
             logger.exception(
                 "a command of %r failed when it was replayed: commands must not depend on a clock, randomness or"
                 " anything outside the object",
-                self._original,
+                self.original,
             )
             self.reset()
             return False
         return True
+
+    def _replay(self, steps: list[Step], instance: Replicated) -> None:
+        for step in steps:
+            if type(step) is Moment:
+                self.moment, current.source = step, source_of(step)
+            elif type(step) is int:
+                instance.advance(step)
+            else:
+                self._run(instance, step)  # type: ignore[arg-type]  # the lines above narrow it
 
     def rerun(
         self, step: bytes, encode_result: Callable[[Any], bytes], *, reorder_sets: bool
@@ -96,13 +119,11 @@ class ShadowCopy:
         """
         copy = self._copy(_SetReorderer() if reorder_sets else Copier())
         with muted_logging, at(self.moment):
-            result = encode_result(self._run(copy, step))
+            result = encode_result(self._isolate(lambda each: self._run(each, step), copy))
         return vars(copy), result
 
     def _copy(self, copier: Copier) -> Replicated:
-        copy = type(self._original).__new__(type(self._original))
-        set_state(copy, _copy_state(self.instance, copier))
-        return copy
+        return with_state(self.original, _copy_state(self.instance, copier))
 
     def may_read_set_order(self, attempt: Attempt) -> bool:
         """Whether `attempt` uses a set of the state in a way that can reveal its order."""
@@ -114,41 +135,41 @@ class ShadowCopy:
         copy = self._copy(copier or Copier())
         with muted_logging, at(self.moment):
             try:
-                attempt(copy)
+                self._isolate(attempt, copy)
             except BaseException as error:  # noqa: BLE001 - it is expected to raise
                 reraise_if_interrupt(error)
         return vars(copy)
 
     def undo_change(self, after: dict[str, Any]) -> None:
         """Undo only the difference between the copy and `after`, and restart from the result."""
-        now, before = vars(self._original), vars(self.instance)
+        now, before = vars(self.original), vars(self.instance)
         state = {name: without_change(now.get(name), value, after.get(name)) for name, value in before.items()}
-        self._original._replog_cache = self.instance._replog_cache = None
-        set_state(self._original, state)
+        self.original._replog_cache = self.instance._replog_cache = None
+        set_state(self.original, state)
         self.reset()
 
     def undo(self) -> None:
         """Give the original the state of the copy, which has caught up."""
-        self._original._replog_cache = self.instance._replog_cache = None
-        now, before, copier = vars(self._original), vars(self.instance), Copier()
+        self.original._replog_cache = self.instance._replog_cache = None
+        now, before, copier = vars(self.original), vars(self.instance), Copier()
         try:
             unchanged = unchanged_attributes(now, before)
             state = {name: now[name] if name in unchanged else copier.one(before[name]) for name in before}
         except Exception:  # noqa: BLE001 - deep nesting, or an application's `__eq__` or `__hash__`
             state = _copy_state(self.instance)
-        set_state(self._original, state)
+        set_state(self.original, state)
         self.may_differ = False
 
     def undo_all(self) -> None:
         """Give the original a copy of the whole state."""
-        set_state(self._original, _copy_state(self.instance))
+        set_state(self.original, _copy_state(self.instance))
         self.may_differ = False
 
     def undo_before_version_4(self) -> None:
         """Copy back the attributes whose encoding differs. This misses types and aliases."""
         if not self.catch_up():
             return
-        now, before = vars(self._original), vars(self.instance)
+        now, before = vars(self.original), vars(self.instance)
         for name in now.keys() - before.keys():
             del now[name]
         for name, value in before.items():

@@ -87,5 +87,5 @@ def test_a_quick_command_is_still_checked(ledger):
 def test_the_name_of_the_time_module_counts_as_a_clock_only_before_version_14(version, suspects):
     machine = ObjectMachine(Ledger())
     machine.set_cluster_version(version)
-    found = {name.rpartition(".")[2] for name in machine.hosted["Ledger"]._suspects}
+    found = {name.rpartition(".")[2] for name in machine.hosted["Ledger"].suspects}
     assert found == {"close_timed", "close_randomly"} | suspects

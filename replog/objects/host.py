@@ -1,0 +1,91 @@
+"""`ObjectHost`: tracks which of a node's objects the running step uses, and ends it in all."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from replog.objects.calls import ObjectMethod
+from replog.objects.evolution.lineage import ObjectLineage
+from replog.objects.hosted import CHECKED_CALLS, Hosted
+from replog.objects.joint import JointStep
+from replog.objects.replicated import Applying, Replicated, live_view, step
+from replog.objects.routing import Router
+
+
+class ObjectHost:
+    """A step is an encoded call of a method, or else the time of an `advance`."""
+
+    def __init__(self, machine: Applying, on_shadow: Callable[[Hosted], None]) -> None:
+        """`on_shadow` is called for an object that has just got its first shadow copy."""
+        self.machine = machine
+        self.router = Router(self._touch)
+        self.focused: Hosted | None = None
+        """The object whose steps may run now."""
+        self.touched: list[Hosted] = []
+        """The other objects that the running step has used so far."""
+        self._on_shadow = on_shadow
+        self._by_instance: dict[int, Hosted] = {}
+
+    def set_objects(self, lineages: Iterable[ObjectLineage]) -> None:
+        """Call this between steps, whenever another class has come to hold an object's state."""
+        routes = [(instance, each.active.hosted) for each in lineages for instance in each.instances()]
+        self._by_instance = {id(hosted.instance): hosted for _, hosted in routes}
+        self.router.set_routes((instance, hosted.instance) for instance, hosted in routes)
+
+    def focus(self, hosted: Hosted) -> None:
+        self.focused = hosted
+        self.touched.clear()
+        self.router.focus(hosted.instance, may_touch=not hosted.is_built_in)
+
+    def release(self) -> None:
+        self.focused, step.is_running = None, False
+        self.router.release()
+
+    def _touch(self, instance: Replicated) -> None:
+        self.touched.append(hosted := self._by_instance[id(instance)])
+        if hosted.shadow is None and self.focused is not None and self.focused.rolls_back:
+            self.renew_shadow(hosted)
+
+    def previous_state(self, instance: Replicated) -> Replicated:
+        shadow = self._by_instance[id(instance)].shadow
+        return live_view(instance) if shadow is None else shadow.instance
+
+    def renew_shadow(self, hosted: Hosted) -> None:
+        if hosted.shadow is None:
+            hosted.shadow = hosted.new_shadow()
+            self._on_shadow(hosted)
+        else:
+            hosted.shadow.reset()
+
+    def commit(
+        self, hosted: Hosted, method: ObjectMethod | None, given: bytes | int, seconds: float, checked: dict[str, int]
+    ) -> None:
+        """End a step that has touched other objects. `checked` counts the calls that are checked.
+
+        Raises `TypeError` if the step has violated a rule. The caller must then undo it.
+        """
+        for each in self.touched:
+            if len(vars(each.instance)) != each.attributes_count:
+                each.check_attributes()
+        joint = JointStep(self, [hosted, *self.touched], method, given, seconds)
+        if method is not None and method.undo:
+            # Earlier calls must not use up the checks of a release in which the command uses more.
+            key = f"{method.name} with {self.touched[0].name if len(self.touched) == 1 else len(self.touched)}"
+            if (count := checked.get(key, 0) + 1) <= CHECKED_CALLS:
+                joint.check(method.name, count)
+                checked[key] = count
+        joint.commit()
+        self.focus(hosted)
+
+    def undo(
+        self, hosted: Hosted, method: ObjectMethod | None, given: bytes | int, seconds: float, error: BaseException
+    ) -> None:
+        """Roll back a step that has raised `error`, in every object that it has used."""
+        # A shadow copy that exists only for other objects' commands must follow a failure too.
+        if self.touched or (hosted.shadow is not None and not hosted.rolls_back):
+            JointStep(self, [hosted, *self.touched], method, given, seconds).undo(error)
+            self.focus(hosted)
+        elif isinstance(given, int):
+            hosted.undo(None, b"", error, given)
+        else:
+            hosted.undo(method, given, error, seconds=seconds)

@@ -1,0 +1,140 @@
+"""`JointStep`: a command or an `advance` that has used several objects.
+
+Each shadow copy lags behind its object by the steps that used that object alone. A joint step is
+never left pending: the shadow copies of its objects catch up, and repeat it together at once. So
+any shadow copy can be replayed or renewed by itself, and untouched objects cost nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any
+
+from replog.cluster_version import VERSION_15
+from replog.objects.calls import ObjectMethod
+from replog.objects.encoding.survey import check_disjoint, has_more_values
+from replog.objects.hosted import ADVICE, REPEATED_CALLS, SLOW_SECONDS, Host, Hosted
+from replog.objects.moments import current, source_of
+from replog.objects.rollback.dry_run import close_generators
+from replog.objects.rollback.muting import muted_logging
+from replog.objects.rollback.undo import ScratchCopies
+from replog.objects.routing import CopyOf
+from replog.objects.state import SMALL, TINY
+from replog.system.interrupts import reraise_if_interrupt
+from replog.text.loggers import named_logger
+
+logger = named_logger("replog")
+
+
+class JointStep:
+    """A step that has just run on the live objects. End it with `commit` or `undo`."""
+
+    def __init__(
+        self, host: Host, members: Sequence[Hosted], method: ObjectMethod | None, step: bytes | int, seconds: float
+    ) -> None:
+        """The step belongs to the first of `members`, and has taken at most `seconds`.
+
+        It is an encoded call of `method`, or else the time of an `advance`.
+        """
+        self._host, self._members, self._method, self._step, self._seconds = host, members, method, step, seconds
+        self._owner = members[0]
+        self._shadows = [each.shadow for each in members if each.shadow is not None and each.shadow.catch_up()]
+        self._knows_previous = len(self._shadows) == len(members)
+        self._previous = ScratchCopies(host.previous_state, self._shadows)
+
+    def _run(self, *_: object) -> None:
+        if isinstance(self._step, int):
+            self._owner.instance.advance(self._step)
+        else:
+            self._owner.run(self._owner.instance, self._step)
+
+    def _repeat(self, copy_of: CopyOf) -> BaseException | None:
+        """Run the step on copies, and return what it raises."""
+        outer, current.source = current.source, source_of(self._shadows[0].moment)
+        try:
+            with muted_logging:
+                self._host.router.repeat(copy_of, self._run)
+        except BaseException as error:  # noqa: BLE001 - a command may raise anything
+            reraise_if_interrupt(error)
+            return error
+        finally:
+            current.source = outer
+        return None
+
+    def commit(self, *, has_failed: bool = False) -> None:
+        """Bring the shadow copies to the state after the step."""
+        members, seconds = self._members, self._seconds
+        is_copy_faster = seconds >= SLOW_SECONDS and all(each.is_copy_faster(seconds) for each in members)
+        if self._knows_previous and not is_copy_faster and (self._repeat(self._previous) is not None) == has_failed:
+            if any(each.suspects for each in members) or any(each.may_differ for each in self._shadows):
+                for shadow in self._shadows:
+                    shadow.may_differ = True
+        elif self._shadows:
+            for each in members:
+                self._host.renew_shadow(each)
+
+    def undo(self, error: BaseException) -> None:
+        """Give every object the state from before the step, unless the step has opted out."""
+        owner, method = self._owner, self._method
+        if not (self._knows_previous and (owner.rolls_back if method is None else method.undo)):
+            self.commit(has_failed=True)
+            return
+        try:
+            close_generators(error)
+            if method is None or isinstance(self._step, int):
+                self._roll_back()
+            else:
+                owner.undo_call(method, self._step, error, self._members, self._roll_back)
+        except Exception:  # the node would apply the whole batch again after an error
+            logger.exception("a failed command of %s could not be rolled back", owner.name)
+
+    def _roll_back(self) -> None:
+        for each, shadow in zip(self._members, self._shadows, strict=True):
+            shadow.moment = self._shadows[0].moment
+            each.roll_back(shadow, self._run, shadow.undo)
+            each.attributes_count = len(vars(each.instance))
+
+    def check(self, name: str, count: int) -> None:
+        """Raise `TypeError` if the `count`th such call of `name` has violated a rule.
+
+        The first one is checked in a state of any size, because it is often a new release that
+        makes a command use another object.
+        """
+        if not self._knows_previous:
+            return
+        for each, shadow in zip(self._members, self._shadows, strict=True):
+            try:
+                if not has_more_values(vars(each.instance), SMALL // count):
+                    each.state.check_small(each.instance)
+            except TypeError:
+                if each.state.is_exact(shadow.instance):
+                    raise
+        is_large = any(has_more_values(vars(each.instance), SMALL // count) for each in self._members)
+        if count == 1 or not (is_large or self._seconds >= SLOW_SECONDS):
+            self._check_rerun(name, count)
+
+    def _check_rerun(self, name: str, count: int) -> None:
+        """The copies share no value beforehand, so every node finds the same ones afterwards."""
+        rerun = partial(self._states_after_rerun, name)
+        states = rerun()
+        if self._host.machine.cluster_version >= VERSION_15:
+            check_disjoint(states)
+        tiny = [
+            each for each in self._members if count <= REPEATED_CALLS and each.state.encode_small(each.instance, TINY)
+        ]
+        compared = self._members if count == 1 and name in self._owner.suspects else tiny
+        again = rerun() if compared else {}
+        for each in compared:
+            if found := each.difference(again[each.name], states[each.name]):
+                raise _not_repeatable(name, found)
+
+    def _states_after_rerun(self, name: str) -> dict[str, dict[str, Any]]:
+        copy_of = ScratchCopies(self._host.previous_state)
+        if (error := self._repeat(copy_of)) is not None:
+            raise _not_repeatable(name, f"it has raised {type(error).__name__}: {error}")
+        return {each.name: vars(copy_of(each.instance)) for each in self._members}
+
+
+def _not_repeatable(name: str, found: str) -> TypeError:
+    return TypeError(f"{name} does not do the same on every node: run again, {found}. {ADVICE}")

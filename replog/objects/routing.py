@@ -1,0 +1,153 @@
+"""Decides where a reference to a hosted object leads while application code runs.
+
+A command can reach another object through an attribute, a global variable, a closure or a bound
+method. All of those end in an attribute access on the same instance, so the instance is where the
+router intercepts them. It *guards* an instance by giving it a subclass that asks the router first.
+
+- In the first run of a step, all objects but the step's own are guarded. The first access to one
+  reports it as touched, and removes its guard.
+- In a repeated run, all objects are guarded, and every access goes to a copy.
+
+Guards exist only during those runs. Other threads pass through them to the live state.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterable
+from types import MethodType
+from typing import Any, Final, TypeVar
+
+from replog.objects.replicated import Replicated
+
+_R = TypeVar("_R")
+CopyOf = Callable[[Replicated], Replicated]
+"""Returns the copy that stands for a hosted instance in a repeated run."""
+_set_class: Final = vars(object)["__class__"].__set__
+
+
+class _Current(threading.local):
+    router: Router | None = None
+
+
+_current: Final = _Current()
+
+
+class Router:
+    """Guards the objects of one node. Only the thread that applies commands may call it."""
+
+    def __init__(self, on_touch: Callable[[Replicated], None]) -> None:
+        """`on_touch` is called before a step first uses another object."""
+        self.is_enabled = True
+        """False under the cluster versions that apply each command to one object."""
+        self.is_forwarding = False
+        """Whether some instance stands for another one, such as for that of its previous class."""
+        self._on_touch = on_touch
+        self._holders: dict[int, Replicated] = {}
+        self._classes: dict[int, tuple[Replicated, type, type]] = {}
+        """By its `id`: each instance, its class, and the class that guards it."""
+        self._unguarded: list[tuple[Replicated, type, type]] = []
+        self._copy_of: CopyOf | None = None
+
+    def set_routes(self, routes: Iterable[tuple[Replicated, Replicated]]) -> None:
+        """Each route has an instance that code may refer to, and the one that holds its state."""
+        self._holders, self._classes, self.is_forwarding = {}, {}, False
+        for instance, holder in routes:
+            self._holders[id(instance)] = holder
+            self._classes[id(instance)] = instance, type(instance), _guarded(type(instance))
+            self.is_forwarding |= instance is not holder
+        self._unguarded = list(self._classes.values())
+
+    def focus(self, instance: Replicated, *, may_touch: bool) -> None:
+        """Prepare for steps of `instance`, until `release` or the next call."""
+        if _current.router is self or (may_touch and self.is_enabled and len(self._classes) > 1):
+            _current.router = self
+            self._guard_all()
+            if id(instance) in self._classes:
+                self._unguard([self._classes[id(instance)]])
+
+    def release(self) -> None:
+        if _current.router is self:
+            _current.router, self._unguarded = None, []
+            self._unguard(list(self._classes.values()))
+
+    def repeat(self, copy_of: CopyOf, function: Callable[..., _R], *arguments: Any) -> _R:
+        """Call `function` while every reference to a hosted object leads to its copy."""
+        if not self.is_enabled:
+            return function(*arguments)
+        outer, unguarded = (_current.router, self._copy_of), self._unguarded
+        _current.router, self._copy_of = self, copy_of
+        self._guard_all()
+        try:
+            return function(*arguments)
+        finally:
+            self._unguard(unguarded)
+            _current.router, self._copy_of = outer
+
+    def forward(self, function: Callable[..., _R], *arguments: Any) -> _R:
+        """Call a query while every reference leads to the instance that holds its state."""
+        return self.repeat(self._copy_of or (lambda holder: holder), function, *arguments)
+
+    def _guard_all(self) -> None:
+        for instance, _, guard in self._unguarded:
+            _set_class(instance, guard)
+        self._unguarded = []
+
+    def _unguard(self, entries: list[tuple[Replicated, type, type]]) -> None:
+        for instance, cls, _ in entries:
+            _set_class(instance, cls)
+        self._unguarded += entries
+
+
+def destination(instance: Any) -> Any:
+    """Return the object that an access to the guarded `instance` goes to in this thread."""
+    router = _current.router
+    if router is None or (holder := router._holders.get(id(instance))) is None:
+        return instance
+    if router._copy_of is not None:
+        return router._copy_of(holder)
+    if isinstance(holder, Guard):
+        router._unguard([router._classes[id(holder)]])
+        router._on_touch(holder)
+    return holder
+
+
+def rebound(value: Any, target: object, instance: object) -> Any:
+    """Bind a method of `target` to `instance`, so that `other is self` keeps its result."""
+    if type(value) is MethodType and value.__self__ is target and isinstance(instance, type(target)):
+        return MethodType(value.__func__, instance)
+    return value
+
+
+class Guard:
+    """The first base of each guarding class."""
+
+    __slots__ = ()
+
+    def __init_subclass__(cls) -> None:
+        """Keep the application's own hook, which may register its subclasses, from running."""
+
+
+def _guarded(cls: Any) -> type:
+    def get(instance: Any, name: str) -> Any:
+        if name == "__class__":
+            return cls
+        if (target := destination(instance)) is instance:
+            return cls.__getattribute__(instance, name)
+        value = getattr(target, name)
+        return rebound(value, target, instance) if type(value) is MethodType else value
+
+    def put(instance: Any, name: str, value: Any) -> None:
+        target = destination(instance)
+        (cls.__setattr__ if target is instance else setattr)(target, name, value)
+
+    def delete(instance: Any, name: str) -> None:
+        target = destination(instance)
+        (cls.__delattr__ if target is instance else delattr)(target, name)
+
+    if Guard not in cls._replog_known:
+        body = {"__slots__": (), "__module__": cls.__module__, "__qualname__": cls.__qualname__}
+        body |= {"__getattribute__": get, "__setattr__": put, "__delattr__": delete}
+        cls._replog_known[Guard] = type.__new__(type(cls), cls.__name__, (Guard, cls), body)
+    found: type = cls._replog_known[Guard]
+    return found

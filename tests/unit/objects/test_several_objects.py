@@ -1,0 +1,285 @@
+"""A command takes effect in all the objects that it uses, or in none, and only once."""
+
+from __future__ import annotations
+
+import copy
+import threading
+import uuid
+from collections import defaultdict
+from dataclasses import dataclass
+from io import BytesIO
+from random import Random
+
+import pytest
+
+import replog
+from replog.cluster_version import NEWEST_VERSION
+from replog.errors import WrongClass
+from replog.objects import Dict, Queue, Set
+from replog.objects.rollback.undo import ShadowCopy
+from replog.statemachine import CommandError
+from tests.unit.objects.samples import alone, apply, encoded, snapshot
+
+WIRED = {}
+"""Stands for the global variables of an application."""
+
+
+@dataclass
+class Item:
+    count: int
+
+
+class Stock(replog.Replicated):
+    def __init__(self) -> None:
+        self.items: dict[int, Item] = {number: Item(20) for number in range(3)}
+        self.asked: defaultdict[int, int] = defaultdict(int)
+        self.moves = 0
+
+    @replog.command
+    def take(self, number: int) -> int:
+        if self.items[number % 4].count <= 0:
+            raise ValueError("sold out")
+        self.items[number % 4].count -= 1
+        return self.moves
+
+    @replog.command
+    def refill(self, number: int) -> None:
+        self.moves += 1
+        self.items[number % 4].count += len(WIRED["shop"].orders) % 5
+
+    @replog.query
+    def item(self, number: int) -> Item:
+        return self.items[number % 3]
+
+
+def notify(number):
+    WIRED["mails"].put(number)
+
+
+class Receipt:
+    def __init__(self, number):
+        notify(number)
+
+
+ROUTES = [
+    lambda shop, n: shop.orders.append(n),
+    lambda shop, n: shop.mails.put(n),
+    lambda shop, n: shop.orders.append(shop.stock.take(n)),
+    lambda shop, n: shop.orders.append(len(shop.mails) + (n in WIRED["seen"])),
+    lambda shop, n: setattr(shop.stock.item(n), "count", n),
+    lambda shop, n: setattr(shop.stock, "moves", shop.stock.moves + n),
+    lambda shop, n: shop.stock.asked[n],
+    lambda shop, n: [each.orders.append(n) for each in (WIRED["shop"], WIRED["outlet"]) if each is not shop],
+    lambda shop, n: shop.stock.refill(n),
+    lambda _, n: WIRED["shop"].orders.append(n),
+    lambda _, n: WIRED["put"](n),
+    lambda _, n: WIRED["seen"].add(n),
+    lambda _, n: WIRED["seen"].pop() + n,
+    lambda _, n: vars(WIRED["stock"])["asked"].update({n: n}),
+    lambda _, n: notify(n),
+    lambda _, n: Receipt(n),
+    lambda _, n: list(map(WIRED["put"], [n])),
+    lambda _, n: 1 // (n % 2),
+    lambda _, n: 1 // (n % 3),
+]
+
+
+class Shop(replog.Replicated):
+    def __init__(self, stock: Stock, mails: Queue[int]) -> None:
+        self.stock: Stock = stock
+        self.mails = mails
+        self.orders: list[int] = []
+
+    @replog.command
+    def run(self, routes: list[int], number: int) -> int:
+        for route in routes:
+            ROUTES[route](self, number)
+        return len(self.orders)
+
+    @replog.command(undo=False)
+    def post(self, number: int) -> None:
+        self.mails.put(number)
+
+    @replog.command
+    def validate(self, number: int) -> None:
+        if number not in WIRED["seen"] and not len(self.mails) + self.stock.asked[number]:
+            self.stock.take(number)
+
+    @replog.command
+    def draw(self) -> None:
+        self.mails.put(replog.random().randrange(10**9))
+
+    def advance(self, time: int) -> None:
+        self.mails.put_later(len(self.orders), 5)
+
+
+class Relay(replog.Replicated):
+    def __init__(self) -> None:
+        self.count = 0
+
+    @replog.command(undo=False)
+    def post(self, number: int) -> None:
+        self.count += 1
+        notify(number + self.count)
+
+
+def objects():
+    stock, mails = Stock(), Queue[int]()
+    shops = {"outlet": Shop(stock, mails), "shop": Shop(stock, mails)}
+    return wired({"mails": mails, **shops, "stock": stock, "seen": Set[int](), "relay": Relay()})
+
+
+def wired(named):
+    WIRED.update(named, put=named["mails"].put)
+    return named
+
+
+def hosting(named, version=NEWEST_VERSION):
+    machine = alone(named)
+    machine.set_cluster_version(version)
+    return machine
+
+
+def states(named):
+    left_out = ("stock", "mails", "__orig_class__")
+    return {name: {key: it for key, it in vars(each).items() if key not in left_out} for name, each in named.items()}
+
+
+def random_call(random):
+    number = random.randrange(12)
+    if random.random() < 0.6:
+        routes = random.choices(range(len(ROUTES)), k=random.randint(1, 3))
+        return random.choice(["shop", "outlet"]), "run", (routes, number)
+    calls = ["stock.take", "stock.refill", "mails.put", "mails.get", "seen.remove", "shop.post", "relay.post"]
+    return *random.choice(calls).split("."), (number,)
+
+
+@pytest.mark.parametrize("seed", [*range(2), *(pytest.param(n, marks=pytest.mark.long) for n in range(2, 12))])
+def test_generated_commands_leave_what_plain_objects_have(seed, caplog):
+    random, model, live = Random(seed), objects(), objects()
+    machine = hosting(live)
+    for time in range(1, 50):
+        calls, failures = [random_call(random) for _ in range(random.randint(1, 6))], []
+        for name, method, arguments in calls:
+            before = copy.deepcopy(model)
+            try:
+                getattr(wired(model)[name], method)(*arguments)
+            except (LookupError, ValueError, ZeroDivisionError):
+                model = before
+            failures.append(model is before)
+        wired(live)
+        payloads = [encoded(getattr(live[name], method), *arguments) for name, method, arguments in calls]
+        assert [isinstance(each, CommandError) for each in machine.apply_batch(1, 1, time, payloads)] == failures
+        if random.random() < 0.2:
+            machine.advance(time)
+            for each in model.values():
+                each.advance(time)
+        assert states(live) == states(model), calls
+        assert [type(each) for each in live.values()] == [type(each) for each in model.values()]
+        if random.random() < 0.1:
+            stored, machine = snapshot(machine), hosting(live := objects())
+            machine.restore(BytesIO(stored))
+    assert "ERROR" not in caplog.text
+
+
+def test_a_refusal_after_reading_other_objects_needs_no_rollback(monkeypatch):
+    machine, rollbacks = hosting(live := objects()), []
+    monkeypatch.setattr(ShadowCopy, "undo", lambda shadow: rollbacks.append(shadow))
+
+    assert apply(machine, live["shop"].validate, 3).kind == "KeyError"
+
+    assert not rollbacks
+    assert not live["stock"].asked
+
+
+def test_an_object_that_no_other_uses_gets_no_shadow_copy():
+    machine = hosting(live := objects())
+    apply(machine, live["shop"].run, [1], 1)
+
+    assert machine.hosted["seen"].shadow is None
+
+
+def test_a_rollback_keeps_the_random_values_that_another_object_was_given():
+    machine = hosting(live := objects())
+    apply(machine, live["shop"].draw)
+    before = copy.deepcopy(states(live))
+
+    apply(machine, live["shop"].run, [1, -1], 0)
+
+    assert len(live["mails"]) == 1
+    assert states(live) == before
+
+
+def test_another_thread_reads_the_live_state_during_a_repeated_run(monkeypatch):
+    machine, sizes = hosting(live := objects()), []
+
+    def read_elsewhere(*_):
+        thread = threading.Thread(target=lambda: sizes.append(len(live["mails"])))
+        thread.start()
+        thread.join()
+
+    monkeypatch.setitem(WIRED, "put", read_elsewhere)
+    apply(machine, live["shop"].run, [10, 1], 1)
+
+    assert (sizes[0], set(sizes[1:])) == (0, {1})
+
+
+class Careless(replog.Replicated):
+    def __init__(self, index) -> None:
+        self.index = index
+        self.items: list[Item] = []
+
+    @replog.command
+    def add(self, mistake: str) -> None:
+        self.items.append(item := Item(1))
+        if mistake == "stub":
+            WIRED["stub"].set(0, Item(1))
+        elif mistake == "scratch":
+            Dict().set(0, item)
+        else:
+            self.index.set(0, {"alias": item, "type": "a", "chance": Item(uuid.uuid4().int % 2**60)}[mistake])
+
+
+@pytest.mark.parametrize(
+    ("mistake", "size", "says"),
+    [
+        ("alias", 0, "the same Item is stored in Careless.items[...] and in Dict.data[...]"),
+        ("alias", 11_000, "Store a copy or a key"),
+        ("type", 0, "Dict.data cannot be encoded"),
+        ("chance", 0, "does not do the same on every node"),
+        ("stub", 0, "does not host. To use another object"),
+    ],
+)
+def test_a_mistake_fails_at_its_first_use_and_changes_nothing(mistake, size, says):
+    careless, WIRED["stub"] = Careless(index := Dict[int, Item]()), Dict()
+    careless.items = [Item(0) for _ in range(size)]
+
+    assert says in apply(hosting([careless, index]), careless.add, mistake).message
+
+    assert (len(careless.items), len(index), len(WIRED["stub"])) == (size, 0, 0)
+
+
+def test_a_command_may_use_an_object_that_it_has_created():
+    careless = Careless(index := Dict[int, Item]())
+
+    assert apply(hosting([careless, index]), careless.add, "scratch") is None
+
+
+@pytest.mark.parametrize("held", [Queue[int](), [Queue[int]()]])
+def test_an_object_inside_the_state_is_refused_with_the_supported_way(held):
+    with pytest.raises(WrongClass, match=r"Careless\.index.*give both to the node"):
+        alone(Careless(held))
+
+
+def test_a_new_cluster_that_lacks_a_member_repeats_no_effect():
+    class Unwired(replog.Replicated):
+        def __init__(self) -> None:
+            self.orders: list[int] = []
+
+        run = Shop.run
+
+    machine = hosting(wired({"shop": (shop := Unwired()), "mails": Queue[int]()}), version=2)
+    for number in range(9):
+        apply(machine, shop.run, [0, 10, -1], number)
+
+    assert shop.orders == [job.item for job in WIRED["mails"].jobs.values()] == [1, 2, 4, 5, 7, 8]
