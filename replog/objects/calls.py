@@ -30,7 +30,7 @@ from typing import Any, Final, Union
 
 import msgspec
 
-from replog.cluster_version import VERSION_5
+from replog.cluster_version import VERSION_5, VERSION_15
 from replog.deprecated.aliases import warn, warn_about
 from replog.errors import QueryFailed, WrongClass
 from replog.objects.encoding import tags
@@ -147,6 +147,7 @@ class ObjectMethod:
             for at, codec in enumerate(self.codecs)
         ]
         self._converting_result = self._result.converting(partial(self._convert_result, function))
+        self._loaded_result = self._converting_result.for_loading()
         if self.is_native:
             self._decode = msgspec.msgpack.Decoder(self.arguments).decode
 
@@ -158,6 +159,8 @@ class ObjectMethod:
         """Before version 5, a result that needs a conversion makes an exact command fail."""
         if call_type is not self.exact_arguments:
             return self._encode_plain_result
+        if cluster_version >= VERSION_15:
+            return self._loaded_result.encode
         converts = self.kind == "query" or cluster_version >= VERSION_5
         return (self._converting_result if converts else self._result).encode
 
@@ -174,7 +177,9 @@ class ObjectMethod:
     @cached_property
     def _tolerant_result(self) -> Converter:
         annotated = {repr(each): each for each in self._result.model.classes}
-        return tolerant_converter(self._result, KnownClasses([annotated, self.scope]))
+        return tolerant_converter(
+            self._result.loading_model, self._result.options, KnownClasses([annotated, self.scope])
+        )
 
     def encode_mistyped_result(self, value: Any) -> bytes | None:
         """Encode a query's result whose items or fields contradict their annotations.
@@ -343,7 +348,7 @@ class ObjectMethod:
         """Raises `TypeError` if the result does not match the method's return annotation."""
         data = data if self._upgrade_result is None else self._upgrade_result(data)
         try:
-            return self._result.decode(data)
+            return self._result.load(data)
         except msgspec.DecodeError as error:
             if has_mistyped(data):
                 with suppress(msgspec.DecodeError):

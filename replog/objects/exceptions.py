@@ -220,7 +220,7 @@ def _unpack(packed: _Value | _List | _Exception, scope: Scope) -> Any:
         return _unpack_exception(packed, scope)
     if isinstance(packed, _List):
         return (tuple if packed.is_tuple else list)(_unpack(each, scope) for each in packed.items)
-    return (_ANY if packed.cls is None else _codec(_loaded_class(packed.cls, scope))).decode(packed.data)
+    return (_ANY if packed.cls is None else _codec(_loaded_class(packed.cls, scope))).load(packed.data)
 
 
 def _loaded_class(wanted: _Class, scope: Scope) -> type:

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from threading import get_ident
+from typing import Any
 
 from replog.objects.calls import ObjectMethod
 from replog.objects.evolution.lineage import ObjectLineage
 from replog.objects.hosted import CHECKED_CALLS, Hosted
 from replog.objects.joint import JointStep
 from replog.objects.replicated import Applying, Replicated, live_view, step
+from replog.objects.rollback.undo import ScratchCopies
 from replog.objects.routing import Router
 
 
@@ -45,6 +48,11 @@ class ObjectHost:
         self.touched.append(hosted := self._by_instance[id(instance)])
         if hosted.shadow is None and self.focused is not None and self.focused.rolls_back:
             self.renew_shadow(hosted)
+
+    def isolate(self, function: Callable[[], Any]) -> Any:
+        if self.machine.thread != get_ident():
+            return function()  # the objects refuse its commands
+        return self.router.repeat(ScratchCopies(live_view), function)
 
     def previous_state(self, instance: Replicated) -> Replicated:
         shadow = self._by_instance[id(instance)].shadow

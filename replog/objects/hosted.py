@@ -77,6 +77,9 @@ class Host(Protocol):
     machine: Applying
     router: Router
 
+    def isolate(self, function: Callable[[], Any]) -> Any:
+        """Call `function`. While a step is being applied, it reaches only copies of the objects."""
+
     def previous_state(self, instance: Replicated) -> Replicated:
         """Return the shadow copy of a hosted instance, or a view of it if it has none."""
 
@@ -98,7 +101,7 @@ class Hosted:
             raise WrongClass(f"{type(instance).__name__}: has no @command and no @query")
         self._host = host
         self._by = by = host.machine
-        self.state = StateCodec(instance, self.methods.values(), lambda: by.cluster_version)
+        self.state = StateCodec(instance, self.methods.values(), lambda: by.cluster_version, host.isolate)
         cls = type(instance)
         self.advances = cls.advance is not Replicated.advance
         self._runs = {call_type: method.run for method in self.methods.values() for call_type in method.call_types}
@@ -497,7 +500,7 @@ class Hosted:
         With `is_older`, `state` may lack added fields. `moment` is for their defaults, unless they
         are provisional. The attributes in `kept` stay as they are.
         """
-        decode = self.state.restored if is_older else self.state.decode
+        decode = partial(self.state.restored if is_older else self.state.decode, is_snapshot=moment is None)
         with at(moment or Moment.local()):
             attributes = decode(state)
             # Decoding again is faster than copying, unless default factories would run again.

@@ -15,11 +15,12 @@ import sys
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final, get_args
 
 import msgspec
 
-from replog.cluster_version import VERSION_4, VERSION_14
+from replog.cluster_version import VERSION_4, VERSION_14, VERSION_15
 from replog.errors import SnapshotCorrupt, WrongClass
 from replog.objects.calls import ObjectMethod, encode
 from replog.objects.encoding.annotations import attribute_types, check_constants, classes_in, type_variables
@@ -33,6 +34,7 @@ from replog.objects.replicated import Replicated
 from replog.text.loggers import named_logger
 
 Attributes = Mapping[str, msgspec.Raw]
+Isolate = Callable[[Callable[[], Any]], Any]
 SMALL: Final = 10_000
 """The number of values that can be verified in a few milliseconds, or 50 with pydantic models."""
 TINY: Final = 1_000
@@ -44,9 +46,12 @@ logger = named_logger("replog")
 class StateCodec:
     """Encodes the attributes of one object."""
 
-    def __init__(self, instance: Replicated, methods: Iterable[ObjectMethod], version: Callable[[], int]) -> None:
+    def __init__(
+        self, instance: Replicated, methods: Iterable[ObjectMethod], version: Callable[[], int], isolate: Isolate
+    ) -> None:
         """`version` returns the cluster version, which decides what tags are allowed.
 
+        `isolate` calls a function such that the hooks which it runs cannot change a live object.
         Raises `WrongClass`, naming the class, attribute and type that are not supported.
         """
         cls = type(instance)
@@ -73,7 +78,7 @@ class StateCodec:
             name: value.default_factory for name, value in vars(instance).items() if type(value) is defaultdict
         }
         self._initial: dict[str, msgspec.Raw] = {}
-        self._instance = instance
+        self._instance, self._isolate = instance, isolate
         self.mistyped: tuple[str, ...] = ()
         """The attributes that held a mistyped value when the object was last encoded."""
         self._logged: set[str] = set()
@@ -150,22 +155,29 @@ class StateCodec:
         except TypeError:
             return None
 
-    def decode(self, encoded: Attributes) -> dict[str, Any]:
-        """Decode the attributes. Raises `SnapshotCorrupt`, naming one of the wrong type."""
+    def decode(self, encoded: Attributes, *, is_snapshot: bool = False) -> dict[str, Any]:
+        """Decode the attributes. Raises `SnapshotCorrupt`, naming one of the wrong type.
+
+        Before cluster version 15, checks and conversions let hooks recompute the fields, and the
+        log must replay as it did. An untagged snapshot may rely on them to restore its types.
+        """
+        keeps_stored = self._version() >= (VERSION_4 if is_snapshot else VERSION_15)
         attributes = {}
         for name, raw in {**self._in_order, **self._initial, **encoded}.items():
             if name in self.codecs:
                 try:
-                    attributes[name] = self.codecs[name].decode(raw)
+                    codec, is_initial = self.codecs[name], raw is self._initial.get(name)
+                    decode = codec.load if keeps_stored or is_initial else codec.decode
+                    attributes[name] = self._isolate(partial(decode, raw)) if codec.model.has_post_init else decode(raw)
                 except msgspec.DecodeError as error:
                     raise SnapshotCorrupt(f"{self._class}.{name} does not match its annotation: {error}") from error
                 if type(attributes[name]) is defaultdict and name in self._factories and not is_extension(raw):
                     attributes[name].default_factory = self._factories[name]  # it was stored as a dict
         return attributes
 
-    def restored(self, encoded: Attributes) -> dict[str, Any]:
+    def restored(self, encoded: Attributes, *, is_snapshot: bool = False) -> dict[str, Any]:
         """Like `decode`, for a state that may lack added fields, and will be encoded again."""
-        attributes = self.decode(encoded)
+        attributes = self.decode(encoded, is_snapshot=is_snapshot)
         for name, value in attributes.items():
             self.codecs[name].store_defaults(value)
         return attributes
@@ -184,10 +196,13 @@ class StateCodec:
             raise TypeError(f"{changed}; change the value, or its annotation")
         for name in decoded.keys() & encoded.keys():
             if not self._encodes_to(name, decoded.pop(name), encoded[name]):
-                raise TypeError(
-                    f"{self._class}.{name} would have another value after a restart. A __post_init__ runs again"
+                cause = (
+                    "A setter or the functions of a registered type change it when it is loaded"
+                    if self._version() >= VERSION_15
+                    else "Until all members have been up together on replog 0.17 or later, a __post_init__ runs again"
                     " when a snapshot is restored, so it must not change existing values"
                 )
+                raise TypeError(f"{self._class}.{name} would have another value after a restart. {cause}")
 
     def _encodes_to(self, name: str, value: Any, encoded: msgspec.Raw) -> bool:
         codec = self.codecs[name]

@@ -11,15 +11,16 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass
 from enum import Enum
-from functools import cached_property
-from itertools import chain, repeat
-from operator import attrgetter, contains
+from functools import cached_property, partial
+from itertools import chain, islice, repeat
+from operator import attrgetter, contains, eq, itemgetter
 from typing import Any, Final, Literal, Self, get_origin
 
 import msgspec
 from msgspec import inspect as types
 
 from replog.objects.encoding import records, scalars
+from replog.objects.encoding.loading import Columns, load_records
 from replog.objects.encoding.tags import CODE, Misfit, Pairs, Tagged, write
 
 PLAIN: Final[frozenset[type]] = frozenset({str, int, float, bool, bytes, type(None)})
@@ -100,6 +101,10 @@ class Converter(ABC):
     def decode(self, tree: Any) -> Any:
         """Convert output of `tags.parse` to a value. Raises `Mismatch`."""
 
+    def decode_all(self, trees: list[Any]) -> list[Any]:
+        """`decode` for all values of one path. It is faster, but its errors lack their path."""
+        return list(map(self.decode, trees))
+
     def encode_each(self, values: list[Any], keys: list[Any] | None = None) -> list[Any]:
         """`encode` for the items of one container. An error names the item's key or position."""
         return _each(self.encode, values, keys)
@@ -160,6 +165,7 @@ class Native(Converter):
         self._decode = msgspec.msgpack.Decoder(hint).decode
         many: Any = list
         self._validate = None if hint is cls else msgspec.msgpack.Decoder(many[hint]).decode
+        self._hint = hint
         self._as_is = cls if cls in PLAIN and hint is cls else None
         self._is_clock = cls in scalars.CLOCK_TYPES
         self.unchecked = frozenset(() if self._is_clock else self.classes)
@@ -201,6 +207,32 @@ class Native(Converter):
             raise self.expected(tree)
         attempt(self._decode, write(tree.content))  # checks the constraints
         return attempt(scalars.from_tag, tree)
+
+    def decode_all(self, trees: list[Any]) -> list[Any]:
+        kinds = {*map(type, trees)}
+        if kinds <= {self._as_is}:
+            return list(trees)
+        found: list[Any] = super().decode_all(trees) if Tagged in kinds else attempt(self._decode_list, write(trees))
+        return found
+
+    @cached_property
+    def _decode_list(self) -> Callable[[bytes], Any]:
+        many: Any = list
+        return msgspec.msgpack.Decoder(many[self._hint]).decode
+
+
+class StoredEnum(Native):
+    """An enum whose `_missing_` must not turn a stored value into another member."""
+
+    def decode(self, tree: Any) -> Any:
+        member = super().decode(tree)
+        if getattr(member, "value", None) != tree:
+            raise Mismatch(f"Invalid enum value {tree!r:.80}, which {self.name} would read as {member!r:.80}")
+        return member
+
+    def decode_all(self, trees: list[Any]) -> list[Any]:
+        members = {tree: self.decode(tree) for tree in attempt(set, trees)}
+        return list(map(members.__getitem__, trees))
 
 
 class Choice(Converter):
@@ -328,11 +360,22 @@ class Items(Converter):
         items = _each(self._item.decode, content)
         return attempt(cls, items, *details)
 
+    def decode_all(self, trees: list[Any]) -> list[Any]:
+        if {*map(type, trees)} != {list} or not self.meets_constraints(trees):
+            return super().decode_all(trees)
+        return _regrouped(self._cls, self._item.decode_all(list(chain.from_iterable(trees))), trees)
+
     def meets_constraints(self, values: list[Any]) -> bool:
         return _have_valid_lengths(self.info, values)
 
     def with_parts(self, replace: Replace) -> Self:
         return self._with(_item=replace(self._item))
+
+
+def _regrouped(cls: Any, items: Iterable[Any], trees: list[Any]) -> list[Any]:
+    """Divide `items` among containers that have the lengths of `trees`."""
+    found: list[Any] = attempt(list, map(cls, map(islice, repeat(iter(items)), map(len, trees))))
+    return found
 
 
 def _container(converter: Converter, tree: Any, accepted: tuple[type, ...]) -> tuple[Any, Any, tuple[Any, ...]]:
@@ -461,6 +504,13 @@ class Map(Converter):
             return defaultdict(attempt(_FACTORIES.__getitem__, *details) if details else None, found)
         return found if cls is dict else cls(found)
 
+    def decode_all(self, trees: list[Any]) -> list[Any]:
+        if not ({*map(type, trees)} == {dict} == {*self.classes} and self.meets_constraints(trees)):
+            return super().decode_all(trees)
+        keys = self._key.decode_all(list(chain.from_iterable(trees)))
+        values = self._value.decode_all(list(chain.from_iterable(map(dict.values, trees))))
+        return _regrouped(dict, zip(keys, values, strict=True), trees)
+
     def meets_constraints(self, values: list[Any]) -> bool:
         return _have_valid_lengths(self.info, values)
 
@@ -563,6 +613,9 @@ class Record(Converter):
         return named if self._tag is None else {self._tag_field: self._tag, **named}
 
     def decode(self, tree: Any) -> Any:
+        return attempt(records.build, self._cls, self._convert(self._fields_in(tree), "decode"))
+
+    def _fields_in(self, tree: Any) -> dict[str, Any]:
         if type(tree) not in ((list, tuple) if self._is_array else (dict,)):
             raise self.expected(tree)
         if self._is_array:
@@ -575,7 +628,7 @@ class Record(Converter):
         known = {self._names[key]: each for key, each in given.items() if key in self._names}
         if self._forbids_unknown and len(known) < len(given):
             raise Mismatch(f"{self.name} has an unknown field")
-        return attempt(records.build, self._cls, self._convert(known, "decode"))
+        return known
 
     def with_parts(self, replace: Replace) -> Self:
         fields = [(field, replace(converter)) for field, converter in self._fields]
@@ -597,6 +650,33 @@ class Record(Converter):
             except Mismatch as error:
                 raise error.within(f".{name}") from error.__cause__
         return converted
+
+
+class StoredRecord(Record):
+    """A record whose fields are decoded as they were stored (`replog.objects.encoding.loading`)."""
+
+    def decode(self, tree: Any) -> Any:
+        fields = self._fields_in(tree)
+        return self._load({name: [each] for name, each in self._convert(fields, "decode").items()}, [fields])[0]
+
+    def decode_all(self, trees: list[Any]) -> list[Any]:
+        if not trees:
+            return []
+        is_plain = {*map(type, trees)} == {dict} and self._fields_in(trees[0]).keys() == trees[0].keys()
+        is_plain = is_plain and len({*map(tuple, trees)}) == 1 and all(map(eq, self._names, self._names.values()))
+        rows = trees if is_plain else list(map(self._fields_in, trees))
+        if not self._required <= rows[0].keys() or not (is_plain or len({*map(tuple, rows)}) == 1):
+            return super().decode_all(trees)
+        columns = {name: self._by_name[name][1].decode_all([*map(itemgetter(name), rows)]) for name in rows[0]}
+        return self._load(columns, rows)
+
+    def _load(self, columns: Columns, rows: list[dict[str, Any]]) -> list[Any]:
+        def decode_again(name: str, at: int) -> Any:
+            return self._by_name[name][1].decode(rows[at][name])
+
+        load = partial(load_records, is_state=self._options.role == "state")
+        found: list[Any] = attempt(load, self._cls, columns, len(rows), decode_again)
+        return found
 
 
 class Alternatives(Converter):
@@ -665,6 +745,13 @@ class Alternatives(Converter):
             except Mismatch as error:
                 failure = failure or (error if error.path else None)
         raise failure or self.expected(tree)
+
+    def decode_all(self, trees: list[Any]) -> list[Any]:
+        others = [each for each in self._members if each.classes != (type(None),)]
+        if self._labels or len(others) != 1:
+            return super().decode_all(trees)
+        values = iter(others[0].decode_all([each for each in trees if each is not None]))
+        return [None if each is None else next(values) for each in trees]
 
     def meets_constraints(self, values: list[Any]) -> bool:
         own = {member: member.classes for member in self._members}

@@ -27,8 +27,11 @@ import msgspec
 from replog.objects.declarations import declared
 from replog.objects.encoding import records, scalars, tags
 from replog.objects.encoding.converters import Alternatives, Anything, Converter, Mismatch, Options, attempt
+from replog.objects.encoding.loading import load_records
+from replog.objects.encoding.model import TypeModel
 from replog.objects.encoding.tags import MISTYPED, Tagged
 from replog.objects.encoding.values import ValueCodec, describe
+from replog.objects.rollback.copying import Copier
 
 _ENCODING_ERRORS: Final = (TypeError, ValueError, OverflowError)
 _INSTANCE: Final = "instance"
@@ -113,7 +116,7 @@ class AttributeCodec(ValueCodec):
         try:
             data = self.encode(value)
             if self.model.has_constraints and not self._tolerant.fits([value]):
-                super().decode(data)  # `encode` does not check constraints such as `Meta(ge=0)`
+                super().load(data)  # `encode` does not check constraints such as `Meta(ge=0)`
         except _ENCODING_ERRORS as error:
             if isinstance(error.__context__, RecursionError):
                 raise
@@ -125,12 +128,19 @@ class AttributeCodec(ValueCodec):
 
     @cached_property
     def _tolerant(self) -> Converter:
-        return tolerant_converter(self, self.known_classes)
+        return tolerant_converter(self.model, self.options, self.known_classes)
+
+    def load(self, data: bytes | msgspec.Raw) -> Any:
+        return self._tolerant_loader.decode(tags.parse(data)) if has_mistyped(data) else super().load(data)
+
+    @cached_property
+    def _tolerant_loader(self) -> Converter:
+        return tolerant_converter(self.loading_model, self.options, self.known_classes)
 
 
-def tolerant_converter(codec: ValueCodec, known_classes: KnownClasses) -> Converter:
-    """Return a converter for the values of `codec` that also accepts mistyped parts."""
-    return _Tolerant(codec.model.root, _ByRuntimeType(known_classes, codec.options), {})
+def tolerant_converter(model: TypeModel, options: Options, known_classes: KnownClasses) -> Converter:
+    """Return a converter for the values of `model` that also accepts mistyped parts."""
+    return _Tolerant(model.root, _ByRuntimeType(known_classes, options, keeps_stored=model.keeps_stored), {})
 
 
 def has_mistyped(data: bytes | msgspec.Raw) -> bool:
@@ -203,9 +213,9 @@ class _ByRuntimeType(Anything):
 
     unchecked = frozenset()
 
-    def __init__(self, known: KnownClasses, options: Options) -> None:
+    def __init__(self, known: KnownClasses, options: Options, *, keeps_stored: bool) -> None:
         super().__init__(options)
-        self._known = known
+        self._known, self._keeps_stored = known, keeps_stored
 
     def fits(self, values: list[Any]) -> bool:
         return super().fits(values) and _is_writable(values)
@@ -249,4 +259,7 @@ class _ByRuntimeType(Anything):
             if field not in declaration.removed:
                 raise Mismatch(f"a stored `{name}` has the field `{field}`; declare it as renamed or removed")
             del fields[field]
-        return records.build(cls, fields)
+        if not self._keeps_stored:
+            return records.build(cls, fields)
+        columns = {field: [Copier().one(each)] for field, each in fields.items()}
+        return load_records(cls, columns, 1, lambda field, _: fields[field], is_state=True)[0]

@@ -10,6 +10,7 @@ import inspect
 import typing
 from collections import Counter, abc, deque
 from collections.abc import Callable, Iterator
+from enum import Enum
 from functools import cache, cached_property
 from itertools import combinations
 from pathlib import Path, PurePath
@@ -36,6 +37,8 @@ from replog.objects.encoding.converters import (
     Options,
     Record,
     Registered,
+    StoredEnum,
+    StoredRecord,
     Text,
 )
 from replog.objects.encoding.shapes import Shape, shape_of
@@ -64,9 +67,12 @@ class _Unsupported(Exception):
 class TypeModel:
     """The converters, the shape and the properties of one annotation."""
 
-    def __init__(self, where: str, hint: Any, options: Options) -> None:
-        """Raises `WrongClass`, which begins with `where`, if the type is not supported."""
-        self._where, self._options = where, options
+    def __init__(self, where: str, hint: Any, options: Options, *, keeps_stored: bool = False) -> None:
+        """Raises `WrongClass`, which begins with `where`, if the type is not supported.
+
+        With `keeps_stored`, no hook of a class can change a value that is decoded.
+        """
+        self._where, self._options, self.keeps_stored = where, options, keeps_stored
         self._records: dict[Any, Record] = {}
         self.classes: set[type] = set()
         """The classes that the annotation names, also in the fields of records."""
@@ -161,7 +167,9 @@ class TypeModel:
         if isinstance(types.type_info(cls), types.CustomType):
             raise _Unsupported(hint)
         constrained = Annotated[(cls, *constraints)] if constraints else cls
-        return Native(cls, constrained, _SUBSTITUTES.get(cls, ()), self._options)
+        # A caller may well use `_missing_` for a member that only the nodes have.
+        is_stored_enum = self.keeps_stored and self._options.role == "state" and issubclass(cls, Enum)
+        return (StoredEnum if is_stored_enum else Native)(cls, constrained, _SUBSTITUTES.get(cls, ()), self._options)
 
     def _extension(self, cls: Any, arguments: tuple[Any, ...]) -> Converter | None:
         """The converter for a registered class, or for a single value that msgspec lacks."""
@@ -195,7 +203,7 @@ class TypeModel:
 
     def _record(self, hint: Any, cls: type) -> Record:
         if hint not in self._records:
-            record = self._records[hint] = Record(hint, self._options)
+            record = self._records[hint] = (StoredRecord if self.keeps_stored else Record)(hint, self._options)
             self.has_post_init |= records.post_init(cls) is not None
             record.set_fields([(field, self._compile(field.hint)) for field in records.fields_of(hint)])
         return self._records[hint]

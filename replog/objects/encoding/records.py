@@ -94,7 +94,7 @@ def is_frozen(cls: Any) -> bool:
 
 
 def post_init(cls: type) -> Callable[[Any], None] | None:
-    """The hook that runs whenever an instance is decoded."""
+    """The hook that completes a new instance."""
     return getattr(cls, "__post_init__", None) or getattr(cls, "__attrs_post_init__", None)
 
 
@@ -118,7 +118,7 @@ def fields_of(hint: Any) -> list[RecordField]:
     elif is_named_tuple(cls):
         required = {name: name not in cls._field_defaults for name in cls._fields}
     else:
-        required = {name: name not in _decoding_defaults(cls) for name in field_names(cls)}
+        required = {name: name not in decoding_defaults(cls) for name in field_names(cls)}
         hints = {**{each.name: each.type for each in getattr(cls, "__attrs_attrs__", ()) if each.type}, **hints}
     variables = class_variables(cls, hint if get_args(hint) else None)
     return [
@@ -157,7 +157,7 @@ def defaults_of(hint: Any) -> dict[str, Default]:
 
 
 @cached_per_class
-def _decoding_defaults(cls: Any) -> dict[str, Default]:
+def decoding_defaults(cls: Any) -> dict[str, Default]:
     """For a dataclass with an attrs base, only those of the base. Command tags depend on that."""
     fields = getattr(cls, "__attrs_attrs__", None)
     return _defaults(fields) if fields else defaults_of(cls)
@@ -206,7 +206,7 @@ def build(cls: Any, values: dict[str, Any]) -> Any:
         return _build_model(cls, values)
     record = object.__new__(cls)
     for name in field_names(cls):
-        object.__setattr__(record, name, values[name] if name in values else _decoding_defaults(cls)[name].make(record))
+        object.__setattr__(record, name, values[name] if name in values else decoding_defaults(cls)[name].make(record))
     hook = post_init(cls)
     if hook is not None:
         hook(record)

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from copy import copy
+from functools import cached_property
 from typing import Any, Final
 
 import msgspec
@@ -23,10 +24,13 @@ from replog.objects.encoding.converters import (
     Options,
     Role,
 )
+from replog.objects.encoding.loading import runs_code
 from replog.objects.encoding.model import TypeModel
 
 _encode_known: Final = msgspec.msgpack.Encoder(enc_hook=lambda _: None).encode
 """Encodes what msgspec knows. The output is valid only for a value that `Converter.fits`."""
+_BULK_BYTES: Final = 256
+"""From this size on, decoding all values of a path together is faster."""
 Convert = Callable[[Any, Mismatch], bytes | None]
 """Encodes a value that was refused for the given reason, or returns None to let that stand."""
 
@@ -46,8 +50,9 @@ class ValueCodec:
         self._unchecked = self._root.unchecked
         self.always_valid = self._unchecked & PLAIN if not model.has_constraints else frozenset[type]()
         """Values of these types need neither `encode` nor validation."""
-        self._verifies = model.has_post_init and role != "state"  # the state is verified as a whole
-        self.options.sorts_sets |= self._verifies
+        self._verifies = model.has_post_init and role in ("argument", "result")
+        self.options.sorts_sets |= model.has_post_init and role != "state"
+        self._runs_code = any(map(runs_code, model.classes))
         self._convert: Convert | None = None
         self._on_misfit: Callable[[str], None] | None = None
 
@@ -60,6 +65,12 @@ class ValueCodec:
         made = copy(self)
         if self.is_native:
             made._convert, made._on_misfit = convert, on_misfit
+        return made
+
+    def for_loading(self) -> ValueCodec:
+        """A copy that encodes for a reader who uses `load`, so that hooks do not matter."""
+        made = copy(self)
+        made._verifies = False
         return made
 
     def encode(self, value: Any) -> bytes:
@@ -122,6 +133,20 @@ class ValueCodec:
             if not any(tags.tag_names(tree)):
                 raise
         return self._root.decode(tree)
+
+    def load(self, data: bytes | msgspec.Raw) -> Any:
+        """Like `decode`, but each field comes back as it was encoded, whatever its class does."""
+        if not self._runs_code and (self.is_native or len(data) < _BULK_BYTES):
+            return self.decode(data)
+        root, tree = self.loading_model.root, tags.parse(data)
+        if len(data) >= _BULK_BYTES:
+            with suppress(Mismatch):  # the slower way finds its path
+                return root.decode_all([tree])[0]
+        return root.decode(tree)
+
+    @cached_property
+    def loading_model(self) -> TypeModel:
+        return TypeModel(self._where, self.hint, self.options, keeps_stored=True)
 
 
 def decode_extension(code: int, data: memoryview) -> Any:

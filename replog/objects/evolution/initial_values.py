@@ -48,7 +48,7 @@ class InitialValue:
             return False
         try:
             own = downgrader(new, old)(Raw(self._encoded))  # without the fields added since
-            one, other = (self._codec.decode(upgrader(new, "")(each)) for each in (own, Raw(encoded)))
+            one, other = (self._codec.load(upgrader(new, "")(each)) for each in (own, Raw(encoded)))
             return self._digest(one) != self._digest(other)
         except (TypeError, ValueError):  # one of them does not fit the other's shape
             return True
