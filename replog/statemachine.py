@@ -798,6 +798,10 @@ class VersionedStateMachine(BuiltInStateMachine):
         Returns whether the objects now show that state, or None if `node` must not be suspended.
         """
 
+    def _replog_is_unmigrated(self) -> bool:
+        """Whether the code that holds the state has a migration for it that has not run."""
+        return False
+
     def _replog_is_discarding(self) -> bool:
         """Whether `NodeConfig.discard` leaves out part of the state that the cluster still has."""
         return False

@@ -2,6 +2,7 @@
 
 Its own state may then contradict acknowledged results (`replog.replica.rollout`), and a comparison
 of samples cannot rule that out. So a read that can be forwarded waits for a peer that decides.
+The same holds while a migration is pending, since this code's queries expect its result.
 """
 
 from __future__ import annotations
@@ -39,11 +40,16 @@ class ForwardedReads:
     def are_needed(self, *, may_be_stale: bool = False) -> bool:
         """A read that `may_be_stale` is local for as long as the state has shown no difference."""
         replica = self.replica
-        if replica is None or replica.state.auditor.barrier:  # it is 0 unless the node decides
+        if replica is None:
+            return False
+        is_unmigrated = replica.application.is_unmigrated
+        if replica.state.auditor.barrier and not is_unmigrated:  # it is 0 unless the node decides
             return False
         trust, rollout = replica.state.trust, replica.rollout
-        if trust.decides or rollout.is_stopping or replica.refusal() is not None:
+        if rollout.is_stopping or replica.refusal() is not None:
             return False
+        if is_unmigrated or trust.decides:
+            return is_unmigrated
         return not may_be_stale or (rollout.reader is not None and not trust.allows(Use.READ_LOCALLY))
 
     async def read_or_confirm(self, ask: _Ask[_T], confirm: Callable[[], Awaitable[object]]) -> _T | None:
@@ -72,7 +78,8 @@ class ForwardedReads:
                         return asking.result()
                 except QueryFailed as failure:
                     # The peer may lack this query, and a local one raises the original error.
-                    if failure.kind in _LOCAL_ONLY or not replica.state.trust.needs_snapshot:
+                    is_unfit = replica.state.trust.needs_snapshot or replica.application.is_unmigrated
+                    if failure.kind in _LOCAL_ONLY or not is_unfit:
                         return None
                     raise
                 except (TryLater, NodeStopped, ClientClosed):

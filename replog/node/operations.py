@@ -239,7 +239,7 @@ async def query(
             await group.reads.read_barrier(timeout=timeout, by_lease=True)
         if forwarded.are_needed():
             return await within(timeout, group.reads.query_anywhere(request, timeout), reads=True)
-    elif owner.replica.rollout.reader is not None:
+    elif owner.replica.rollout.reader is not None or owner.replica.application.is_unmigrated:
         read = forwarded.read(lambda peer: peer.query(request, consistency, max_age), may_be_stale=max_age is None)
         if (response := await within(timeout, read, reads=True)) is not None:
             return response

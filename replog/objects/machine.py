@@ -419,6 +419,10 @@ class ObjectMachine(VersionedStateMachine):
     def _replog_is_switch_due(self) -> bool:
         return self.__switches.due(self.versions) is not None
 
+    def _replog_is_unmigrated(self) -> bool:
+        held = ((self.versions.stored(each.names), each.active) for each in self.code.lineages.values())
+        return any(stored is not None and stored.version < active.schema.version for stored, active in held)
+
     def _replog_schema_switch(self, node: NodeId, members: Sequence[NodeId], last_command: Index) -> bytes:
         switch = self.__switches.due(self.versions) or SchemaSwitch()
         if self.__rehearsed != (switch, last_command):  # a slow rehearsal may have cost the leadership

@@ -223,6 +223,8 @@ class ReplicatedState:
             return "is verifying the state that it has built since its start"
         if self.auditor.barrier != INDEX_MAX and not self.trust.allows(Use.READ_LOCALLY):
             return "has applied commands with other code than the cluster's, and its state is not verified"
+        if self.application.is_unmigrated and self.trust.is_unmigrated:
+            return "waits for the migration of its state"
         return ""
 
     def _is_unverified(self) -> bool:

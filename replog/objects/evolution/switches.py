@@ -44,12 +44,13 @@ class SchemaSwitches:
     def _target(self, versions: Versions, lineage: ObjectLineage, stored: Stored) -> ObjectSchema | None:
         """Return the newest state that the object can reach now, unless that is the recorded one.
 
-        If a migration has failed, the added attributes and fields are recorded without it.
+        If a migration from a previous class has failed, that class keeps serving. Any other
+        migration stays due, since this code would misread the state without it.
         """
         name, schemas = lineage.names[0], [self._code.schema, *versions.schemas.values()]
         is_agreed = len(versions.schemas) == len(versions.members) and name in agreed_objects(schemas)
         highest = (lineage.newest if is_agreed else lineage.active).schema.version
-        version = stored.version if (name, highest) in self._failed else highest
+        version = lineage.active.schema.version if (name, highest) in self._failed else highest
         generation = lineage.holding(stored._replace(version=version))
         if (version, generation.state) == (stored.version, stored.state):
             return None
@@ -77,7 +78,7 @@ class SchemaSwitches:
     def rehearse(self, versions: Versions, switch: SchemaSwitch) -> None:
         """Convert copies of the objects, since a failure in the log would reach every node.
 
-        Raises `IncompatibleSchema`, after which `due` leaves a failed migration out.
+        Raises `IncompatibleSchema`, after which `due` may leave a failed migration out.
         """
         for name, target in switch.states.items():
             if problem := self._failed.get((name, target.version)):

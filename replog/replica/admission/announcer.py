@@ -126,7 +126,9 @@ class Announcer:
                     "%s: all members support cluster version %d; switching to it", self._config.node_id, version
                 )
             self._raised_to = version
-        if (machine := self._application.versioned) is not None:
+        # The members' schemas may add or delete objects, which a failed migration could not undo.
+        is_settled &= not self._trust.is_unmigrated
+        if (machine := self._application.versioned) is not None and not self._trust.is_unmigrated:
             members = core.membership.nodes
             known = {node: self._commands[node] for node in members if node in self._commands}
             news = machine.announcement(

@@ -129,6 +129,8 @@ class Application:
         """The program holds the objects, and may read them without asking the node."""
         self.is_switch_due = False
         """The recorded schema is not this code's, so a command's values could be reset later."""
+        self.is_unmigrated = False
+        """That switch has a migration, without which this code may misread the state."""
         self.is_discarding = False
         """`NodeConfig.discard` leaves out part of the state that the cluster still has."""
         self.has_discarded = False
@@ -312,6 +314,9 @@ class Application:
 
     def review_schema(self) -> None:
         self.is_switch_due = self.checks_code and self.versioned is not None and self.versioned._replog_is_switch_due()
+        self.is_unmigrated = (
+            self.is_switch_due and self.versioned is not None and self.versioned._replog_is_unmigrated()
+        )
         has_needed_setting = self.is_discarding or self.has_discarded
         self.is_discarding = self.versioned is not None and self.versioned._replog_is_discarding()
         self.has_discarded = has_needed_setting and not self.is_discarding

@@ -85,6 +85,8 @@ CONDITIONS: Final = (
     Condition("other code", lambda it: it.application.has_other_code, _RESULTS),
     # The recorded schema is not this code's, until a leader with this code logs its own.
     Condition("other schema", lambda it: it.application.is_switch_due, Use.PROPOSE),
+    # This code may yet fail its migration. The previous one must then find all of its state.
+    Condition("unmigrated", lambda it: it.is_unmigrated and it.application.hooks._replog_would_lose_state(), _WRITES),
     # Other code has applied a command, until a switch confirms the state or a snapshot replaces it.
     Condition("provisional", lambda it: it.provisional.is_provisional, _RESULTS | _CLAIMS),
     # Storing that state would end this node's chance to replay with the previous code. So it waits
@@ -209,6 +211,11 @@ class StateTrust:
     def needs_snapshot(self) -> bool:
         """Whether only a peer's snapshot can make this node exact again after a change of code."""
         return self.provisional.differs or bool(self.suspension)
+
+    @property
+    def is_unmigrated(self) -> bool:
+        """Whether this code is in force before its migration has run, so that it serves nothing."""
+        return self.application.is_unmigrated and not self.application.has_other_code
 
     @property
     def is_partial(self) -> bool:

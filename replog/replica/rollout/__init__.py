@@ -12,7 +12,7 @@ The code changes at one index, once a majority of the voters has another version
    digest fetches a snapshot.
 4. The leader hands over to a node that has the new code and the exact state.
 5. If that code has another schema, the new leader rehearses and logs it before it takes a command.
-   If the rehearsal fails, it puts the previous code back in force.
+   If the rehearsal fails, it puts the previous code back in force, or pauses until a node has that.
 
 A rollback is the same step. If no running node has the exact state, as after a restart of all
 nodes, the leader may *adopt* a provisional one, and every node compares its state with that.

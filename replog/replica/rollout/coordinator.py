@@ -38,6 +38,7 @@ logger = named_logger("replog")
 
 _Reports = Mapping[NodeId, CodeReport]
 _FILES_NAMED: Final = 5
+_WAY_OUT: Final = "Restart the nodes with the previous code, or with the corrected one"
 _RESTART_MS: Final = 60_000
 _POLL_MS: Final = 500
 _SUCCESSOR_MS: Final = 20_000
@@ -248,7 +249,7 @@ class Rollout:
         if core.is_leader:
             blocked = self._lead(peers)
         elif (leader := peers.get(core.leader or "")) is not None and (
-            provisional.is_provisional or self._trust.suspension
+            provisional.is_provisional or self._trust.suspension or self._trust.is_unmigrated
         ):
             blocked = leader.blocked
             is_comparable = state.quarantine.has_usable_state and not provisional.differs
@@ -280,7 +281,9 @@ class Rollout:
 
     def _choose_reader(self, exact: _Reports) -> None:
         readers = [node for node, each in exact.items() if each.decides and not each.is_stopping]
-        if self._trust.decides or not readers:
+        if self._application.is_unmigrated:
+            readers = [node for node in readers if not exact[node].is_switch_due]
+        if (self._trust.decides and not self._application.is_unmigrated) or not readers:
             self.reader = None
         else:
             self.reader = self._core.leader if self._core.leader in readers else readers[0]
@@ -352,6 +355,10 @@ class Rollout:
         return self._unconvertible
 
     def _lead_exactly(self, own: CodeReport, peers: _Reports, voters: _Reports) -> None:
+        # Where no switch carries the migrations, the announcer rehearses them.
+        machine = self._application.versioned
+        if machine is not None and (failed := machine._replog_failed_migrations()) and machine._replog_is_unmigrated():
+            self._unconvertible = f"{failed[0]}. {_WAY_OUT}"
         if not (own.in_force and self._trust.is_enabled):
             if own.in_force != own.version:
                 self._switch(CodeSwitch(version=own.version), with_digest=False)
@@ -411,7 +418,7 @@ class Rollout:
         except IncompatibleSchema as error:
             failure = " ".join(str(error).split()), self._provisional.record.since
             if failure == (self._failed_rehearsal, self._failed_since):  # no smaller switch is left
-                self._unconvertible = f"{failure[0]}. Nothing was changed. Start a node with the previous code"
+                self._unconvertible = f"{failure[0]}. Nothing was changed. {_WAY_OUT}"
                 return
             self._failed_rehearsal, self._failed_since = failure
             logger.exception("%s: %s", self._node_id, self._failed_rehearsal)

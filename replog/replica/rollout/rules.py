@@ -21,15 +21,14 @@ def wanted_version(leader: NodeId, voters: Mapping[NodeId, CodeReport], quorum: 
     own = voters[leader]
     staying = [each for each in voters.values() if each.has_state and each.version and not each.is_stopping]
     can_continue = len(staying) >= quorum
-    # A version that cannot convert the state stays out for as long as another one fits it as it is.
+    # A version that cannot convert the state stays out for as long as another one can serve. One
+    # that fits the state as it is goes before a correction, which has yet to be rehearsed.
     failed = {each.version for each in voters.values() if each.failed_rehearsal}
     others = [each for each in staying if each.version not in failed]
-    fitting = [
-        each for each in others if each.applied_index >= recent_index and not (each.is_switch_due or each.is_suspended)
-    ]
-    if failed and fitting:
+    able = [each for each in others if each.applied_index >= recent_index and not each.is_suspended]
+    if failed and able:
         if own.in_force in failed:
-            return fitting[0].version
+            return min(able, key=lambda each: each.is_switch_due).version
         staying = others
     current = (each for each in staying if each.applied_index >= recent_index or each.is_suspended)
     for version, count in Counter(each.version for each in current).items():

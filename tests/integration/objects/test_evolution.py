@@ -13,7 +13,7 @@ import pytest
 
 import replog
 from replog.client.cluster_report import report_of
-from replog.errors import IncompatibleSchema, UnknownCall, UpgradePending
+from replog.errors import IncompatibleSchema, Unavailable, UnknownCall, UpgradePending
 from replog.objects import Counter, Queue
 from replog.testing.shell import run
 from tests.sweeps import sweep
@@ -378,11 +378,11 @@ async def test_a_migration_that_fails_stops_no_node_and_can_be_corrected(caplog)
     async with Fleet(Store) as fleet, fleet.client() as client:
         await client.call(Store().put, "free", 0.0)
         await fleet.deploy(named_as("Store", Careless))
-        await client.call(Store().put, "tea", 2.0)
+        with pytest.raises(Unavailable):
+            await client.options(timeout=2).call(Store().put, "tea", 2.0)
         assert (await fleet.state())["Store"]["visits"] == 0
         assert "Store stays at version 1: the migration" in caplog.text
         assert "Careless.invert to version 2 failed: ZeroDivisionError" in status_notes(fleet)
-        await fleet.nodes["n1"].take_snapshot()
 
         await fleet.deploy(named_as("Store", Careful))
         assert "migration" not in status_notes(fleet)

@@ -196,7 +196,7 @@ async def test_code_whose_fields_cannot_be_recorded_takes_no_command_and_the_old
         await service.roll(old, "n1")
         await service.store_a_mistyped_value()
         await service.deploy(new, "n1")
-        await until(lambda: "Start a node with the previous code" in service.nodes["n1"].not_ready_reason(), seconds=5)
+        await until(lambda: "with the previous code" in service.nodes["n1"].not_ready_reason(), seconds=5)
         await service.roll(old, "n1")
         await service.call(service.shop.order, -1, {"city": "A"})
         await service.roll(new, "n1")
@@ -206,12 +206,15 @@ async def test_code_whose_fields_cannot_be_recorded_takes_no_command_and_the_old
 @pytest.mark.long
 @virtual
 async def test_an_earlier_failure_of_a_migration_does_not_put_a_canary_in_force():
-    source = changed(OLD, ["migration"]).source.replace("1000 *", "1000 // (99 in self.orders) *")
+    source = OLD.source.replace("class Shop", "class Previous") + (
+        "class Shop(Previous):\n    @replog.migration(2, previous=Previous)\n    def broken(self, old): 1 // 0\n"
+    )
     async with Service() as service:
         await service.deploy(source, *service.names)
-        await service.call(service.shop.order, 99, {"city": "A"})
+        await asyncio.sleep(2)
+        await service.order()  # the previous class keeps serving
         leader, canary, other = await service.by_role()
-        await service.roll(changed(OLD, ["body"]).followed_by(attributes=("count0", "total1")), canary)
+        await service.roll(changed(OLD, ["body"]), canary)
         await asyncio.sleep(2)
         assert await service.leader() in (leader, other)
 

@@ -64,7 +64,7 @@ class ProvisionalState:
         self._frozen_until = 0
         stored_from = records.provisional_from
         if not context.cluster.state_digest_entries:
-            application.checks_code = application.is_switch_due = False
+            application.checks_code = application.is_switch_due = application.is_unmigrated = False
             self.confirmed()
         elif application.backup_problem():  # a state machine with its own storage restores only once
             self._set_provisional_from(self.record.provisional_from)
