@@ -792,10 +792,11 @@ class VersionedStateMachine(BuiltInStateMachine):
         """
 
     @abstractmethod
-    def _replog_restore_view(self, source: BinaryIO, node: NodeId) -> bool | None:
+    def _replog_restore_view(self, source: BinaryIO, node: NodeId, *, is_provisional: bool = False) -> bool | None:
         """After `restore` has raised `IncompatibleSchema`: load what this code can read of it.
 
         Returns whether the objects now show that state, or None if `node` must not be suspended.
+        `is_provisional` says that other code than the one in force has built the state.
         """
 
     def _replog_is_unmigrated(self) -> bool:

@@ -33,9 +33,10 @@ from replog.objects.digest import Digests
 from replog.objects.encoding.values import describe
 from replog.objects.evolution.announcements import Announcements, advertisement
 from replog.objects.evolution.compatibility import Code, decode_call
-from replog.objects.evolution.discarding import declare_removed
 from replog.objects.evolution.lineage import ObjectLineage
+from replog.objects.evolution.migration_records import MigrationRecord
 from replog.objects.evolution.older_view import install_view, versions_of_view
+from replog.objects.evolution.rolling_back import declare_discarded
 from replog.objects.evolution.switches import SchemaSwitches
 from replog.objects.evolution.versions import (
     VERSIONS_QUERY,
@@ -130,13 +131,13 @@ class ObjectMachine(VersionedStateMachine):
         self._announcements = Announcements(self.code)
         self.__switches = SchemaSwitches(self.code)
         self.__rehearsed: tuple[SchemaSwitch, Index] | None = None
+        self.__migrated: dict[str, list[MigrationRecord]] = {}
         self._runners: dict[type[msgspec.Struct], Runner] = {}
         """The runners of the admitted commands."""
         self._checked: dict[str, int] = {}
         """How many calls of each command have been checked. Part of the replicated state."""
         self.__digests = Digests(self.code)
-        self.__skipped = self.__holds_view = False
-        self.__discard = frozenset[str]()
+        self.__skipped = self.__holds_view = self.__awaits_exact_state = False
         self._steps_bytes = 0
         self.__call_began = 0.0
         """When the current command began, or earlier: the hot path times only whole batches."""
@@ -389,13 +390,14 @@ class ObjectMachine(VersionedStateMachine):
 
     def _replog_discard(self, paths: Sequence[str]) -> None:
         """Apply `NodeConfig.discard`, before the state is loaded."""
-        declare_removed(self.code, paths)
-        self.__discard = frozenset(paths)
+        self.code.discard = {path.strip(): member.strip() for path, _, member in (it.partition("=") for it in paths)}
+        declare_discarded(self.code)
 
     def _replog_is_discarding(self) -> bool:
-        return bool(self.__discard) and not self.__discard.isdisjoint(discarded(self.code, self.versions))
+        return bool(self.code.discard) and not self.code.discard.keys().isdisjoint(discarded(self.code, self.versions))
 
     def known_commands(self) -> bytes:
+        self.code.is_advertised = True
         return advertisement(self.commands, self.code.schema)
 
     def is_announced(self, node: NodeId) -> bool:
@@ -426,9 +428,13 @@ class ObjectMachine(VersionedStateMachine):
     def _replog_schema_switch(self, node: NodeId, members: Sequence[NodeId], last_command: Index) -> bytes:
         switch = self.__switches.due(self.versions) or SchemaSwitch()
         if self.__rehearsed != (switch, last_command):  # a slow rehearsal may have cost the leadership
-            self.__switches.rehearse(self.versions, switch)
+            self.__migrated = self.__switches.rehearse(self.versions, switch)
             self.__rehearsed = switch, last_command
-        return encode(Announcement(list(members), {node: self.commands}, {node: self.code.schema}, switch=switch))
+        news = Announcement(list(members), {node: self.commands}, {node: self.code.schema}, switch=switch)
+        if self.cluster_version >= VERSION_15:
+            news.cluster_version = self.cluster_version
+            news.switch = msgspec.structs.replace(switch, migrated=self.__migrated)
+        return encode(news)
 
     def _replog_failed_migrations(self) -> Sequence[str]:
         return self._announcements.failures
@@ -478,8 +484,10 @@ class ObjectMachine(VersionedStateMachine):
             last.announce(msgspec.msgpack.decode(news, type=Announcement))
         if not _allows_suspension(last):
             return False
+        if self.__awaits_exact_state and not self.code.refusals(last):
+            return True
         if self.__holds_view or self.code.refusals(last):
-            return last.schemas.get(node) == self.code.schema
+            return self.code.has_schema(last.schemas.get(node))
         try:
             self.code.preview(self.versions, announcements, lambda _first, _end: ())
         except IncompatibleSchema:
@@ -717,14 +725,17 @@ class ObjectMachine(VersionedStateMachine):
         self.__holds_view = False
         self._admit()
 
-    def _replog_restore_view(self, source: BinaryIO, node: NodeId) -> bool | None:
+    def _replog_restore_view(self, source: BinaryIO, node: NodeId, *, is_provisional: bool = False) -> bool | None:
         found = decode_snapshot(source.read())
-        if not _allows_suspension(found.versions) or found.versions.schemas.get(node) != self.code.schema:
-            return None
-        if not self.code.refusals(found.versions):  # the schema fits, so no upgrade would help
+        versions = found.versions
+        is_newer = bool(self.code.refusals(versions) or self.code.missing_members(versions))
+        awaits_upgrade = is_newer and self.code.has_schema(versions.schemas.get(node))
+        # What a canary has stored, such as a new enum member, need not fit the recorded schema.
+        self.__awaits_exact_state = is_provisional and not is_newer
+        if not (_allows_suspension(versions) and (awaits_upgrade or self.__awaits_exact_state)):
             return None
         self.__holds_view = True
-        is_readable = install_view(self.code, found.versions, dict(found.objects))
+        is_readable = awaits_upgrade and install_view(self.code, versions, dict(found.objects))
         self.versions = versions_of_view(self.code, found.versions)
         self._admit()
         return is_readable

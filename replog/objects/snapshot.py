@@ -93,7 +93,8 @@ def prepare_restore(code: Code, found: Snapshot) -> list[Callable[[], None]]:
             is_older = stored is None or stored.state != generation.state
             installs.append(lineage.replace(generation, attributes, is_older=is_older))
         except IncompatibleSchema as error:
-            problems += error.problems
+            members = code.missing_members(versions) if "enum value" in str(error) else []
+            problems += [str(error.__cause__), *members] if members else error.problems
     if problems:
         raise IncompatibleSchema(problems)
     return installs

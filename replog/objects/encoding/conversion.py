@@ -1,7 +1,8 @@
 """Converts encoded values between two versions of a shape, following the declared renames.
 
 Only the names of fields change, and the types of whole numbers where an `int` was widened to a
-`float`. Everything else is moved as raw msgpack, so no value is altered.
+`float`. Everything else is moved as raw msgpack, so no value is altered, apart from the enum
+members that a rollback discards.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from copy import deepcopy
 from itertools import repeat
 from typing import Any, Final, NamedTuple
 
@@ -16,11 +18,21 @@ import msgspec
 from msgspec import Raw
 
 from replog.objects.encoding.records import UNSET_KEY
-from replog.objects.encoding.schema import bare, counterpart, current_name, is_widened, members, names_in, widens
+from replog.objects.encoding.schema import (
+    FALLBACK,
+    bare,
+    counterpart,
+    current_name,
+    is_widened,
+    members,
+    names_in,
+    widens,
+)
 from replog.objects.encoding.shapes import RECORDS, Shape, type_of
 from replog.objects.encoding.tags import (
     MAP_HEADERS,
     MISTYPED,
+    Pairs,
     Tagged,
     convert_content,
     number_in,
@@ -129,7 +141,7 @@ def _strict(shape: Shape) -> Shape:
     word, limits, *parts = shape
     if word in RECORDS:
         return [word, {**limits, "forbids": True}, *([name, needed, _strict(each)] for name, needed, each in parts)]
-    if word == "Same":
+    if word == "Same" or FALLBACK in limits:
         return ["None", {}]
     return shape if word == "Literal" else [word, limits, *map(_strict, parts)]
 
@@ -186,7 +198,7 @@ def _is_recursive(shape: Shape) -> bool:
 def _is_instance(raw: Raw, shape: Shape) -> bool:
     word, limits, *_ = shape
     first = memoryview(raw)[0]
-    if word == "Same":
+    if word in ("Same", "Literal"):
         return True
     if first not in (MAP_HEADERS if word in ("Map", "Dict") else _ARRAY_HEADS):
         return False
@@ -203,7 +215,10 @@ def _compile_one(shape: Shape, old: Shape | None, path: str, enclosing: list[Con
     if word in RECORDS:
         return _compile_record(shape, old, path, enclosing, rules)
     if word == "Literal":
-        return None
+        has_fallback = old is None and FALLBACK in shape[1]
+        return (lambda raw: Raw(_encode(shape[1][FALLBACK])) if _lacks(shape, raw) else raw) if has_fallback else None
+    if old is None and word in ("Dict", "Set", "FrozenSet") and any(FALLBACK in each[1] for each in within(parts[0])):
+        return _compile_without_keys(shape, path, enclosing, rules)
     found = [_compile(each, old and old[at], f"{path}[]", enclosing, rules) for at, each in enumerate(parts, 2)]
     if not any(found):
         return None
@@ -224,6 +239,32 @@ def _compile_one(shape: Shape, old: Shape | None, path: str, enclosing: list[Con
         return Raw(b"".join([header, *each_of(flat)]))
 
     return convert_dict if word == "Dict" else lambda raw: Raw(_encode(each_of(_items(raw))))
+
+
+def _lacks(literal: Shape, raw: Raw) -> bool:
+    value = parse(raw)
+    return type(value) is type(literal[1][FALLBACK]) and value not in literal[2:]
+
+
+def _compile_without_keys(shape: Shape, path: str, enclosing: list[Convert], rules: _Rules) -> Convert:
+    """Drop the entries whose key has a discarded member, since the fallback may be a key too."""
+    converts = [_compile(each, None, f"{path}[]", enclosing, rules) or _unchanged for each in shape[2:]]
+    plain = deepcopy(shape[2])
+    for each in within(plain):
+        each[1].pop(FALLBACK, None)
+    rename = _compile(plain, None, f"{path}[]", enclosing, rules) or _unchanged
+
+    def is_kept(key: Raw) -> bool:
+        return write(parse(converts[0](key))) == write(parse(rename(key)))
+
+    def convert(raw: Raw) -> Raw:
+        if shape[0] != "Dict":
+            return Raw(_encode([rename(each) for each in _items(raw) if is_kept(each)]))
+        flat = split_map(bytes(raw))[1]
+        pairs = zip(flat[::2], flat[1::2], strict=True)
+        return Raw(write(Pairs((rename(key), converts[1](value)) for key, value in pairs if is_kept(key))))
+
+    return convert
 
 
 def _added_fields(shape: Shape, old: Shape) -> set[str] | None:

@@ -18,6 +18,8 @@ _ALIASES: Final = {"VarTuple": "List", "FrozenSet": "Set", "ByteArray": "Bytes",
 _LEAVES: Final = ("Literal", "Same")
 """Shapes whose parts are values, not shapes."""
 _HISTORY: Final = ("renamed", "removed", "defaults")
+FALLBACK: Final = "fallback"
+"""The declaration on a `Literal` that names the value for all stored ones that it lacks."""
 _UNTAGGED: Final = ("None", "Bool", "Int", "Float", "Str", "Bytes", "Literal", "List", "Dict", "Union", "Any")
 """The shapes whose values `Any` decodes as they were."""
 _PYTHON: Final = {"Map": "record", "Fields": "named tuple", "VarTuple": "tuple", "Any": "Any", "None": "None"}
@@ -109,6 +111,21 @@ def current_name(record: Shape, name: str) -> str:
     return str(record[1].get("renamed", {}).get(name, name))
 
 
+def places(shape: Shape, path: str, *, with_former: bool = False) -> Iterator[tuple[str, Shape]]:
+    """Yield all shapes in `shape` except unions, with the paths that `differences` gives them."""
+    for each in members(shape):
+        word, limits, *parts = each
+        yield path, each
+        if word in RECORDS:
+            fields = {name: field for name, _, field in parts}
+            fields |= {old: fields[new] for old, new in limits.get("renamed", {}).items() if with_former}
+            for name, field in fields.items():
+                yield from places(field, f"{path}.{name}", with_former=with_former)
+        elif word not in _LEAVES:
+            for part in parts:
+                yield from places(part, f"{path}[]", with_former=with_former)
+
+
 def bare(shape: Shape) -> Shape:
     """`shape` without declarations, which describe its history and not its values."""
     word, limits, *parts = shape
@@ -116,7 +133,7 @@ def bare(shape: Shape) -> Shape:
         limits = {name: value for name, value in limits.items() if name not in _HISTORY}
         return [word, limits, *([name, is_required, bare(each)] for name, is_required, each in parts)]
     if word in _LEAVES:
-        return shape
+        return [word, {name: value for name, value in limits.items() if name != FALLBACK}, *parts]
     return [word, limits, *(sorted(map(bare, parts), key=repr) if word == "Union" else map(bare, parts))]
 
 
@@ -185,7 +202,8 @@ def differences(old: Shape, new: Shape, path: str) -> Iterator[Difference]:
         yield Difference("changed", path, change)
     else:
         if not all(other and _keeps_values(each, other) for each, other in pairs):
-            yield Difference("narrowed", path, change)
+            has_fallback = any(other and FALLBACK in other[1] for _, other in pairs)
+            yield Difference("removed" if has_fallback else "narrowed", path, change)
         if is_widened(new, old):
             yield Difference("widened", path, change)
         for each, other in pairs:

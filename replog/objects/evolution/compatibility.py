@@ -12,7 +12,7 @@ from itertools import combinations
 from typing import Any
 
 import msgspec
-from msgspec import Raw
+from msgspec import Raw, msgpack
 
 from replog.cluster_version import VERSION_5
 from replog.errors import IncompatibleSchema
@@ -29,6 +29,7 @@ from replog.objects.encoding.schema import (
     current_name,
     differences,
     names_in,
+    places,
     query_key,
     split,
     widens,
@@ -36,6 +37,8 @@ from replog.objects.encoding.schema import (
 from replog.objects.encoding.shapes import Command, Shape, extends
 from replog.objects.evolution import remedies
 from replog.objects.evolution.lineage import CallReader, Generation, ObjectLineage, check_unique
+from replog.objects.evolution.migration_records import can_undo, irreplaceable, skipped
+from replog.objects.evolution.rolling_back import undo_renames
 from replog.objects.evolution.versions import Announcement, Stored, Tag, Versions, name_of, object_of
 from replog.types import Index
 
@@ -71,6 +74,12 @@ class Code:
         former = {name: each.former for name, each in self.schema.objects.items()}
         check_unique("objects", former | {"removed(...)": self.schema.removed})
         self.by_any_name = {name: each for each in self.lineages.values() for name in each.names}
+        self.discard: dict[str, str] = {}
+        """The paths in `NodeConfig.discard`, each with the enum member that follows it, if any."""
+        self.is_advertised = False
+        """Peers may know the schema, so it gains no further declarations."""
+        self._before_rollback: bytes | None = None
+        """The encoded schema without the renames that `undo_renames` declares."""
         self.foreseen: dict[Tag, Shape] = {}
         """Parameters that the log records only after the first calls with them."""
         self._assumed: dict[Tag, list[str]] = {}
@@ -88,6 +97,11 @@ class Code:
 
         It is rebuilt whenever the tag's entry in `_verified` changes.
         """
+
+    def has_schema(self, announced: Schema | None) -> bool:
+        """Whether `announced` is what an earlier process with this code would have advertised."""
+        earlier = self._before_rollback
+        return announced == self.schema or (earlier is not None and announced == msgpack.decode(earlier, type=Schema))
 
     # -- calls of other versions ------------------------------------------------------------------
 
@@ -184,7 +198,10 @@ class Code:
         """
         for lineage in self.lineages.values():
             if (stored := versions.stored(lineage.names)) is not None:
-                yield lineage, stored, lineage.at(stored.version)
+                own, records = lineage.newest.schema, versions.migrated.get(stored.name, ())
+                later = range(own.version + 1, stored.version + 1)
+                fits = not later or can_undo(records, later, stored.state, own.state)
+                yield lineage, stored, lineage.at(stored.version) if fits else None
 
     def command_name(self, name: str) -> str:
         """The current name of the command that is or was called `name`."""
@@ -250,6 +267,9 @@ class Code:
         If an announcement has just led to `versions`, then `before` is the value before it. The
         attributes and fields that the announcement adds are then checked too.
         """
+        if not self.is_advertised:
+            self._before_rollback = self._before_rollback or msgpack.encode(self.schema)
+            undo_renames(self, versions)
         known = {*self.by_any_name, *self.schema.removed}
         found = [remedies.missing_object(name) for name in versions.recorded if name not in known]
         found += self._learn_defaults(versions)
@@ -259,10 +279,9 @@ class Code:
             if len(both := [each for each in lineage.names if each in versions.recorded]) > 1:
                 found.append(f"{' and '.join(both)} are both stored, so one is not a former name of the other")
             if generation is None:
-                found.append(_wrong_version(lineage, stored.version))
+                found.append(_wrong_version(lineage, stored))
                 continue
-            changes = _state_changes(stored, generation)
-            found += [remedies.of_state(each, generation.schema.version) for each in changes if each.is_fatal]
+            found += _state_refusals(versions, stored, generation)
             if stored.state is not None and before is not None:
                 old = before.stored(lineage.names)
                 had = {current_name(generation.schema.state, each) for each in names_in((old and old.state) or [])}
@@ -277,6 +296,21 @@ class Code:
                 found += _reused_signatures(versions, each)
             found += self._wrong_assumptions(versions, lineage, generation)
         return list(dict.fromkeys(found))
+
+    def skipped_migrations(self, versions: Versions, lineage: ObjectLineage) -> list[str]:
+        """Return a message for each past migration that this code expects to run once more."""
+        stored, own = versions.stored(lineage.names), lineage.newest
+        if stored is None or stored.version != own.schema.version:
+            return []
+        return [
+            remedies.skipped_migration(stored.name + path, version, stored.version)
+            for version, path in skipped(versions.migrated.get(stored.name, ()), stored.state, own.schema.state)
+            if version in own.migrations
+        ]
+
+    def missing_members(self, versions: Versions) -> list[str]:
+        """Return a message for each enum or `Literal` that lacks a value of the recorded one."""
+        return [each for _, stored, it in self._held(versions) if it for each in _missing_members(stored, it)]
 
     def _reassigned(self, versions: Versions) -> Iterator[str]:
         """Yield a message for each enum that gives a deleted member's value to another member.
@@ -345,7 +379,8 @@ class Code:
         if any(generation is None for _, _, generation in self._held(versions)):
             return list(dict.fromkeys(found))
         found += map(UpgradeFinding, self._ambiguities(versions, versions.offered()))
-        for _, stored, generation in self._held(versions):
+        for lineage, stored, generation in self._held(versions):
+            found += map(UpgradeFinding, self.skipped_migrations(versions, lineage))
             if generation is not None and stored.state is not None:
                 for each in _state_changes(stored, generation):
                     if each.kind == "narrowed":
@@ -431,6 +466,23 @@ def _state_changes(stored: Stored, generation: Generation) -> list[Difference]:
     return list(differences(stored.state, generation.schema.state, stored.name)) if stored.state is not None else []
 
 
+def _state_refusals(versions: Versions, stored: Stored, generation: Generation) -> Iterator[str]:
+    records, own = versions.migrated.get(stored.name, ()), generation.schema
+    for each in _state_changes(stored, generation):
+        path = each.path.removeprefix(stored.name)
+        if each.kind == "missing" and path in irreplaceable(records, stored.state, own.state):
+            yield remedies.moved_by_migration(each.path, stored.version)
+        elif each.is_fatal:
+            yield remedies.of_state(each, own.version)
+
+
+def _missing_members(stored: Stored, generation: Generation) -> Iterator[str]:
+    narrowed = {each.path for each in _state_changes(stored, generation) if each.kind == "narrowed"}
+    for path, shape in places(generation.schema.state, stored.name, with_former=True):
+        if shape[0] == "Literal" and path in narrowed:
+            yield remedies.missing_member(path, next(iter(generation.choices(shape)), ""))
+
+
 def by_position(old: Command, method: ObjectMethod) -> Shape:
     """The parameters of a command without recorded names, assuming that none has moved."""
     return old.with_names(method.parameters[: len(method.command.positional)])
@@ -452,7 +504,8 @@ def _alignments(old: Command, new: Command) -> int:
     return found
 
 
-def _wrong_version(lineage: ObjectLineage, version: int) -> str:
+def _wrong_version(lineage: ObjectLineage, stored: Stored) -> str:
+    version = stored.version
     name, oldest, newest = lineage.names[0], lineage.generations[-1].base, lineage.newest.schema.version
     if version < oldest:
         return (
@@ -460,11 +513,8 @@ def _wrong_version(lineage: ObjectLineage, version: int) -> str:
             " until the migration has run and this node has taken a snapshot since. To take one, stop the node"
             " cleanly or run `replog snapshot take`, while it has the code with the migration"
         )
-    return (
-        f"{name} was migrated to version {version}, but the code has version {newest}. Start the newer version of the"
-        f" application, or declare @replog.removed(migrations={version}) if you deleted its migrations. Every node"
-        " then needs a snapshot from after the migration"
-    )
+    fits = not any(each.is_fatal for each in _state_changes(stored, lineage.newest))
+    return remedies.migrated_further(name, version, newest, has_same_state=fits)
 
 
 def _initial_values(versions: Versions, name: str, generation: Generation, skipped: set[str]) -> Iterator[str]:

@@ -17,6 +17,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
+from enum import Flag
 from functools import cached_property
 from itertools import count
 from typing import Any, NoReturn, TypeVar
@@ -48,6 +49,7 @@ from replog.objects.encoding.schema import MethodSchema, ObjectSchema, accepts, 
 from replog.objects.encoding.shapes import Shape, default_limits
 from replog.objects.evolution import remedies
 from replog.objects.evolution.initial_values import InitialValue
+from replog.objects.evolution.migration_records import MigrationRecord, added_within
 from replog.objects.evolution.versions import Stored, Versions
 from replog.objects.hosted import Host, Hosted
 from replog.objects.moments import Moment
@@ -77,6 +79,9 @@ class CallReader:
     @cached_property
     def _upgrade(self) -> Convert:
         return upgrader(self.schema.parameters, "")
+
+    def declarations_changed(self) -> None:
+        vars(self).pop("_upgrade", None)
 
     def read(
         self, arguments: dict[str, Any], *, exact: bool = True, then: Convert | None = None
@@ -135,6 +140,14 @@ class Generation:
         """
         found = self._readers.get(self.schema.method_name(split(tag)[1]) or "")
         return found if found is not None and (found.method.kind == "command") == (":" in tag) else None
+
+    def choices(self, shape: Shape) -> dict[str, Any]:
+        """Return the values of an enum or a `Literal` by name; none for a flag or another type."""
+        if shape[0] != "Literal":
+            return {}
+        named: dict[str, Any] = shape[1].get("names") or {str(each): each for each in shape[2:] if each != ""}
+        classes = (cls for codec in self.hosted.state.codecs.values() for cls in codec.model.classes)
+        return {} if any(issubclass(cls, Flag) and named.keys() <= cls.__members__.keys() for cls in classes) else named
 
     def upgraded(self, attributes: Attributes, stored: Shape | None, keeps: Keeps = None) -> Attributes:
         """Convert stored attributes to the names and shapes of this class.
@@ -224,8 +237,11 @@ class ObjectLineage:
         return [self.active.hosted.instance, self.newest.hosted.instance, *self.stand_ins]
 
     def at(self, version: int) -> Generation | None:
-        """Return the generation that holds the state at `version`, or None if there is none."""
-        return next((each for each in self.generations if each.base <= version <= each.schema.version), None)
+        """Return the generation that holds the state at `version`, or None if there is none.
+
+        For a later version than its own that is the newest one, if `Code.refusals` allows it.
+        """
+        return next((each for each in self.generations if each.base <= version), None)
 
     def holding(self, stored: Stored | None) -> Generation:
         """Return the generation for `stored`, or the newest one if the object was never used.
@@ -281,7 +297,7 @@ class ObjectLineage:
             # The object is new to the cluster. Until now, its `advance` ran only on upgraded nodes,
             # so every node resets it to its initial state at this index.
             return self.replace(generation, {})
-        has_migration = before.version != after.version
+        has_migration = before.version < min(after.version, self.newest.schema.version)
         if not has_migration and before.state in (None, after.state):
             return None
         kept = () if has_migration or versions.cluster_version < VERSION_14 else self.active.unchanged(before.state)
@@ -304,13 +320,19 @@ class ObjectLineage:
                 self.replace(active, active.upgraded(attributes, stored.state), is_older=True)()
 
     def migrated(
-        self, stored: Stored, target: int, *, keeps_ints: bool, kept: Collection[str] = ()
+        self,
+        stored: Stored,
+        target: int,
+        *,
+        keeps_ints: bool,
+        kept: Collection[str] = (),
+        records: list[MigrationRecord] | None = None,
     ) -> tuple[Generation, Attributes]:
         """Return the state after the migrations to version `target`, and the generation for it.
 
         Provisional values are dropped first. This works on a copy, so a leader can try a migration
-        before it announces it. The attributes in `kept` are left out. Raises `IncompatibleSchema`
-        if a migration fails.
+        before it announces it. The attributes in `kept` are left out, and what each migration
+        writes is added to `records`. Raises `IncompatibleSchema` if a migration fails.
         """
         generation, doing = self.active, f"encoding the state of {self.names[0]}"
         keeps = if_rounded if keeps_ints else None
@@ -319,19 +341,23 @@ class ObjectLineage:
             attributes: Attributes = generation.hosted.state.encode(generation.instance_with(values))
             if stored.state is not None:
                 attributes = generation.upgraded(generation.downgraded(attributes, stored.state, keeps), stored.state)
-            for version in range(stored.version + 1, target + 1):
+            for version in range(stored.version + 1, min(target, self.newest.schema.version) + 1):
                 old, generation = generation, self.holding(stored._replace(version=version))
                 function = generation.migrations[version].function
                 doing = f"the migration {function.__qualname__} to version {version}"
+                codec, before = generation.hosted.state, None
                 if generation is old:
-                    self._migrate(function, instance := generation.detached(attributes))
+                    instance = generation.detached(attributes)
+                    before = codec.encode(instance) if records is not None and old is self.active else None
+                    self._migrate(function, instance)
                 else:
                     instance = generation.detached(_carried_over(old, generation, attributes, keeps))
                     self._migrate(function, instance, old.detached(attributes))
-                codec = generation.hosted.state
                 # A migration may pass mistyped values on, but must not introduce the first one.
                 attributes = codec.encode(instance, strictly=not any(map(has_mistyped, attributes.values())))
                 codec.check_restored(codec.survey(instance), attributes)
+                if records is not None:
+                    records.append(_record_of(version, generation, stored.state, before, attributes))
         except BaseException as error:
             reraise_if_interrupt(error)
             problem = f"{doing} failed: {type(error).__name__}: {readable(error)}; deploy a corrected version"
@@ -352,6 +378,21 @@ class ObjectLineage:
                     f"it changes {name_in_cluster(other)}.{name}, but a migration may only read other objects. Make"
                     " that change in a migration of that object, or in a command"
                 )
+
+
+def _record_of(
+    version: int, generation: Generation, stored: Shape | None, before: Attributes | None, after: Attributes
+) -> MigrationRecord:
+    """Describe a migration by the attributes `before` and `after` it; None for another class."""
+    state = generation.schema.state
+    changed = {name for name in after if before is None or before.get(name) != after[name]}
+    filled = added_within(stored or state, state, changed)
+    if before is None or stored is None or not filled:
+        return MigrationRecord(version, filled, is_additive=False)
+    then, now = (
+        generation.downgraded({name: it[name] for name in changed & it.keys()}, stored) for it in (before, after)
+    )
+    return MigrationRecord(version, filled, is_additive=then == now)
 
 
 def _carried_over(old: Generation, new: Generation, attributes: Attributes, keeps: Keeps) -> Attributes:

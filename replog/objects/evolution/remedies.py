@@ -24,6 +24,54 @@ def missing(path: str) -> str:
     )
 
 
+def moved_by_migration(path: str, version: int) -> str:
+    """The message for a missing attribute or field that `discard` must not be advised for."""
+    return (
+        f"{path} is stored, but the code does not have it. A migration has filled it, so it may hold the only copy of"
+        f" earlier data. {_undoing(version)}. If you have renamed it or no longer need it, declare that on its class"
+    )
+
+
+def migrated_further(name: str, version: int, own_version: int, *, has_same_state: bool) -> str:
+    """The message for code that lacks a migration which has changed the data that it reads."""
+    tidied = (
+        f". Only if this is no rollback, and the code expects the migrated values, declare"
+        f" @replog.removed(migrations={version}) for the deleted migrations. Every node then needs a snapshot from"
+        f" after the migration, and the next migration is number {version + 1}"
+    )
+    return (
+        f"{name} was migrated to version {version}, but the code has version {own_version}. Start the newer version of"
+        f" the application. {_undoing(version)}{tidied * has_same_state}"
+    )
+
+
+def _undoing(version: int) -> str:
+    return (
+        f"To roll back, copy the newer class into this code, and convert the data back in a"
+        f" @replog.migration({version + 1}, previous=NewerClass). The release after that declares"
+        f" @replog.removed(migrations={version + 1}), and numbers its own migration {version + 2}"
+    )
+
+
+def skipped_migration(path: str, migration: int, version: int) -> str:
+    return (
+        f"{path} was filled by the migration to version {migration} and has been discarded since, but that migration"
+        f" does not run again. Fill it in a @replog.migration({version + 1})"
+    )
+
+
+def missing_member(path: str, fallback: str) -> str:
+    """The message for stored values that an enum or a `Literal` lacks. A flag has no `fallback`."""
+    replacing = (
+        f", or add {f'{path}={fallback}'!r} to the setting `discard`, which replaces those values by {fallback} or"
+        " whichever member you name, and deletes them from sets and keys"
+    )
+    return (
+        f"{path} may hold a member that the code does not have. Keep that member until a migration has replaced its"
+        f" values. {_ROLLED_BACK}{replacing * bool(fallback)}"
+    )
+
+
 def missing_object(name: str) -> str:
     return (
         f"the object {name} is stored, but the code does not have it. Declare @replog.renamed_from({name!r}) on its"

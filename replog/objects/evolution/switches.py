@@ -11,13 +11,16 @@ object before cluster version 15, from which on the commands of other objects ca
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from replog.cluster_version import VERSION_14, VERSION_15
 from replog.errors import IncompatibleSchema
 from replog.objects.encoding.schema import ObjectSchema, accepts, bare
 from replog.objects.evolution.compatibility import Code
 from replog.objects.evolution.lineage import Generation, ObjectLineage
+from replog.objects.evolution.migration_records import MigrationRecord
 from replog.objects.evolution.versions import SchemaSwitch, Stored, Tag, Versions, agreed_objects, object_of
-from replog.objects.moments import Moment
+from replog.objects.moments import Moment, at
 from replog.objects.rollback.muting import muted_logging
 
 
@@ -39,7 +42,18 @@ class SchemaSwitches:
             elif stored is not None and (target := self._target(versions, lineage, stored)) is not None:
                 states[name] = target
         withdrawn = [tag for tag, _ in versions.commands() if not self._can_apply(versions, tag)]
-        return SchemaSwitch(states, withdrawn) if states or withdrawn else None
+        admitted = sorted(set(self._new_signatures(versions))) if versions.cluster_version >= VERSION_15 else []
+        return SchemaSwitch(states, withdrawn, admitted) if states or withdrawn or admitted else None
+
+    def _new_signatures(self, versions: Versions) -> Iterator[Tag]:
+        """Yield this code's tags for the commands in use, which its own programs call already."""
+        for old, _ in versions.commands():
+            lineage = self._code.by_any_name.get(object_of(old))
+            if lineage is None or lineage.active is not lineage.newest or not (reader := lineage.active.reader(old)):
+                continue
+            tag = reader.method.tag
+            if object_of(tag) in versions.recorded and not (versions.admits(tag) or versions.is_disputed(tag)):
+                yield tag
 
     def _target(self, versions: Versions, lineage: ObjectLineage, stored: Stored) -> ObjectSchema | None:
         """Return the newest state that the object can reach now, unless that is the recorded one.
@@ -75,11 +89,13 @@ class SchemaSwitches:
         parameters = versions.parameters.get(tag)
         return reader.method.tag == tag or parameters is None or accepts(reader.schema.parameters, parameters)
 
-    def rehearse(self, versions: Versions, switch: SchemaSwitch) -> None:
+    def rehearse(self, versions: Versions, switch: SchemaSwitch) -> dict[str, list[MigrationRecord]]:
         """Convert copies of the objects, since a failure in the log would reach every node.
 
-        Raises `IncompatibleSchema`, after which `due` may leave a failed migration out.
+        Returns what their migrations write. Raises `IncompatibleSchema`, after which `due` may
+        leave a failed migration out.
         """
+        migrated: dict[str, list[MigrationRecord]] = {}
         for name, target in switch.states.items():
             if problem := self._failed.get((name, target.version)):
                 raise IncompatibleSchema([problem])
@@ -88,11 +104,18 @@ class SchemaSwitches:
             if before is None:
                 continue
             try:
-                with muted_logging:
-                    lineage.prepare(before, after, Moment.local(), versions)
+                with muted_logging, at(moment := Moment.local()):
+                    if before.version < after.version:
+                        records = migrated[name] = []
+                        lineage.migrated(before, after.version, keeps_ints=versions.keeps_ints, records=records)
+                    elif problems := self._code.skipped_migrations(versions, lineage):
+                        raise IncompatibleSchema(problems)  # noqa: TRY301 - it is remembered like the others
+                    else:
+                        lineage.prepare(before, after, moment, versions)
             except IncompatibleSchema as error:
                 problem = self._failed[name, target.version] = f"{name} stays at version {before.version}: {error}"
                 raise IncompatibleSchema([problem]) from error
+        return migrated
 
     def retry_failed(self) -> None:
         self._failed.clear()

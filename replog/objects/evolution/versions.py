@@ -40,9 +40,11 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from replog.cluster_version import VERSION_7
+from replog.cluster_version import VERSION_7, VERSION_15
 from replog.objects.encoding.schema import ObjectSchema, Schema, accepts, added_defaults, bare, differences, names_in
 from replog.objects.encoding.shapes import Command, Shape
+from replog.objects.evolution.migration_records import MigrationRecord
+from replog.objects.evolution.renames import Renames, with_declared
 
 Tag = str
 Commands = dict[Tag, Command]
@@ -64,6 +66,10 @@ class SchemaSwitch(msgspec.Struct, omit_defaults=True):
     """The state to record for each object that changes."""
     withdrawn: list[Tag] = []
     """The admitted commands that this code cannot apply."""
+    admitted: list[Tag] = []
+    """From cluster version 15 on: this code's signatures of commands that are admitted already."""
+    migrated: dict[str, list[MigrationRecord]] = {}
+    """From cluster version 15 on: what the migrations of each object wrote in the rehearsal."""
 
 
 class Announcement(msgspec.Struct, omit_defaults=True):
@@ -134,11 +140,16 @@ class Versions(msgspec.Struct, omit_defaults=True):
     """The version of each object's state, by its name. An absent object has version 1."""
     cluster_version: int = 0
     """The highest cluster version announced so far. It selects the rules for changed code."""
+    renames: Renames = {}
+    """From cluster version 15 on: all renames that a member has ever declared."""
+    migrated: dict[str, list[MigrationRecord]] = {}
+    """From cluster version 15 on: the migrations that have led to each object's version."""
 
     def copy(self) -> Versions:
         """A copy that later announcements do not change."""
         admitted = {name: dict(tags) for name, tags in self.admitted.items()}
-        copies = {name: dict(getattr(self, name)) for name in ("schemas", "parameters", "recorded", "state_versions")}
+        names = ("schemas", "parameters", "recorded", "state_versions", "migrated")
+        copies = {name: dict(getattr(self, name)) for name in names}
         return msgspec.structs.replace(self, admitted=admitted, **copies)
 
     def announce(self, news: Announcement) -> None:
@@ -146,6 +157,8 @@ class Versions(msgspec.Struct, omit_defaults=True):
             return  # its leader had not applied the cluster version yet, and announces again
         if not self.schemas:
             self.parameters = dict(news.parameters) if news.schemas else news.parameters | self.parameters
+        if max(self.cluster_version, news.cluster_version) >= VERSION_15:
+            self.renames = with_declared(self.renames, [*self.schemas.values(), *news.schemas.values()])
         known, schemas = {**self.announced, **news.commands}, {**self.schemas, **news.schemas}
         self.members = news.members
         self.cluster_version = max(self.cluster_version, news.cluster_version)
@@ -199,7 +212,11 @@ class Versions(msgspec.Struct, omit_defaults=True):
         agreed = agreed_objects(schemas) if is_complete else {}
         if switch is not None:
             for name, state in switch.states.items():
-                self._record(name, state, may_migrate=True)
+                self._record(name, state, may_migrate=True, may_undo=True)
+            for name, records in switch.migrated.items():
+                self.migrated[name] = [*self.migrated.get(name, ()), *records]
+            for tag in switch.admitted:
+                self.admitted.setdefault(name_of(tag), {})[tag] = self.offered()[tag]
             for tag in switch.withdrawn:
                 self.admitted.get(name_of(tag), {}).pop(tag, None)
             agreed = {name: each for name, each in agreed.items() if not self._would_convert(name, each)}
@@ -218,8 +235,7 @@ class Versions(msgspec.Struct, omit_defaults=True):
         for name, tags in list(self.admitted.items()):
             for tag in list(tags):
                 is_needed = not is_complete or tag in offered or self._all_read(tag)
-                is_ambiguous = any(len(each) > 1 for each in self.defaults(tag).values())
-                if not is_needed or is_ambiguous or any(each.removes(tag) for each in schemas):
+                if not is_needed or self.is_disputed(tag):
                     del tags[tag]
             if is_complete and not any(each.object_name(object_of(name)) for each in schemas):
                 del self.admitted[name]
@@ -227,6 +243,7 @@ class Versions(msgspec.Struct, omit_defaults=True):
             if not any(each.object_name(name) for each in schemas):
                 self.recorded.pop(name, None)
                 self.state_versions.pop(name, None)
+                self.migrated.pop(name, None)
 
     def _would_convert(self, name: str, agreed: ObjectSchema) -> bool:
         stored = self.stored([name, *agreed.former])
@@ -242,14 +259,18 @@ class Versions(msgspec.Struct, omit_defaults=True):
                     names = names_in(successor.parameters)[: len(self.announced[node][successor.tag].positional)]
                     self.parameters.setdefault(tag, command.with_names(names))
 
-    def _record(self, name: str, agreed: ObjectSchema, *, may_migrate: bool) -> bool:
+    def _record(self, name: str, agreed: ObjectSchema, *, may_migrate: bool, may_undo: bool = False) -> bool:
         """Record the state on which all members agree. False if it cannot take effect yet."""
         stored = self.stored([name, *agreed.former])
         if stored is not None:
-            if stored.version > agreed.version or (stored.version < agreed.version and not may_migrate):
+            if (stored.version > agreed.version and not may_undo) or (
+                stored.version < agreed.version and not may_migrate
+            ):
                 return False
             self.recorded.pop(stored.name, None)
             self.state_versions.pop(stored.name, None)
+            if records := [each for each in self.migrated.pop(stored.name, ()) if each.version <= agreed.version]:
+                self.migrated[name] = records
         self.recorded[name] = RecordedState(agreed.state, agreed.initial)
         self.state_versions[name] = agreed.version
         return True
@@ -290,6 +311,11 @@ class Versions(msgspec.Struct, omit_defaults=True):
 
     def admits(self, tag: Tag) -> bool:
         return tag in self.admitted.get(name_of(tag), ())
+
+    def is_disputed(self, tag: Tag) -> bool:
+        """Whether a member has removed the command, or two would complete its calls differently."""
+        is_ambiguous = any(len(each) > 1 for each in self.defaults(tag).values())
+        return is_ambiguous or any(each.removes(tag) for each in self.schemas.values())
 
     def commands(self) -> Iterator[tuple[Tag, Command]]:
         """The admitted commands."""

@@ -568,7 +568,9 @@ class Application:
             if self.versioned is None or not self.suspendable_as or index == self.backup_index:
                 raise
             state.seek(0)
-            if (is_readable := self.versioned._replog_restore_view(state, self.suspendable_as)) is None:
+            is_provisional = bool(self.sessions.code.provisional_from)
+            is_readable = self.versioned._replog_restore_view(state, self.suspendable_as, is_provisional=is_provisional)
+            if is_readable is None:
                 raise
             self.view = View(refusal.with_traceback(None), is_readable)
         self.review_schema()
