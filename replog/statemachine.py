@@ -803,6 +803,10 @@ class VersionedStateMachine(BuiltInStateMachine):
         """Whether the code that holds the state has a migration for it that has not run."""
         return False
 
+    @abstractmethod
+    def _replog_changed_by_loading(self, source: BinaryIO) -> str:
+        """After `restore`: name a part of the state that differs from its snapshot, if any does."""
+
     def _replog_is_discarding(self) -> bool:
         """Whether `NodeConfig.discard` leaves out part of the state that the cluster still has."""
         return False

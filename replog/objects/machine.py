@@ -57,7 +57,14 @@ from replog.objects.recipes.locks import LOCKS_NAME, Locks
 from replog.objects.recipes.queue import Queue
 from replog.objects.references import link
 from replog.objects.replicated import Replicated, step
-from replog.objects.snapshot import Writer, check_format, decode_snapshot, discarded, prepare_restore
+from replog.objects.snapshot import (
+    Writer,
+    changed_by_loading,
+    check_format,
+    decode_snapshot,
+    discarded,
+    prepare_restore,
+)
 from replog.objects.whole_digest import whole_digest
 from replog.statemachine import (
     CommandError,
@@ -724,6 +731,9 @@ class ObjectMachine(VersionedStateMachine):
         self._checked = {self.code.command_name(name): count for name, count in found.checked.items()}
         self.__holds_view = False
         self._admit()
+
+    def _replog_changed_by_loading(self, source: BinaryIO) -> str:
+        return next(changed_by_loading(self.code, decode_snapshot(source.read())), "")
 
     def _replog_restore_view(self, source: BinaryIO, node: NodeId, *, is_provisional: bool = False) -> bool | None:
         found = decode_snapshot(source.read())

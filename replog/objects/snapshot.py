@@ -14,8 +14,11 @@ import msgspec
 
 from replog.errors import FormatUnknown, IncompatibleSchema, SnapshotCorrupt
 from replog.objects.calls import encode
+from replog.objects.encoding.canonical import round_trips
 from replog.objects.encoding.conversion import always, never
-from replog.objects.encoding.schema import differences
+from replog.objects.encoding.scalars import REGISTERED
+from replog.objects.encoding.schema import current_name, differences
+from replog.objects.encoding.tags import untagged
 from replog.objects.evolution import remedies
 from replog.objects.evolution.compatibility import Code
 from replog.objects.evolution.versions import Versions
@@ -98,6 +101,24 @@ def prepare_restore(code: Code, found: Snapshot) -> list[Callable[[], None]]:
     if problems:
         raise IncompatibleSchema(problems)
     return installs
+
+
+def changed_by_loading(code: Code, found: Snapshot) -> Iterator[str]:
+    """Yield the attributes that a registered type has not restored from `found` as they were."""
+    for lineage in code.lineages.values():
+        stored, active = found.versions.stored(lineage.names), lineage.active
+        if stored is None or stored.state is None:
+            continue
+        for name, _, shape in stored.state[2:]:
+            now, raw = current_name(active.schema.state, name), found.objects.get(stored.name, {}).get(name)
+            codec = active.hosted.state.codecs.get(now)
+            if raw is None or codec is None or codec.model.classes.isdisjoint(REGISTERED):
+                continue
+            if all(each.kind in ("added", "renamed") for each in differences(shape, active.shapes[now], "")):
+                value = msgspec.Raw(codec.store(vars(active.hosted.instance)[now]).data)
+                again = active.downgraded({now: value}, stored.state)[name]
+                if again != raw and not round_trips(untagged(again), untagged(raw)):
+                    yield f"{stored.name}.{name}"
 
 
 def discarded(code: Code, versions: Versions) -> Iterator[str]:

@@ -48,6 +48,8 @@ def restore_state(storage: Storage, application: Application, node: NodeId = "")
     `CommittedEntriesLost`.
     """
     application.backup_index = _unserved_backup_index(storage)
+    if (directory := data_directory_of(storage)) is not None:
+        application.accepts_mismatch = directory._replog_acceptance.exists
     _load_state(storage, application, node)
     if application.snapshot_mismatch and not application.backup_index:
         application.snapshot_mismatch += _keep_snapshot(storage)

@@ -210,6 +210,7 @@ def check_directory(machine: TrialMachine, directory: str) -> list[UpgradeFindin
 
 def _replay(machine: TrialMachine, directory: str) -> None:
     application, index = Application.quiet(machine), 0
+    application.code = identify_code(machine, machine.code_label, machine.served_modules)
     snapshots = join(directory, SNAPSHOT_DIRECTORY)
     meta = newest_usable(_FS, snapshots) if _FS.exists(snapshots) else None
     if meta is not None:
@@ -240,7 +241,6 @@ class _TrialReplay(Replay):
         super().__init__(application, marks, index)
         self._machine = machine
         self._directory = directory
-        application.code = identify_code(machine, machine.code_label, machine.served_modules)
 
     def at_stop(self, index: Index, time: Time) -> None:
         try:
@@ -283,7 +283,7 @@ def _is_large(number: int) -> bool:
 
 
 def _rehearse(machine: ObjectMachine) -> None:
-    """Apply the announcement that all members have this code, and take a snapshot.
+    """Switch to this code's schema as a leader would, let all members agree, and take a snapshot.
 
     Raises `IncompatibleSchema`.
     """
@@ -291,6 +291,8 @@ def _rehearse(machine: ObjectMachine) -> None:
     commands, schemas = dict.fromkeys(members, machine.commands), dict.fromkeys(members, machine.code.schema)
     news = Announcement(members, commands, schemas, list(machine.code.lineages), cluster_version=NEWEST_VERSION)
     machine.set_cluster_version(NEWEST_VERSION)
+    if machine._replog_is_switch_due():
+        machine.announce(machine._replog_schema_switch(members[0], members, 0))
     machine.announce(encode(news))
     _take_snapshot(machine)
 

@@ -25,8 +25,10 @@ from replog.replica.application.file_list import FileList, read_file_list
 from replog.replica.application.snapshot_digest import (
     CONTINUING,
     OWN_PART,
+    REFUSING,
     DigestBudget,
     SnapshotDigest,
+    describe_difference,
     describe_mismatch,
 )
 from replog.replica.application.state_files import StateFiles
@@ -149,6 +151,10 @@ class Application:
         self.snapshot_digests = DigestBudget()
         self.snapshot_mismatch = ""
         """How the state that was restored last differs from its snapshot's digest, if it does."""
+        self.accepts_mismatch: Callable[[], bool] = lambda: False
+        """Tells whether an operator has accepted this node's state as its code loads it."""
+        self.has_accepted_mismatch = False
+        """The state differs from its snapshot, so a restart needs a newer one."""
         self.backup_index: Index = 0
         """The index of a backup's snapshot, if the node has not served it before this start."""
         self.files: StateFiles | None = None
@@ -577,6 +583,18 @@ class Application:
         self.snapshot_mismatch = ""
         if self.sessions.snapshot_digest and self.checks_code and self.view is None:
             self._compare_restored(index, SnapshotDigest.unpack(self.sessions.snapshot_digest))
+        elif self.versioned is not None and self.has_other_code and self.view is None:  # a large state has no digest
+            state.seek(0)
+            if part := self.versioned._replog_changed_by_loading(state):
+                self._refuse_mismatch(index, describe_difference(index, part), self.sessions.code.version)
+
+    def _refuse_mismatch(self, index: Index, finding: str, writer: str) -> None:
+        """A backup and a provisional state pass, since they are not served without a comparison."""
+        if index == self.backup_index or self.sessions.code.provisional_from:
+            return
+        if not self.accepts_mismatch():
+            raise IncompatibleSchema([finding + REFUSING.format(writer)])
+        self.has_accepted_mismatch = True
 
     def _restore_hook(self, index: Index, source: BinaryIO) -> Callable[[BinaryIO], None]:
         """The method that takes the rest of `source`, once its files are read, if it has any."""
@@ -595,6 +613,10 @@ class Application:
         parts = stored.parts if is_backup else stored.comparable(self.code_version)
         if not parts or not (finding := describe_mismatch(index, parts, finish(self.digest(index, index)).parts)):
             return
+        is_other_code = stored.code_version != self.code_version and not self.code.matches(stored.code_version)
+        is_deployment = self.versioned is not None and is_other_code and stored.code_version and self.code.version
+        if is_deployment:
+            self._refuse_mismatch(index, finding, stored.code_version)
         self.snapshot_mismatch = finding if is_backup else finding + CONTINUING
         if is_backup:
             self.sessions.code.set_provisional_from(index)

@@ -3,10 +3,11 @@
 If `snapshot` or `restore` omits a field, all nodes lose it at a restart, and still agree with each
 other. Only the digest from before the snapshot shows that.
 
-A mismatch in a backup keeps the new cluster from serving. Anywhere else it does not stop the node,
-because a working program can cause one: its `state_digest` may depend on the order of a dict, or
-new code may deliberately normalize the values that it loads. The node reports the mismatch, and
-keeps the snapshot and the log, from which corrected code can rebuild the state.
+A mismatch in a backup keeps the new cluster from serving, and new code that loads the objects of
+other code differently is refused. With unchanged code it does not stop the node, since there is no
+release to go back to, and a working program can cause one: its `state_digest` may depend on the
+order of a dict. The node reports the mismatch, and keeps the snapshot and the log, from which
+corrected code can rebuild the state.
 """
 
 from __future__ import annotations
@@ -27,6 +28,10 @@ CONTINUING: Final = (
     ' "A snapshot that does not match its digest" in docs/reference/backups.md.'
 )
 """The advice for a mismatch that does not keep the node from serving."""
+REFUSING: Final = (
+    " Nothing was changed. Start code version {}, which wrote the snapshot, and change stored values only in a"
+    " migration. To keep the values as this code loads them, stop all nodes, and run `replog accept DATA_DIR` for each"
+)
 _ALWAYS_SECONDS: Final = 0.05
 _NEVER_SECONDS: Final = 0.5
 _BLOCKING_SECONDS_MAX: Final = 1.0
@@ -61,12 +66,14 @@ class SnapshotDigest(msgspec.Struct, frozen=True, kw_only=True):
 def describe_mismatch(index: Index, stored: Parts, restored: Parts) -> str:
     """The finding for the operator; empty if the parts that both digests have are equal."""
     part = next((name for name, value in stored.items() if restored.get(name, value) != value), None)
-    if part is None:
-        return ""
+    return "" if part is None else describe_difference(index, part)
+
+
+def describe_difference(index: Index, part: str) -> str:
     cause = (
         "Either `snapshot` or `restore` loses data, or `state_digest` differs between equal states"
         if part == OWN_PART
-        else "Saving or loading changes the data, as a validator or a `__post_init__` can"
+        else "Saving or loading changes the data, as the functions of a registered type can"
     )
     return (
         f"the state restored from the snapshot at index {index} is not the one that was saved: {part!r:.200} differs."

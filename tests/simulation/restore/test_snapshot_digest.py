@@ -5,20 +5,20 @@ import json
 import logging
 import re
 from contextlib import suppress
-from dataclasses import dataclass
 from types import SimpleNamespace
 
 import pytest
 
 import replog
 from replog import BytesSnapshot, StateMachine
-from replog.errors import ReplayDiverged
+from replog.errors import IncompatibleSchema, ReplayDiverged
 from replog.replica.application import Application
 from replog.replica.application.failures import Failures
 from replog.replica.application.snapshot_digest import DigestBudget
 from replog.replica.audit.digester import Digester
 from replog.restore import plan_restore
 from replog.statemachine import Digest, finish
+from replog.storage.acceptance import AcceptanceFile
 from replog.testing import virtual_time
 from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import VirtualCluster, run
@@ -256,13 +256,14 @@ async def test_built_in_digests_are_compared_across_code_versions(kind, count, l
         assert not any(map(mismatches, shops.nodes.values()))
 
 
-@dataclass
 class Tag:
-    name: str
     normalize = str
 
-    def __post_init__(self):
-        self.name = Tag.normalize(self.name)
+    def __init__(self, name):
+        self.name = Tag.normalize(name)
+
+
+replog.register_type(Tag, str, encode=lambda tag: tag.name, decode=Tag)
 
 
 class Tags(replog.Replicated):
@@ -274,18 +275,33 @@ class Tags(replog.Replicated):
         self.tag = Tag(name)
 
 
+@pytest.mark.parametrize("accepts", [False, True])
+@pytest.mark.parametrize(("count", "is_large"), [(1, False), (1, True), (3, False)])
 @virtual_time
-async def test_new_code_that_normalizes_stored_values_starts_and_is_reported(monkeypatch):
-    async with VirtualCluster(Tags, count=1) as cluster:
+async def test_new_code_that_loads_other_values_is_refused_until_accepted(count, is_large, accepts, monkeypatch):
+    monkeypatch.setattr(DigestBudget, "take", lambda *_: not is_large)
+    async with VirtualCluster(Tags, count=count, node_options={"code_version": "old"}) as cluster:
         await cluster.advance(3)
         await cluster.nodes["n1"].call(Tags().rename, "A")
+        await cluster.advance(1)
         await cluster.stop()
         monkeypatch.setattr(Tag, "normalize", str.lower)
+        monkeypatch.setitem(cluster._node_options, "code_version", "new")
 
-        await cluster.start()
+        with pytest.raises(IncompatibleSchema, match=r"'Tags\.tag' differs.*Start code version old.*replog accept"):
+            await cluster.start("n1")
 
-        await cluster.nodes["n1"].call(Tags().rename, "b")
-        assert mismatches(cluster.nodes["n1"]) == 1
+        for disk in cluster.disks.values() if accepts else ():
+            AcceptanceFile(disk, "data").create()
+        if not accepts:
+            monkeypatch.undo()
+        for _ in range(2):
+            await cluster.start()
+            await cluster.advance(5)
+            for node in cluster.nodes.values():
+                await node.read_barrier()
+                assert node.state_machine.own_objects[0].tag.name == ("a" if accepts else "A")
+            await cluster.stop()
 
 
 @pytest.fixture
