@@ -12,11 +12,13 @@ from __future__ import annotations
 
 import ast
 import builtins
+import site
 import sys
 from base64 import b64decode, b64encode
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from itertools import islice
+from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
@@ -26,6 +28,7 @@ from msgspec import Raw
 from replog.cluster_version import NEWEST_VERSION, VERSION_14
 from replog.errors import CommandFailed, QueryFailed, ReplogError, UnknownCall, UpgradePending, WrongClass
 from replog.objects import validation_errors
+from replog.objects.code_search import is_application
 from replog.objects.encoding.records import cached_per_class, field_names
 from replog.objects.encoding.values import ValueCodec
 from replog.text.escaping import readable
@@ -224,6 +227,33 @@ def _unpack(packed: _Value | _List | _Exception, scope: Scope) -> Any:
 
 
 def _loaded_class(wanted: _Class, scope: Scope) -> type:
+    """Find a class, also if a release has moved it to another module. Raises `LookupError`."""
+    with suppress(LookupError):
+        return _class_in_place(wanted, scope)
+    if _is_library(wanted.module, scope):
+        raise LookupError(wanted)
+    loaded = {
+        each for each in _subclasses(Exception) if each.__qualname__ == wanted.name and each.__module__ in sys.modules
+    }
+    named = [each for each in scope.values() if isinstance(each, type) and each.__qualname__ == wanted.name]
+    found = {
+        each for each in named or loaded if each.__module__ != wanted.module and not _is_library(each.__module__, scope)
+    }
+    if len(found) != 1:
+        raise LookupError(wanted)
+    return found.pop()
+
+
+def _is_library(module: str, scope: Scope) -> bool:
+    """Whether `module` is installed apart from the application, whose releases move classes."""
+    package = module.partition(".")[0]
+    if not package or package == scope.get("__name__", "").partition(".")[0]:
+        return False
+    is_installed = package.isidentifier() and any(Path(each, package).is_dir() for each in site.getsitepackages())
+    return is_installed or not is_application(module)
+
+
+def _class_in_place(wanted: _Class, scope: Scope) -> type:
     """Raises `LookupError`. It reads `vars`, because a module's `__getattr__` may import."""
     module = wanted.module or scope.get("__name__", "")
     if "<locals>" in wanted.name:
