@@ -32,7 +32,6 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, Protocol, Self, TypeVar, get_origin, overload
 
 from replog.errors import WrongClass
-from replog.objects.encoding.scalars import REGISTERED
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 MARK: Final = "__replog__"
@@ -118,6 +117,8 @@ class Replicated:
     """A command has created the object for its own use, or the node has, as a copy."""
     _replog_references: Mapping[str, Replicated]
     """See `replog.objects.references`."""
+    _replog_is_value: ClassVar[bool] = False
+    """The class is a registered type, so its instances may be part of another object's state."""
     _replog_names: ClassVar[Mapping[str, Any]] = {}
     """Local names of the function that defined the class, for resolving its annotations."""
     _replog_known: ClassVar[dict[Any, Any]] = {}
@@ -201,7 +202,7 @@ def command(function: Any = None, /, *, since: int = 1, undo: bool = True, frees
         def run(self: Replicated, /, *args: Any, **kwargs: Any) -> Any:
             binding = self._replog
             is_here = binding is not None and binding.is_applying
-            if not (is_here or self._replog_is_scratch) and step.is_running and type(self) not in REGISTERED:
+            if not (is_here or self._replog_is_scratch) and step.is_running and not self._replog_is_value:
                 name = type(self).__name__ if binding is None else binding.name
                 raise TypeError(
                     f"{name}.{function.__name__} would change an object that this node does not host. {HOW_TO_REFER}"

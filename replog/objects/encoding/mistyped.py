@@ -15,6 +15,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from copy import deepcopy
 from enum import Enum
 from fractions import Fraction
 from functools import cached_property
@@ -31,7 +32,6 @@ from replog.objects.encoding.loading import load_records
 from replog.objects.encoding.model import TypeModel
 from replog.objects.encoding.tags import MISTYPED, Tagged
 from replog.objects.encoding.values import ValueCodec, describe
-from replog.objects.rollback.copying import Copier
 
 _ENCODING_ERRORS: Final = (TypeError, ValueError, OverflowError)
 _INSTANCE: Final = "instance"
@@ -261,5 +261,5 @@ class _ByRuntimeType(Anything):
             del fields[field]
         if not self._keeps_stored:
             return records.build(cls, fields)
-        columns = {field: [Copier().one(each)] for field, each in fields.items()}
+        columns = {field: [deepcopy(each)] for field, each in fields.items()}
         return load_records(cls, columns, 1, lambda field, _: fields[field], is_state=True)[0]

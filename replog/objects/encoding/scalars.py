@@ -15,6 +15,7 @@ from zoneinfo import ZoneInfo, available_timezones
 import msgspec
 
 from replog.objects.encoding.tags import Tagged, write
+from replog.objects.replicated import Replicated
 from replog.text.loggers import named_logger
 from replog.validation.arguments import WrongArgument
 
@@ -182,4 +183,6 @@ def register_type(cls: type[_T], stored_as: Any, *, encode: Callable[[_T], _E], 
     for name, function in (("encode", encode), ("decode", decode)):
         if not callable(function):
             raise WrongArgument(name, function, "a function of one argument")
+    if issubclass(cls, Replicated):
+        cls._replog_is_value = True
     REGISTERED[cls] = Custom(stored_as, encode, decode)

@@ -8,16 +8,21 @@ node advertises, and are therefore settled while it starts.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import TYPE_CHECKING
+from typing import Protocol
 
-from replog.objects.encoding.schema import FALLBACK, counterpart, current_name, members, names_in, places, split
+from replog.objects.encoding.schema import FALLBACK, Schema, counterpart, current_name, members, names_in, places, split
 from replog.objects.encoding.shapes import RECORDS, Shape
-from replog.objects.evolution.lineage import Generation
+from replog.objects.evolution.lineage import Generation, ObjectLineage
 from replog.objects.evolution.renames import Renames, synonyms, with_declared
 from replog.objects.evolution.versions import Versions
 
-if TYPE_CHECKING:
-    from replog.objects.evolution.compatibility import Code
+
+class Code(Protocol):
+    """The parts of `replog.objects.evolution.compatibility.Code` that get the declarations."""
+
+    schema: Schema
+    by_any_name: dict[str, ObjectLineage]
+    discard: dict[str, str]
 
 
 def declare_discarded(code: Code) -> None:
