@@ -32,6 +32,7 @@ from cluster.bench.restore import restore
 from cluster.bench.rollback import LARGE_ITEMS, rollback
 from cluster.bench.rollout import STATE_BYTES, rollout
 from cluster.bench.rows import Comparison
+from cluster.bench.schema_changes import ORDERS, schema_changes
 from cluster.bench.sustained import slower_disks, sustained
 from cluster.bench.tables import Lines, header, progress, row
 from cluster.bench.watches import watches
@@ -278,6 +279,7 @@ SECTIONS: Final = {
     "rollback": Section(lambda run: rollback(run.pick(LARGE_ITEMS, 1_000)), 90),
     "audit": Section(lambda run: digest_costs(run.pick(LARGE_ITEMS, 1_000)), 30),
     "rollout": Section(lambda run: rollout(run.directory, state_bytes=run.pick(STATE_BYTES, 100_000)), 300),
+    "schema-changes": Section(lambda run: schema_changes(run.pick(ORDERS, 200)), 120),
     "fast-paths": Section(lambda run: fast_paths(run.directory, seconds=1.6 * run.seconds), 55, is_published=False),
     "bytecodes": Section(_bytecodes, 15, is_published=False),
     "restart": Section(_restart, 300, [_recent_etcd, _disk_engine], is_published=False),

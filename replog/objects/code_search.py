@@ -152,6 +152,13 @@ class SpecialMethods:
         return meets_defaultdict and any(each.opname == "BINARY_SUBSCR" or each.argrepr == "[]" for each in steps)
 
 
+def may_assign(method: object, cls: type, name: str) -> bool:
+    """Whether a method of `cls`, or application code that it names, could set the field `name`."""
+    signs = (name, "setattr", "__setattr__", "force_setattr", "__dict__", "vars")
+    codes = _reachable_code(method, [dict(vars(each)) for each in cls.__mro__])
+    return any(sign in code.co_names for code in codes for sign in signs)
+
+
 def _has_copy_hook(cls: type) -> bool:
     """Dataclasses and attrs generate some of these methods for a class with slots."""
     hooks = (it for name, each in _own_members(cls).items() if name in _COPY_HOOKS for it in _functions(each))

@@ -501,18 +501,18 @@ class Hosted:
         are provisional. The attributes in `kept` stay as they are.
         """
         decode = partial(self.state.restored if is_older else self.state.decode, is_snapshot=moment is None)
-        with at(moment or Moment.local()):
+        with at(moment := moment or Moment.local()):
             attributes = decode(state)
-            # Decoding again is faster than copying, unless default factories would run again.
-            is_decoded = self.shadow is not None and not (is_older and self._has_default_functions())
-            with muted_logging:
-                copy = decode(state) if is_decoded else None
 
         def kept_in(instance: Replicated) -> dict[str, Any]:
             return {name: value for name, value in vars(instance).items() if name in kept}
 
         def put() -> None:
-            shadow = self.shadow
+            shadow, copy = self.shadow, None
+            # Decoding again is faster than copying, unless default factories would run again.
+            if shadow is not None and not (is_older and self._has_default_functions()):
+                with at(moment), muted_logging, suppress(Exception):
+                    copy = decode(state)
             copied = None if kept else copy
             if kept and shadow is not None and shadow.catch_up() and not shadow.may_differ:
                 copied = (Copier().one(attributes) if copy is None else copy) | kept_in(shadow.instance)

@@ -11,10 +11,11 @@ An attribute that is missing from a snapshot gets its initial value.
 
 from __future__ import annotations
 
+import gc
 import sys
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Final, get_args
 
@@ -162,6 +163,10 @@ class StateCodec:
         log must replay as it did. An untagged snapshot may rely on them to restore its types.
         """
         keeps_stored = self._version() >= (VERSION_4 if is_snapshot else VERSION_15)
+        with _without_collections():
+            return self._decode(encoded, keeps_stored=keeps_stored)
+
+    def _decode(self, encoded: Attributes, *, keeps_stored: bool) -> dict[str, Any]:
         attributes = {}
         for name, raw in {**self._in_order, **self._initial, **encoded}.items():
             if name in self.codecs:
@@ -247,6 +252,19 @@ class StateCodec:
             f"{self._class}.{name} was set by a command, and not by __init__; set it there, or annotate it in the"
             " class body"
         )
+
+
+@contextmanager
+def _without_collections() -> Iterator[None]:
+    """Decoding creates no cycles, and the garbage collector would take most of its time."""
+    was_enabled = gc.isenabled()
+    if was_enabled:  # otherwise another thread may be about to enable it
+        gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
 
 
 def _namespaces(cls: type, methods: list[ObjectMethod], codecs: Iterable[ValueCodec]) -> Iterator[Mapping[str, Any]]:

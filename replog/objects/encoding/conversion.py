@@ -224,13 +224,13 @@ def _compile_one(shape: Shape, old: Shape | None, path: str, enclosing: list[Con
         return None
     converts = [each or _unchanged for each in found]
 
-    added = _added_fields(parts[-1], old[-1]) if old is not None and not any(found[:-1]) else None
+    names = _former_names(parts[-1], old[-1]) if old is not None and not any(found[:-1]) else None
 
     def each_of(items: list[Raw]) -> list[Raw]:
-        if added is not None:
+        if names is not None:
             last = slice(len(parts) - 1, None, len(parts))
-            with suppress(msgspec.DecodeError):  # a record has a tag
-                items[last] = _without_fields(items[last], added)
+            with suppress(msgspec.DecodeError, KeyError):  # a record has a tag, or other fields
+                items[last] = _with_names(items[last], names)
                 return items
         return [converts[at % len(converts)](item) for at, item in enumerate(items)]
 
@@ -267,22 +267,27 @@ def _compile_without_keys(shape: Shape, path: str, enclosing: list[Convert], rul
     return convert
 
 
-def _added_fields(shape: Shape, old: Shape) -> set[str] | None:
-    """The fields that a record has gained, if that is all that has changed; otherwise None."""
+def _former_names(shape: Shape, old: Shape) -> dict[str, str] | None:
+    """The old name of each field, or "" for an added one; None if more than that has changed."""
     if not shape[0] == old[0] == "Map" or _is_recursive(shape) or UNSET_KEY in names_in(shape):
         return None
     now = {name: each for name, _, each in shape[2:]}
-    is_same = all(current_name(shape, name) == name and bare(now.get(name, shape)) == each for name, _, each in old[2:])
-    return now.keys() - set(names_in(old)) if is_same else None
+    if not all(bare(now.get(current_name(shape, name), shape)) == each for name, _, each in old[2:]):
+        return None
+    tag = {shape[1]["tag_field"]: shape[1]["tag_field"]} if "tag" in shape[1] else {}
+    return dict.fromkeys(now, "") | {current_name(shape, name): name for name in names_in(old)} | tag
 
 
-def _without_fields(records: list[Raw], names: set[str]) -> list[Raw]:
+def _with_names(records: list[Raw], names: dict[str, str]) -> list[Raw]:
     """The usual downgrade of a large container, with the loops in C."""
     made: list[Raw] = []
+    is_renamed = any(old not in ("", new) for new, old in names.items())
     for start in range(0, len(records), _BATCH):
         batch = list(map(fields_in, records[start : start + _BATCH]))
-        for name in names:
+        for name in (name for name, old in names.items() if not old):
             deque(map(dict.pop, batch, repeat(name), repeat(None)), 0)
+        if is_renamed:
+            batch = list(map(dict, map(zip, map(map, repeat(names.__getitem__), batch), map(dict.values, batch))))
         made += map(Raw, map(_encode, batch))
     return made
 

@@ -32,7 +32,7 @@ def runs_code(cls: Any) -> bool:
     if issubclass(cls, Enum):
         return getattr_static(cls, "_missing_") is not vars(Enum)["_missing_"]
     has_validator = any(each.validator or each.converter for each in getattr(cls, "__attrs_attrs__", ()))
-    return records.is_record(cls) and bool(records.post_init(cls) or has_validator or _setters(cls))
+    return records.is_record(cls) and bool(records.post_init(cls) or has_validator or setters(cls))
 
 
 def load_records(
@@ -84,7 +84,7 @@ def _assembled(cls: Any, columns: Columns, count: int) -> list[Any]:
 def _assign(cls: Any, made: list[Any], name: str, column: list[Any]) -> None:
     put: Any = msgspec.structs.force_setattr if issubclass(cls, msgspec.Struct) else object.__setattr__
     deque(map(put, made, repeat(name), column), 0)
-    if name in _setters(cls):  # it may have converted the value
+    if name in setters(cls):  # it may have converted the value
         for record, value in zip(made, column, strict=True):
             if name in getattr(record, "__dict__", ()) and getattr(record, name) is vars(record)[name]:
                 vars(record)[name] = value
@@ -99,7 +99,7 @@ def _without_hook(cls: Any) -> Any:
 
 
 @records.cached_per_class
-def _setters(cls: Any) -> frozenset[str]:
+def setters(cls: Any) -> frozenset[str]:
     """Return the fields that a descriptor or a property stores."""
     found = {name: getattr_static(cls, name, None) for name in records.field_names(cls)}
     return frozenset(name for name, it in found.items() if hasattr(type(it), "__set__") and not ismemberdescriptor(it))
@@ -123,7 +123,8 @@ def _assigned_names(cls: Any) -> frozenset[str]:
             owners = (*code.co_varnames[:1], "__dict__")  # as in `object.__setattr__(self, "name", value)`
             for before, each in pairwise(dis.get_instructions(code)):
                 is_text = each.opname == "LOAD_CONST" and type(each.argval) is str and each.argval.isidentifier()
-                if each.opname == "STORE_ATTR" or (is_text and before.argval in owners):
+                loaded = before.argval[-1] if "LOAD_FAST" in before.opname[1:] else before.argval  # it may load two
+                if (each.opname == "STORE_ATTR" or is_text) and loaded in owners:
                     found.add(each.argval)
     return frozenset(found)
 

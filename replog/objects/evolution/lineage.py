@@ -19,13 +19,13 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from enum import Flag
 from functools import cached_property
-from itertools import count
+from itertools import chain, count
 from typing import Any, NoReturn, TypeVar
 
 import msgspec
 from msgspec import Raw
 
-from replog.cluster_version import VERSION_14
+from replog.cluster_version import VERSION_14, VERSION_15
 from replog.errors import IncompatibleSchema, ReplogError, SnapshotCorrupt, UpgradePending, WrongClass
 from replog.objects import moments
 from replog.objects.binding import check_object, name_in_cluster
@@ -48,6 +48,7 @@ from replog.objects.encoding.mistyped import has_mistyped
 from replog.objects.encoding.schema import MethodSchema, ObjectSchema, accepts, bare, current_name, split, widens
 from replog.objects.encoding.shapes import Shape, default_limits
 from replog.objects.evolution import remedies
+from replog.objects.evolution.in_place import Reset, resets
 from replog.objects.evolution.initial_values import InitialValue
 from replog.objects.evolution.migration_records import MigrationRecord, added_within
 from replog.objects.evolution.versions import Stored, Versions
@@ -200,6 +201,20 @@ class Generation:
     def instance_with(self, values: dict[str, Any]) -> Replicated:
         return with_state(self.hosted.instance, values)
 
+    def resets(self, stored: Shape) -> dict[str, list[Reset]]:
+        """Return the changes for each attribute that can leave the shape `stored` in place."""
+        hosted, found = self.hosted, {}
+        if hosted.shadow is not None:
+            hosted.shadow.catch_up()
+        states = [vars(each.instance) for each in (hosted, hosted.shadow) if each is not None]
+        for name, _, shape in stored[2:]:
+            if (now := current_name(self.schema.state, name)) in states[0]:
+                classes = hosted.state.codecs[now].model.classes
+                plans = [resets(state.get(now), shape, self.shapes[now], classes) for state in states]
+                if None not in plans:
+                    found[now] = [each for plan in plans for each in plan or ()]
+        return found
+
     def unchanged(self, stored: Shape | None) -> set[str]:
         """Return the attributes that have the same type in this class as in `stored`."""
         shapes = {current_name(self.schema.state, name): shape for name, _, shape in (stored or [])[2:]}
@@ -301,11 +316,21 @@ class ObjectLineage:
         if not has_migration and before.state in (None, after.state):
             return None
         kept = () if has_migration or versions.cluster_version < VERSION_14 else self.active.unchanged(before.state)
+        is_in_place = not has_migration and versions.cluster_version >= VERSION_15
+        in_place = self.active.resets(before.state) if is_in_place and before.state is not None else {}
+        kept = {*kept, *in_place}
         with moments.at(moment):
             # If the ints were not kept until now, some nodes have rounded them, so all must.
             generation, attributes = self.migrated(before, after.version, keeps_ints=versions.keeps_ints, kept=kept)
         # After a migration, no field is missing.
-        return self.replace(generation, attributes, moment, is_older=not has_migration, kept=kept)
+        install = self.replace(generation, attributes, moment, is_older=not has_migration, kept=kept)
+
+        def reset_and_install() -> None:
+            for each in chain.from_iterable(in_place.values()):
+                each.apply()
+            install()
+
+        return reset_and_install
 
     def restore_ints(self, stored: Stored | None) -> None:
         """Turn floats back into ints wherever the recorded schema still has an `int`.
