@@ -21,6 +21,7 @@ STEPS = {
             # Divergence between replicas, and changes of the application's code.
             "simulation/audit/test_kept_states.py",
             "simulation/audit/test_routine.py",
+            "simulation/rollout/test_histories.py::test_generated_histories[0]",
             "simulation/rollout/test_programs.py::test_generated_releases[0]",
             "simulation/events/test_exactly_once.py::test_nothing_is_lost_or_repeated[1]",
             # Crashes at each disk operation.

@@ -16,8 +16,11 @@ from replog.storage.opening import claim_copy
 from replog.testing import virtual_time
 from tests.compat.format_1 import load
 from tests.data.compat.generate import BANK, objects
+from tests.data.compat.generate_history import BAD, GOOD
 from tests.data.compat.generate_rollout import cluster_with
 from tests.data.compat.generate_schema_switch import service
+from tests.simulation.rollout.histories import Model
+from tests.simulation.rollout.test_histories import History
 
 FIXTURE = Path(__file__).parents[1] / "data" / "compat" / "rollout-9"
 
@@ -87,3 +90,15 @@ async def test_a_cluster_of_format_14_resumes_after_its_schema_switch():
         await cluster.check()
 
         assert cluster.nodes["n3"].status().per_host_files == ("shop_settings.py",)
+
+
+@virtual_time
+async def test_a_release_that_was_deployed_under_format_15_can_be_rolled_back():
+    fixture, cluster = FIXTURE.with_name("history-15"), History(GOOD, "alone")
+    cluster.sources["n1"], cluster.model = BAD.source, Model(**json.loads((fixture / "expected.json").read_text()))
+    load(cluster.disks["n1"], fixture / "n1")
+    claim_copy(cluster.disks["n1"], "data")
+
+    async with cluster:
+        assert await cluster.roll_back(GOOD, BAD) == 1
+        await cluster.compare()

@@ -169,20 +169,21 @@ async def test_a_node_can_be_rolled_back_until_a_majority_is_upgraded_and_not_af
         assert (await fleet.state())["Store"]["sales"] == [Sale("tea", "green")]
 
         await fleet.deploy(Renamed)
-        with pytest.raises(IncompatibleSchema, match=r"the object Renamed is stored.*start the newer one"):
+        with pytest.raises(IncompatibleSchema, match=r"^Renamed\.added is stored.*start the newer one"):
             await fleet.deploy(Store, "n1")
 
 
 @pytest.mark.long
 @virtual
-async def test_an_older_node_does_not_restore_a_snapshot_without_what_the_newer_code_removed():
+async def test_a_canary_that_is_rolled_back_fetches_what_the_newer_code_has_left_out():
     async with Fleet(release_1) as fleet, fleet.client() as client:
         await client.call(Store().put, "tea", 1.0)
         await fleet.deploy(release_2, "n1")
         await fleet.nodes["n1"].take_snapshot()
 
-        with pytest.raises(IncompatibleSchema, match=r"the snapshot lacks Store\.visits"):
-            await fleet.deploy(release_1, "n1")
+        await fleet.deploy(release_1, "n1")
+
+        assert (await fleet.state())["Store"] == {"prices": {"tea": 1.0}, "sales": [], "visits": 0}
 
 
 def changed(**changes):

@@ -101,8 +101,10 @@ class Unencodable(Store):
 
 @dataclass
 class CheckedSale(Sale):
+    price: int = 0
+
     def __post_init__(self) -> None:
-        raise LookupError("no such item")
+        self.price = {}["no such item"]
 
 
 class Checking(Store):

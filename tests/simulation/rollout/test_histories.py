@@ -7,7 +7,6 @@ import json
 import re
 from contextlib import suppress
 from dataclasses import replace
-from itertools import count
 from random import Random
 
 import pytest
@@ -26,12 +25,12 @@ class History(Service):
     def __init__(self, release, way, **options):
         super().__init__(release, 1 if way == "alone" else 3, **options)
         self.shop, self.way = self._load("", release.source)[0], way
-        self.model, self._numbers = Model(), count()
+        self.model = Model()
 
     async def order(self):
         for amount in self._random.sample(range(1, 5), 4):
             with suppress(LookupError):
-                number = next(self._numbers)
+                number = len(self.model.rows)
                 self.model.order(number, amount, *await self.caller.call(self.shop.order, number, amount))
 
     async def compare(self):

@@ -8,6 +8,7 @@ from replog.testing.mutants.planting import Edit, edited
 from tests.simulation.disks.support import run_with_seeds
 from tests.simulation.rollout.shop import as_object, as_opaque
 from tests.simulation.rollout.test_evidence import a_digest_misses_the_change, a_state_cannot_be_stored
+from tests.simulation.rollout.test_histories import history
 from tests.simulation.rollout.test_hosts import a_command_reads_the_settings, three_releases_run_at_once
 from tests.simulation.rollout.test_large_states import (
     a_canary_starts_with_a_backlog,
@@ -29,6 +30,7 @@ _PROVISIONAL, _RULES = "replog.replica.audit.mixed.provisional", "replog.replica
 _COORDINATOR = "replog.replica.rollout.coordinator"
 _DIGEST = "replog.replica.audit.mixed.whole_digest"
 _HOSTS = "replog.replica.rollout.hosts"
+_EVOLUTION = "replog.objects.evolution"
 LEADER_LAST = Plan(as_object, (1, 2, 0), pause=0.7)
 MUTANTS = {
     "no code version is recorded": (
@@ -118,6 +120,20 @@ MUTANTS = {
     "a migration is not rehearsed": (
         a_migration_fails_its_rehearsal,
         Edit("replog.objects.evolution.switches", "SchemaSwitches.rehearse", "switch.states.items()", "()"),
+    ),
+    "a failed migration is left out": (
+        partial(history, ["failing migration"]),
+        Edit(
+            f"{_EVOLUTION}.switches", "SchemaSwitches._target", "lineage.active.schema.version if", "stored.version if"
+        ),
+    ),
+    "a repeated run reaches the live objects": (
+        partial(history, ["tax rate"]),
+        Edit("replog.objects.routing", "Router.repeat", "not self.is_enabled", "True"),
+    ),
+    "any migration can be undone by discarding": (
+        partial(history, ["converting migration"]),
+        Edit(f"{_EVOLUTION}.compatibility", "Code._held", "not later or", "True or"),
     ),
     "commands run on a view": (
         the_last_old_node_is_read_directly,

@@ -71,7 +71,7 @@ async def the_last_old_node_is_read_directly(new=NEW):
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    "new", [NEW, changed(OLD, ["migration"]), renamed(OLD.source)], ids=["additions", "migration", "rename"]
+    "new", [NEW, changed(OLD, ["migration"]), renamed(NEW.source)], ids=["additions", "migration", "rename"]
 )
 def test_the_last_old_node_can_be_read_directly(new):
     run(the_last_old_node_is_read_directly(new), seed=1)
@@ -319,3 +319,39 @@ async def test_an_added_object_can_be_discarded():
         service.kill("n1")
         await service.roll(old, "n1")
         await service.check()
+
+
+@pytest.mark.long
+@virtual
+async def test_what_a_command_writes_to_a_new_object_survives_the_rest_of_the_deployment():
+    new = OLD.source.replace("        self.cities.add", "        mails.put(number)\n        self.cities.add")
+    new += "mails = replog.objects.Queue[int]()\ndef objects(): return [Shop(), mails]\n"
+    async with Service() as service:
+        for name in service.names:
+            await service.roll(new, name)
+            await service.order()
+        await service.check()
+        assert [len(node.state_machine.own_objects[1]) for node in service.nodes.values()] == [3, 3, 3]
+
+
+@pytest.mark.long
+@virtual
+async def test_a_new_parameter_can_be_used_as_soon_as_its_code_is_in_force():
+    new = OLD.source.replace("str, str]) ->", "str, str], price: int = 119) ->").replace("Order(119", "Order(price")
+    async with Service() as service:
+        await service.roll(new, "n1", "n2")
+        await service.call(service.nodes["n1"].state_machine.own_objects[0].order, 100, {"city": "A"}, 5)
+        await service.read("n3")
+        await service.roll(OLD, "n1", "n2")
+        await service.check()
+        assert service.acknowledged["cents of 100"] == "5"
+
+
+@pytest.mark.long
+@virtual
+async def test_a_forgotten_code_version_does_not_hold_up_a_migration():
+    async with Service(code_version="unchanged") as service:
+        service.begin_traffic()
+        await service.roll(changed(OLD, ["migration"]), *service.names)
+        await service.check()
+        assert int(service.acknowledged["total1"]) > 1000
