@@ -171,7 +171,7 @@ class SharedWrites:
         code = frame.f_code
         last_line = max(line or 0 for _, _, line in code.co_lines())
         for each in self._functions_in(code.co_filename).get(code.co_name, ()):
-            first_line = min(node.lineno for node in (each.node, *each.node.decorator_list))
+            first_line = min((node.lineno for node in each.node.decorator_list), default=each.node.lineno)
             if first_line == code.co_firstlineno and _covers(each.node, last_line):
                 return each
         return None
