@@ -53,9 +53,7 @@ class Lease:
     @property
     def remaining(self) -> float:
         """Seconds for which the lock is certainly held, even if no further renewal succeeds."""
-        if self.lost.is_set() or self._held.lost.is_set():
-            return 0.0
-        return max(0.0, self._held._ends + self._ahead - time.monotonic())
+        return 0.0 if self.lost.is_set() else self._held._remaining_at(time.monotonic() - self._ahead)
 
     def release(self) -> None:
         """End exactly this hold, from any thread. Further calls do nothing."""

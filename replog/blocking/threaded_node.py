@@ -12,6 +12,7 @@ from replog.blocking.node import NodeInThread
 from replog.blocking.wrappers import threaded
 from replog.bridge.access import ObjectAccess
 from replog.errors import NodeStopped
+from replog.leases.stalls import Stalls
 from replog.node import on_sigterm
 from replog.node.node import Node
 from replog.types import Index
@@ -105,6 +106,9 @@ class ThreadedNode(NodeInThread, ObjectAccess):
         thread = self._loop_thread
         with suppress(NodeStopped):
             await thread.arun(self._inner.wait_stopped)
+
+    def _replog_stalls(self) -> Stalls | None:
+        return self._inner._replog_stalls()
 
     def _newest_index(self) -> Index:
         return self.applied_index

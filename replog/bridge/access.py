@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from replog.bridge.requests import Requests
 from replog.deprecated import attributes
+from replog.leases.stalls import Stalls
 from replog.types import Consistency, Index, Page
 
 if TYPE_CHECKING:
@@ -44,6 +45,10 @@ class ObjectAccess(Requests):
 
     _resends_after_timeout = False
     """See `ObjectCalls`."""
+
+    def _replog_stalls(self) -> Stalls | None:
+        """The source from which the holders of leases learn of the cluster's stalls."""
+        return None
 
     @staticmethod
     def _replog_query_of(method: object) -> ObjectMethod:

@@ -40,6 +40,7 @@ from replog.client.sessions import NumberedBatch, SessionSource
 from replog.config import check_address, check_choice
 from replog.deprecated import attributes
 from replog.errors import ConfigError, OutcomeUnknown, ReplogError, Unavailable
+from replog.leases.stalls import Stalls
 from replog.net.certificates import Certificates
 from replog.security.audit import on_behalf_of
 from replog.security.discovery import Tls, chosen
@@ -419,6 +420,9 @@ class ReplogClient(ObjectAccess):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self.close()
+
+    def _replog_stalls(self) -> Stalls | None:
+        return self._connections.stalls()
 
     def _seconds(self, timeout: float | None) -> float:
         """The validated time limit of one request."""

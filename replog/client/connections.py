@@ -16,6 +16,7 @@ from replog.client.futures import ignore_error
 from replog.client.leader_tracker import MET_ADDRESSES_MAX, LeaderTracker
 from replog.client.refresh import Refresh
 from replog.client.retry import NotSent
+from replog.client.stall_watch import StallWatch
 from replog.errors import PeerRefused
 from replog.net.certificates import Certificates
 from replog.net.scheduling import ConnectPermit, cancel_and_wait
@@ -77,6 +78,13 @@ class Connections:
         """A call has failed since the last announcement of a leader."""
         self._is_closed = False
         self._refresh = Refresh(self._stay_in_touch)
+        self._stalls: StallWatch | None = None
+
+    def stalls(self) -> StallWatch | None:
+        """None if the client is closed, or is to stay with one node."""
+        if self._stalls is None and self._follow_leader and not self._is_closed:
+            self._stalls = StallWatch(self._tracker, lambda: self._certificates, self.context, in_thread=False)
+        return self._stalls
 
     def get(self, address: str) -> NodeConnection | None:
         connection = self._open.get(address)
@@ -109,6 +117,8 @@ class Connections:
         """Close all connections, failing the calls in flight."""
         self._is_closed = True
         self._refresh.stop()
+        if self._stalls is not None:
+            await self._stalls.close()
         await cancel_and_wait(self._opening_second, *(task for _, task in self._opening.values()))
         self._close_second()
         for connection in [*self._open.values(), *self._abandoned]:

@@ -112,9 +112,15 @@ class LeaderTracker:
 
     def candidates(self) -> list[str]:
         """The addresses at which members may answer, without those that have just failed."""
+        return [each for each in self.node_addresses() if not self._fails(each)]
+
+    def history_id(self) -> str:
+        return self._cluster.history
+
+    def node_addresses(self) -> list[str]:
         met = {self.members.get(node) for node in self._found_at}
         known = (*self.configured, *self._found_at.values(), *(each for each in self._learned if each not in met))
-        return [each for each in dict.fromkeys(known) if each not in self._retired and not self._fails(each)]
+        return [each for each in dict.fromkeys(known) if each not in self._retired]
 
     def met(self, node: NodeId, address: str) -> None:
         """Record that `node` responded at `address`."""

@@ -3,17 +3,22 @@
 The holder measures the TTL from just before it sends a renewal. The cluster measures it from when
 it receives the renewal, on a clock that never runs faster than real time. So the holder's deadline
 comes first, whichever messages are lost. The holder also leaves a margin for clock drift.
+
+No renewal is answered while the cluster is stalled, but its clock stands still then. The holder
+moves its deadline by as much of a stall as the nodes have proven to it (`Stalls`).
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
 from replog.errors import LeaseLost, NodeStopped, ReplogError
+from replog.leases.stalls import Stalls
 from replog.leases.tasks import LEAVE_SECONDS, PAUSE_SECONDS, in_background, shielded
 
 _SHARE_USED: Final = 0.9
@@ -22,6 +27,8 @@ RENEWALS: Final = 3
 """Renewals per TTL. All but one may fail."""
 _LEAVE_SECONDS_MAX: Final = 60.0
 """Timeout for a release. If it fails, the lock expires."""
+_STALL_SECONDS: Final = 60.0
+"""A renewal waits this much beyond the deadline, which a stall may move. A loss cancels it."""
 
 
 class Lease:
@@ -34,7 +41,9 @@ class Lease:
         self.lost = asyncio.Event()
         """Set when the lock is lost or released."""
         self._seconds = seconds
-        self._ends = 0.0
+        self._deadline: Callable[[], float] = lambda: 0.0
+        """Returns the loop's time until which the lock is certainly held."""
+        self._has_expired = False
         self._is_in_block = False
         self._was_revoked = False
         """The release found that the cluster had ended the hold before its time."""
@@ -49,7 +58,13 @@ class Lease:
     @property
     def remaining(self) -> float:
         """Seconds for which the lock is certainly held, even if no further renewal succeeds."""
-        return 0.0 if self.lost.is_set() else max(0.0, self._ends - self._seconds())
+        return self._remaining_at(self._seconds())
+
+    def _remaining_at(self, now: float) -> float:
+        """Any thread may call this. A lease that was false stays so, whatever is proven later."""
+        if (seconds := self._deadline() - now) <= 0:
+            self._has_expired = True
+        return 0.0 if self._has_expired or self.lost.is_set() else seconds
 
     def __bool__(self) -> bool:
         return self.remaining > 0
@@ -61,7 +76,7 @@ class Lease:
 class LeaseKeeper(ABC):
     """Renews a lock until it is released, and cancels the block of ``async with`` if it is lost.
 
-    Subclasses acquire the lock and call `_hold`.
+    Subclasses acquire the lock, and call `_watch_stalls` and `_hold`.
     """
 
     def __init__(self, name: str, ttl: float, description: str) -> None:
@@ -74,6 +89,9 @@ class LeaseKeeper(ABC):
         self._description = description
         self._tasks: list[asyncio.Task[None]] = []
         """Background tasks that run while the lock is held."""
+        self._stalls: Stalls | None = None
+        self._clock_offset = math.inf
+        """`Stalls.now` minus the loop's time. uvloop's time can lag, so the least sample counts."""
         self._timer: asyncio.TimerHandle | None = None
         self._block: asyncio.Task[object] | None = None
         """The task inside `async with`, which is cancelled when the lock is lost."""
@@ -88,6 +106,11 @@ class LeaseKeeper(ABC):
     async def _leave(self, timeout: float) -> bool:
         """Leave the lock or its queue. Returns False if it was in neither. Raises `ReplogError`."""
 
+    async def _watch_stalls(self, stalls: Stalls | None) -> None:
+        self._stalls = stalls
+        if stalls is not None:
+            await stalls.prepare()
+
     def _hold(self, token: int, sent: float) -> Lease:
         loop = asyncio.get_running_loop()
         lease = self.lease = Lease(self.name, token, loop.time)
@@ -100,10 +123,28 @@ class LeaseKeeper(ABC):
 
     def _extend(self, lease: Lease, sent: float) -> None:
         """Extend the deadline after a successful renewal that was sent at time `sent`."""
-        lease._ends = sent + _SHARE_USED * self._ttl
+        ends, stalls = sent + _SHARE_USED * self._ttl, self._stalls
+        if stalls is None:
+            lease._deadline = lambda: ends
+        else:
+            self._clock_offset = min(self._clock_offset, -lease._seconds() + stalls.now())
+            since = sent + self._clock_offset
+            lease._deadline = lambda: ends + stalls.seconds_since(since)
+        self._await_deadline(lease)
+
+    def _await_deadline(self, lease: Lease) -> None:
+        if self._stalls is not None:
+            self._stalls.watch(self._ttl)
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = asyncio.get_running_loop().call_at(lease._ends, self._lose)
+        deadline = lease._deadline()
+        self._timer = asyncio.get_running_loop().call_at(deadline, self._at_deadline, lease, deadline)
+
+    def _at_deadline(self, lease: Lease, deadline: float) -> None:
+        if lease and lease._deadline() > deadline:
+            self._await_deadline(lease)
+        else:
+            self._lose()
 
     async def _renew(self, lease: Lease, sent: float) -> None:
         """`sent` is when the last renewal was sent."""
@@ -114,7 +155,7 @@ class LeaseKeeper(ABC):
                 sent = clock()
                 try:
                     # After a stall the holder may have seen the lease false, so it stays false.
-                    if not await self._renew_once(max(lease.remaining, 0.001)) or not lease:
+                    if not await self._renew_once(lease.remaining + _STALL_SECONDS) or not lease:
                         self._lose()
                         return
                 except NodeStopped:
@@ -131,6 +172,8 @@ class LeaseKeeper(ABC):
         if self.lease is None or self.lease.lost.is_set():
             return
         self.lease.lost.set()
+        for task in self._tasks:
+            task.cancel()
         if self._block is not None:
             self._has_cancelled = True
             self._block.cancel()
@@ -160,7 +203,7 @@ class LeaseKeeper(ABC):
         with suppress(ReplogError):
             if not await self._leave(min(self._ttl, _LEAVE_SECONDS_MAX)) and lease is not None:
                 # After its deadline it may merely have expired while the release was in flight.
-                lease._was_revoked = lease._seconds() < lease._ends
+                lease._was_revoked = lease._seconds() < lease._deadline()
 
     def enter_block(self) -> None:
         """Arrange for the current task to be cancelled if the lock is lost."""

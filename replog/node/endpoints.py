@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import cache
 from typing import Any, Final, cast
 
 from prometheus_client import CollectorRegistry
 from prometheus_client.metrics_core import Metric
 
 from replog.bridge.requests import Requests
+from replog.client.stall_watch import StallWatch
 from replog.config import ClusterConfig, NodeConfig, first_difference
 from replog.deprecated import settings as old_settings
 from replog.errors import ConfigError, NodeStopped
+from replog.net.certificates import Certificates
 from replog.net.grpc import Answer, GrpcMethods, UnaryCall
 from replog.net.http1 import Response
 from replog.net.scheduling import cancel_and_wait
@@ -33,6 +36,7 @@ from replog.node.metrics.definitions import Counts
 from replog.node.pages import MonitoringPages
 from replog.node.recent_events import Condition, RecentEvents
 from replog.node.services.admin import FORWARDED, AdminService
+from replog.node.services.clock_reports import ClockReports
 from replog.node.services.health import CHECK, WATCH, HealthService
 from replog.node.services.interfaces import MoreServices, ServedForOperators
 from replog.node.services.log import ClientService
@@ -46,7 +50,7 @@ from replog.replica.effects import MessageRejected, Observe
 from replog.replica.memory import Memory
 from replog.replica.replica import Replica
 from replog.rpc import admin_pb2 as pb
-from replog.rpc.methods import CLIENT_PROTOCOL, PEER_PROTOCOL, SESSION
+from replog.rpc.methods import CLIENT_PROTOCOL, CLOCK_PROTOCOL, PEER_PROTOCOL, SESSION
 from replog.security.callers import ANONYMOUS
 from replog.statemachine import MachineKind, are_alike
 from replog.system.memory_budget import fitted_bytes
@@ -159,6 +163,10 @@ class Endpoints:
             services.missing_rights if services is not None else None,
         )
         self._client_service = ClientService(group, roles)
+        self._clock_reports = ClockReports(replica, self.ticker)
+        files = group.config.certificate_files
+        for_thread = cache(lambda: Certificates(files, listens=False) if files is not None else None)
+        self.stalls = StallWatch(group.peers, for_thread, None, in_thread=True)
         self._admin_service = AdminService(
             node, exporter.export, audit, lambda: statuses_of(group.peers.peer_addresses(), certificates), self._erase
         )
@@ -262,9 +270,9 @@ class Endpoints:
     async def _bind(self) -> str:
         """Returns the address for peers."""
         host, config, roles, pages = self._host, self._node.config, self._roles, self._pages.answer
-        for_peers = roles.guard({PEER_PROTOCOL: self.transport.upgrade})
+        for_peers = roles.guard({PEER_PROTOCOL: self.transport.upgrade, CLOCK_PROTOCOL: self._clock_reports.upgrade})
         upgrades = ({} if config.peer_bind_address else for_peers) | roles.guard(
-            {CLIENT_PROTOCOL: self._client_service.upgrade}
+            {CLIENT_PROTOCOL: self._client_service.upgrade, CLOCK_PROTOCOL: self._clock_reports.upgrade}
         )
         allowed = slots_allowed()
         of_peers = allowed // _PEERS_PART if config.peer_bind_address else 0
@@ -293,6 +301,8 @@ class Endpoints:
 
     async def stop(self) -> None:
         self.collector.close()
+        self._clock_reports.close()
+        await self.stalls.close()
         await cancel_and_wait(self._health)
         await cancel_and_wait(self._address_check)
         if self._owner is not None:

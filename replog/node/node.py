@@ -27,6 +27,7 @@ from replog.config import ClusterConfig, NodeConfig
 from replog.deprecated import attributes
 from replog.errors import ConfigError, DirectoryLocked, NodeStopped, NotLeader, Unavailable
 from replog.filesystem import OS_FILE_SYSTEM, StrPath
+from replog.leases.stalls import Stalls
 from replog.net.scheduling import cancel_and_wait
 from replog.node import on_sigterm, operations
 from replog.node.backup.exporter import Exporter
@@ -474,6 +475,9 @@ class Node(ObjectAccess):
         return self._group.objects.machine.in_older_words(call) if self._group.objects is not None else None
 
     _resends_after_timeout = True
+
+    def _replog_stalls(self) -> Stalls | None:
+        return self._endpoints.stalls if self._endpoints is not None else None
 
     async def _before_objects(self, timeout: float | None = None, *, reads: bool = False) -> None:
         """See `ObjectAccess`."""

@@ -25,6 +25,13 @@ class PeerView:
     def peer_addresses(self) -> list[str]:
         return [*self._group.started().replica.admission.routes.others().values()]
 
+    def node_addresses(self) -> list[str]:
+        """The addresses of all members, including this node."""
+        replica = self._group.started().replica
+        own = replica.core.membership.members.get(self._group.config.node_id)
+        address = replica.admission.routes.new_address() or (own.address if own is not None else "")
+        return [*filter(None, (address, *self.peer_addresses()))]
+
     def other_addresses(self) -> list[str]:
         """The peers that clients may be referred to. See `Routes.is_admitted`."""
         replica = self._group.started().replica

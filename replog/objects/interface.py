@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import ParamSpec, Protocol, TypeVar
 
+from replog.leases.stalls import Stalls
+
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
 
@@ -22,6 +24,8 @@ class ObjectCalls(MethodCalls, Protocol):
 
     _resends_after_timeout: bool
     """Whether a command may still be sent after its call's timeout, as by a node's forwarder."""
+
+    def _replog_stalls(self) -> Stalls | None: ...
 
     def options(self, *, timeout: float | None = None) -> MethodCalls: ...
 

@@ -6,8 +6,8 @@ nothing expires early.
 
 The clock stops while there is no working leader, because no lease, lock or session can be renewed
 then. A leader that is frozen, blocked on its disk or without a quorum keeps its role for a while,
-so it counts only the time in which it runs and can commit entries. Up to `grace_ms` of each such
-outage still counts.
+so it counts only the time in which it runs and can commit and apply entries. Up to `grace_ms` of
+each such outage still counts.
 
 The time since the last entry is lost with the leader. So while a timer is pending, an idle leader
 records its time in empty entries: every second, and more often early in its term, so that even a
@@ -44,9 +44,9 @@ class Clock:
     def __init__(self, newest: Time, restored: Time = 0, *, grace_ms: int = _GRACE_MS_MIN) -> None:
         """`newest`: the time of the log's last entry. `restored`: that of the state."""
         self.is_stopped = False
-        """This node leads, but cannot commit."""
+        """This node leads, but cannot commit, or is far behind with applying."""
         self._grace_ms = grace_ms
-        self._observed_ms = 0
+        self._observed_ms = self._counted_until_ms = 0
         self._restored = restored
         self._newest = max(newest, restored)
         self._now_ms = 0
@@ -61,7 +61,18 @@ class Clock:
             return
         elapsed, self._observed_ms = now_ms - self._observed_ms, now_ms
         if not self.is_stopped:
-            self._now_ms += min(elapsed, self._grace_ms)
+            counted = min(elapsed, self._grace_ms)
+            self._now_ms += counted
+            self._counted_until_ms = now_ms - elapsed + counted
+
+    @property
+    def stands_since_ms(self) -> int:
+        """The monotonic time from which the clock stands still; in the future if it is running.
+
+        Any thread may read this. Of the time from then until the read, at most `grace_ms` will ever
+        count: a turn may already have taken its time, and restart the clock from there.
+        """
+        return self._counted_until_ms if self.is_stopped else self._observed_ms + self._grace_ms
 
     def ends_with(self, time: Time) -> None:
         """Record the time of the log's last entry.
@@ -82,6 +93,7 @@ class Clock:
         if term != self._term:
             # Skip the current millisecond, which began before this term.
             self._term, self._began, self._began_ms = term, self._newest, self._now_ms + 1
+            self._counted_until_ms = self._observed_ms
         return self._began + max(0, self._now_ms - self._began_ms)
 
     @property

@@ -119,10 +119,14 @@ class Replica:
         """The number of peer messages that violated the protocol."""
         self._unstarted: Inputs | None = None
         """The inputs of the current turn, until it reaches their proposals and other requests."""
-        self._is_fence_reported = self._wants_commits = False
+        self._is_fence_reported = self._wants_commits = self._is_new_leader = False
         self._grace_ticks = grace_ms(cluster) // cluster.tick_ms
         self._commit_progress: tuple[Index, int] = (0, 0)
         """The commit index, and the last tick at which it had risen or covered the whole log."""
+        self._apply_goal: tuple[Index, int] = (0, 0)
+        """A commit index and its tick, which are renewed once that index has been applied."""
+        self.established_term: Term = 0
+        """The latest term in which this node has led, and has committed an entry."""
 
         applied_index, memory = initial_applied_index(storage, application), Memory(meter)
         self.core = core = start_core(cluster, node, found, applied_index, draw_timeout)
@@ -238,6 +242,8 @@ class Replica:
             if ready.committed is not None:
                 state.applier.add(*ready.committed)
                 log.timeline.committed_index = ready.committed[1]
+                if self._is_new_leader:
+                    self._note_leadership()
             if ready.reads:
                 yield from state.reads.confirmed(ready.reads)
             if ready.events:
@@ -261,9 +267,16 @@ class Replica:
         yield Observe(events, self.applied_index)
         yield from self.peers.members.on_events(events)
         self.peers.announcer.on_events()
+        self._note_leadership()
         if not self.core.is_leader:  # every change of role is an event
             yield from self.state.applier.pending.interrupt("leadership was lost before the command was committed here")
             yield from self._proposals.release()  # before later commands are forwarded
+
+    def _note_leadership(self) -> None:
+        core = self.core
+        if core.is_leader and core.term_at(core.committed_index) == core.term:
+            self.established_term = core.term
+        self._is_new_leader = core.is_leader and self.established_term != core.term
 
     def _observe(self, inputs: Inputs) -> None:
         """Pass on what the driver has measured."""
@@ -361,11 +374,15 @@ class Replica:
             yield from self._proposals.release()
         if core.committed_index != self._commit_progress[0] or core.committed_index == core.last_index:
             self._commit_progress = core.committed_index, inputs.now_ticks
-        # No lease can be renewed while commands are held back or uncommitted, so none may expire.
+        if state.applier.applied_index >= self._apply_goal[0]:
+            self._apply_goal = self._commit_progress[0], inputs.now_ticks
+        # No lease can be renewed while commands are held back, uncommitted or unapplied, so none
+        # may expire. The clock runs anew for each goal, so a lasting backlog only slows it down.
         self.log.clock.is_stopped = core.is_leader and (
             self._proposals.must_hold
             or not core.hears_quorum(self._grace_ticks)
             or inputs.now_ticks - self._commit_progress[1] > self._grace_ticks
+            or inputs.now_ticks - self._apply_goal[1] > 3 * self._grace_ticks
         )
         yield from self.peers.tick(inputs.now_ticks)
         yield from state.tick(inputs.now_ticks)

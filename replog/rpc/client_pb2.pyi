@@ -300,3 +300,37 @@ class Failure(_message.Message):
     limit: int
     known: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, code: _Optional[_Union[Failure.Code, str]] = ..., message: _Optional[str] = ..., node: _Optional[str] = ..., address: _Optional[str] = ..., kind: _Optional[str] = ..., value: _Optional[int] = ..., limit: _Optional[int] = ..., known: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class ClockProbe(_message.Message):
+    __slots__ = ("number",)
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    number: int
+    def __init__(self, number: _Optional[int] = ...) -> None: ...
+
+class ClockReport(_message.Message):
+    __slots__ = ("probe", "node", "history", "now_ms", "term", "stall")
+    PROBE_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_FIELD_NUMBER: _ClassVar[int]
+    NOW_MS_FIELD_NUMBER: _ClassVar[int]
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    STALL_FIELD_NUMBER: _ClassVar[int]
+    probe: int
+    node: str
+    history: str
+    now_ms: int
+    term: int
+    stall: ClockStall
+    def __init__(self, probe: _Optional[int] = ..., node: _Optional[str] = ..., history: _Optional[str] = ..., now_ms: _Optional[int] = ..., term: _Optional[int] = ..., stall: _Optional[_Union[ClockStall, _Mapping]] = ...) -> None: ...
+
+class ClockStall(_message.Message):
+    __slots__ = ("since_ms", "slack_ms", "voters", "voters_outgoing")
+    SINCE_MS_FIELD_NUMBER: _ClassVar[int]
+    SLACK_MS_FIELD_NUMBER: _ClassVar[int]
+    VOTERS_FIELD_NUMBER: _ClassVar[int]
+    VOTERS_OUTGOING_FIELD_NUMBER: _ClassVar[int]
+    since_ms: int
+    slack_ms: int
+    voters: _containers.RepeatedScalarFieldContainer[str]
+    voters_outgoing: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, since_ms: _Optional[int] = ..., slack_ms: _Optional[int] = ..., voters: _Optional[_Iterable[str]] = ..., voters_outgoing: _Optional[_Iterable[str]] = ...) -> None: ...

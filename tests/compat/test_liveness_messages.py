@@ -1,4 +1,4 @@
-"""The frozen encodings of pulses and compressed chunks, which cluster version 14 adds."""
+"""The frozen encodings of pulses and compressed chunks (version 14), and clock reports (15)."""
 
 import zlib
 
@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from replog.config import ClusterConfig
 from replog.errors import MalformedMessage
 from replog.replica.messages import Pulse, SnapshotChunk
+from replog.rpc import client_pb2
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.transport.limits import WireLimits
 from replog.transport.messages import Gateway, encode_envelope
@@ -55,3 +56,11 @@ def test_a_compressed_chunk_is_delivered_plain():
 def test_a_bad_stream_is_malformed(packed):
     with pytest.raises(MalformedMessage, match="compressed"):
         decode(encode_envelope([replace(CHUNK, compressed=packed)]))
+
+
+def test_the_bytes_of_clock_reports_do_not_change():
+    stall = client_pb2.ClockStall(since_ms=5, slack_ms=6, voters=["a"], voters_outgoing=["b"])
+    report = client_pb2.ClockReport(probe=1, node="a", history="h", now_ms=9, term=3, stall=stall)
+
+    assert client_pb2.ClockProbe(number=1).SerializeToString() == bytes.fromhex("0801")
+    assert report.SerializeToString() == bytes.fromhex("0801 120161 1a0168 2009 2803 320a 0805 1006 1a0161 220162")

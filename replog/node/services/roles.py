@@ -17,7 +17,7 @@ from replog.net.http1.messages import FROM_WEB_PAGE
 from replog.node.services.health import CHECK, WATCH
 from replog.node.services.reflection import REFLECTION
 from replog.rpc import methods
-from replog.rpc.methods import CLIENT_PROTOCOL, PEER_PROTOCOL, SESSION, admin_method
+from replog.rpc.methods import CLIENT_PROTOCOL, CLOCK_PROTOCOL, PEER_PROTOCOL, SESSION, admin_method
 from replog.security.audit import AuditLog
 from replog.security.callers import Principal
 from replog.security.identity import ClientRole
@@ -43,6 +43,7 @@ NEEDS: Final[Mapping[str, Need]] = {
     # Protocol upgrades
     PEER_PROTOCOL: "to be a node",
     CLIENT_PROTOCOL: ClientRole.READER,
+    CLOCK_PROTOCOL: ClientRole.READER,
     # Calls
     SESSION: ClientRole.READER,
     in_session("hello"): ClientRole.READER,

@@ -280,6 +280,7 @@ class _Claim(LeaseKeeper, Generic[_T]):
 
     async def begin(self, sent: float) -> None:
         """`sent` is when the job was requested. That may be long ago if there was no leader."""
+        await self._watch_stalls(self._access._replog_stalls())
         now = asyncio.get_running_loop().time()
         if now - sent > self._ttl / 2:
             with suppress(ReplogError):
@@ -411,7 +412,10 @@ class Working(Generic[_T]):
                 with suppress(asyncio.CancelledError):
                     await asyncio.sleep(0)  # the block ended just before the cancellation reached it
             ending = detached(self._end(claim.job, kind))
-            await asyncio.wait([ending], timeout=patience)
+            while not ending.done() and patience > 0:  # a stall of the cluster moves the deadline
+                deadline = claim.lease._deadline()
+                await asyncio.wait([ending], timeout=patience)
+                patience = claim.lease._deadline() - deadline
             if not ending.done():  # it continues, and finishes the job unless that was redelivered
                 raise LeaseLost(claim.name)
             ending.result()

@@ -57,5 +57,7 @@ class Host:
 
 HOST: Final[ContextVar[Host | None]] = ContextVar("replog-virtual-host", default=None)
 """The host whose code runs now; None outside of all hosts."""
+_IN_THREAD: Final = ContextVar("replog-virtual-thread", default=False)
+"""The code stands for another thread of its host, which runs while the event loop is blocked."""
 _ENTERED: Final[ContextVar[tuple[Token[Host | None], ...]]] = ContextVar("replog-entered-hosts", default=())
 """The open `with` blocks. Each task has its own, because those of several tasks may overlap."""

@@ -25,7 +25,7 @@ from random import Random
 from typing import Any, Final, NoReturn, TypeVar, TypeVarTuple
 
 from replog.system.stacks import Stack, called_by
-from replog.testing.shell.hosts import HOST, Host
+from replog.testing.shell.hosts import _IN_THREAD, HOST, Host
 from replog.testing.shell.network import VirtualNetwork
 from replog.testing.shell.tasks import VirtualExecutors, VirtualFuture, VirtualTask, describe, is_step, owner_of
 from replog.testing.shell.transport import Factory, VirtualServer, VirtualTransport, no_sockets
@@ -334,6 +334,11 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
         self.call_later(seconds, run, context=outside)
 
+    def _thread_context(self, context: Context) -> Context:
+        """A copy of `context` whose tasks run as in a thread of its host: also during `block`."""
+        (copy := context.copy()).run(_IN_THREAD.set, True)
+        return copy
+
     def _rewind(self) -> None:
         """The callback is over. For all other hosts it is still the time at which it began."""
         host, until = self._blocking, self._now
@@ -360,6 +365,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
         """
         host = handle._context.get(HOST)  # type: ignore[attr-defined]
         if host is None or not (host.crashed or host.paused or host.blocked):
+            return False
+        if handle._context.get(_IN_THREAD) and not (host.crashed or host.paused):  # type: ignore[attr-defined]
             return False
         self._suspended[host].append(handle)
         return True

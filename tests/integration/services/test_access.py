@@ -22,7 +22,7 @@ from replog.net.dial import ConnectFailed
 from replog.net.streams import StreamBroken
 from replog.node.node import Node
 from replog.rpc import raft_pb2 as pb
-from replog.rpc.methods import CLIENT_PROTOCOL, PEER_PROTOCOL
+from replog.rpc.methods import CLIENT_PROTOCOL, CLOCK_PROTOCOL, PEER_PROTOCOL
 from replog.security.identity import ClientRole
 from tests.certificates import EXPIRED, Authority
 from tests.integration.cluster_of_nodes import nodes
@@ -143,7 +143,8 @@ async def test_a_node_that_was_removed_is_not_listened_to_any_more(authority: Au
         assert b.received == [reply("a", "b", 1)]
 
 
-async def test_only_clients_and_members_get_a_session(authority: Authority, tmp_path: Path) -> None:
+@pytest.mark.parametrize("protocol", [CLIENT_PROTOCOL, CLOCK_PROTOCOL])
+async def test_only_clients_and_members_get_a_session(authority: Authority, tmp_path: Path, protocol: str) -> None:
     async with unharmed(authority) as node:
         for files in (
             None,
@@ -152,7 +153,7 @@ async def test_only_clients_and_members_get_a_session(authority: Authority, tmp_
             authority.node("n9"),
         ):
             with pytest.raises(ConnectFailed):
-                async with frames_to(node.bound_address, CLIENT_PROTOCOL, Certificates(files) if files else None):
+                async with frames_to(node.bound_address, protocol, Certificates(files) if files else None):
                     pass
 
 

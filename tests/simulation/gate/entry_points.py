@@ -348,7 +348,7 @@ EXEMPT = {
         Node.staleness_seconds ServerReflection/ServerReflectionInfo /livez/serializable_read /readyz/data_corruption
     """,
     "it continues, or begins like, `Admin/BackupBegin`": "Admin/BackupRead Admin/BackupEnd Node.create_backup",
-    "it opens a connection": "hello Client/Session replog-client replog-peer",
+    "it opens a connection": "hello Client/Session replog-client replog-clock replog-peer",
     "it only keeps a query from starting, and gets no answer": "withdraws",
 }
 """Why an entry point needs no gate, and the ends of their names."""

@@ -34,6 +34,7 @@ ALLOWED = """
 /metrics                                    trusted          reader writer admin member
 replog-peer                                 trusted                              member node
 replog-client                               trusted          reader writer admin member
+replog-clock                                trusted          reader writer admin member
 /replog.client.v1.Client/Session            trusted          reader writer admin member
 /replog.client.v1.Client/Session: hello     trusted          reader writer admin member
 /replog.client.v1.Client/Session: query     trusted          reader writer admin member
