@@ -41,6 +41,7 @@ _FILES_NAMED: Final = 5
 _WAY_OUT: Final = "Restart the nodes with the previous code, or with the corrected one"
 _RESTART_MS: Final = 60_000
 _POLL_MS: Final = 500
+_RECONNECT_MS: Final = 1_000
 _SUCCESSOR_MS: Final = 20_000
 """How long writes wait for the new code while no snapshot is on its way. It doubles each time."""
 _RETRY_WAITS: Final = 15
@@ -413,6 +414,8 @@ class Rollout:
             self._hand_over(current)
         if applied_index < core.last_index or current or (fitting and not self._has_waited(2)):
             return
+        if self._now_ticks * self._cluster.tick_ms < _RECONNECT_MS and application.wakes_at() is not None:
+            return  # the holders of leases must first connect to this new process, to hear of its stall
         self.is_rehearsing = True
         try:
             members, last_command = core.membership.nodes, self._applier.last_command

@@ -134,7 +134,7 @@ async def a_holder_meets_a_deployment(order):
         assert (await fleet.state())["Store"]["visits"] == 1
 
 
-@pytest.mark.parametrize("order", [(0, 1, 2), (1, 2, 0)])
+@pytest.mark.parametrize("order", [(1, 0, 2), (1, 2, 0)])
 def test_a_lock_outlasts_a_deployment_with_a_slow_migration(order):
     run(a_holder_meets_a_deployment(order), seed=1)
 
