@@ -74,6 +74,8 @@ class ClaimJudge:
 
         `is_dialled` is true if the peer has answered this node's call, and false if it has called.
         """
+        if not is_dialled:
+            self._routes.called_by(peer)
         contact = self._meet(peer, is_dialled=is_dialled)
         rule = self._compare(contact, is_answer=is_dialled)
         if not is_dialled:
@@ -156,6 +158,7 @@ class ClaimJudge:
             is_rival=processes.is_rival(peer),
             is_duplicate=processes.is_duplicate(peer) or (not has_answered and self._is_old_copy(peer)),
             is_elsewhere=self._routes.is_elsewhere(peer),
+            is_detached=self._routes.is_detached(peer),
             is_former_member=peer.incarnation in self._directories.known and not self._is_recorded(peer),
             address=self._claims.recorded_address(self._node_id),
             age_ms=self._identity.age_ms,

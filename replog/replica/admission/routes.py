@@ -39,6 +39,7 @@ logger = named_logger("replog")
 _PATIENCE_MS_MIN: Final = 4_000
 """An address is given up after this long without an answer. One attempt can take three seconds."""
 _PATIENCE_TIMEOUTS: Final = 2
+_CALLERS_MAX: Final = 100
 
 
 @dataclass(slots=True)
@@ -142,6 +143,8 @@ class Routes:
         """
         self._is_reached = False
         """Whether a peer has reached this node by dialling `own_address`."""
+        self._called_at: dict[NodeId, str | None] = {}
+        """The address that each peer had for this node when it last called."""
         self._now_ticks = 0
 
     # -- lookups ----------------------------------------------------------------------------------
@@ -241,6 +244,20 @@ class Routes:
         same += [True] * (self._node_id in voters and self._node_id in theirs)  # it has reached this node
         return bool(same) and 2 * sum(same) <= len(same)
 
+    def is_detached(self, peer: Claim) -> bool:
+        """Whether the cluster of `peer` has this node, and half of the voters, at other addresses.
+
+        Such a cluster runs without this node. The peer's own address is no evidence, since the
+        question arises when it has answered at a member's.
+        """
+        theirs, ours = dict(peer.addresses), self._current()
+        own = self.own_address, self._recorded(self._node_id), self._called_at.get(peer.node)
+        if theirs.get(self._node_id) in (None, *own) or not self._is_recorded:
+            return False
+        shared = self._core.membership.all_voters & {*theirs, peer.node}
+        same = [node for node in shared if node == peer.node or theirs[node] == ours.get(node)]
+        return 2 * len(same) <= len(shared)
+
     def problem(self) -> str:
         """A message if the members may not be dialling this process; otherwise empty."""
         node, recorded = self._node_id, self._recorded(self._node_id)
@@ -290,6 +307,13 @@ class Routes:
         return self._has_leaders_addresses or self._lacks_commit()
 
     # -- what claims show -------------------------------------------------------------------------
+
+    def called_by(self, peer: Claim) -> None:
+        """Note that the address which `peer` has for this node leads to it, whoever `peer` is."""
+        self._called_at.pop(peer.node, None)
+        self._called_at[peer.node] = dict(peer.addresses).get(self._node_id)
+        if len(self._called_at) > _CALLERS_MAX:
+            del self._called_at[next(iter(self._called_at))]
 
     def reached_by(self, peer: Claim) -> None:
         """Learn from a call of `peer` which of this node's addresses leads to it."""

@@ -6,7 +6,8 @@ rule          the peer                                                  this nod
 duplicate     has run beside the process at its member's address,       refuses it
               or calls from elsewhere with less than that has stored
 rival         calls while another process with its id is connected      refuses it
-copy          calls from a cluster whose voters have other addresses    refuses it
+copy          calls from a cluster whose voters have other addresses,   refuses it
+              or answers for such a cluster that has gone its own way
 superseded    is of this cluster, recovered without this disk           is fenced
 usurper       is of another cluster that has this node as a member,     is fenced
               and this node has founded another with an empty disk
@@ -90,6 +91,8 @@ class Contact:
     is_elsewhere: bool = False
     """The peer has at least half of the shared voters at other addresses, as a cloned cluster does.
     """
+    is_detached: bool = False
+    """The peer has this node, and at least half of the shared voters, at other addresses."""
     is_former_member: bool = False
     """This node's log has removed or replaced the peer's directory."""
     address: str = ""
@@ -212,13 +215,29 @@ def _second_process(field: str) -> Callable[[Contact], FieldMismatch]:
     return lambda m: _caller(m, field, f"{m.peer.node} at {dict(m.own.addresses).get(m.peer.node, 'its address')}")
 
 
+def _is_of_copied_cluster(m: Contact) -> bool:
+    """Whether the peer belongs to a copy of this cluster that runs at other addresses.
+
+    To answer at a member's address is usually proof enough of being that member. But an address
+    pool can give the address of a stopped member to its copy. So a peer that has the cluster
+    elsewhere is refused if both clusters have continued by themselves. If only this one has, the
+    peer is a member that has missed a move. If only the peer's has, this node was left behind by
+    one, and must learn that.
+    """
+    if not m.is_dialled:
+        return m.is_elsewhere
+    if not m.is_detached or m.relation is not HistoryRelation.SAME:
+        return False
+    return m.is_forked or (m.own.has_leader and m.own.timeline.find(m.peer.committed) is not Presence.HELD)
+
+
 RIVAL_RULE: Final = Rule("rival", lambda m: m.is_rival, _second_process("process"))
 OF_COPY: Final = (
     Rule("duplicate", lambda m: m.is_duplicate, _second_process(DUPLICATE)),
     RIVAL_RULE,
     Rule(
         "copy",
-        lambda m: m.is_elsewhere and not m.is_dialled,
+        _is_of_copied_cluster,
         lambda m: _caller(m, "addresses", "a node that has the members at their known addresses"),
     ),
 )

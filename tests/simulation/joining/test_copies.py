@@ -179,6 +179,43 @@ def test_a_moved_copy_and_its_joiner_do_not_fence_a_member_that_they_dial():
     run(a_moved_copy_still_lists_an_original(), seed=1)
 
 
+async def a_moved_copy_gets_the_address_of_its_original(*, has_writes=True, has_leader=True, returns_at="n3"):
+    async with Production() as cluster:
+        machines = cluster.copy(*THREE)
+        for machine in machines:
+            record_move("data", {name: f"{MACHINES[name]}:7000" for name in THREE}, fs=cluster.disks[machine])
+        await cluster.start(*machines)
+        await cluster.nodes["n4"].propose(b"k=test", timeout=10)
+        if has_writes:
+            await cluster.nodes["n1"].propose(b"k=real")
+        await asyncio.sleep(1)
+        await cluster.stop("n3", "n6", *(() if has_leader else ("n2",)))
+        await asyncio.sleep(3)
+        original, cluster.disks["n3"] = cluster.disks["n3"], cluster.disks["n6"]
+        cluster.settings["n3"] = {}
+
+        await cluster.start("n3")
+        await asyncio.sleep(12)
+
+        assert cluster.alerts("n1") == [("n3", "copy")]
+        if not has_leader:
+            await cluster.start("n2")
+        assert await cluster.nodes["n3"].propose(b"k=test", timeout=5) == b"ok"
+        assert await cluster.nodes["n2"].propose(b"k=real", timeout=5) == b"ok"
+        if returns_at == "n3":
+            await cluster.stop("n3")
+        cluster.disks[returns_at], cluster.options[returns_at] = original, {"node_id": "n3"}
+        await cluster.start(returns_at)
+        await until(lambda: not cluster.nodes[returns_at].not_ready_reason(), "the original is back")
+        assert cluster.nodes[returns_at].state_machine.pairs == {"k": "real"}
+        assert not any(node.status().fenced for node in cluster.nodes.values())
+
+
+@pytest.mark.parametrize("options", [{}, {"has_writes": False}, {"has_leader": False}, {"returns_at": "n7"}], ids=str)
+def test_a_copy_at_a_reused_address_fences_nobody(options):
+    run(a_moved_copy_gets_the_address_of_its_original(**options), seed=1)
+
+
 @virtual
 async def test_the_old_machines_of_a_moved_majority_give_way():
     async with Production() as cluster:
@@ -374,6 +411,10 @@ RECORDS_A_CALLER = "self._processes.called(peer); self._directories.accepted(pee
             a_moved_copy_outlives_the_members_that_it_was_made_from,
         ),
         ((Routes.is_elsewhere, "return bool(same)", "return False"), a_moved_copy_still_lists_an_original),
+        (
+            (ClaimJudge._meet, "is_detached=self", "is_detached=False and self"),
+            a_moved_copy_gets_the_address_of_its_original,
+        ),
     ],
 )
 def test_a_scenario_finds_the_mutant(change, scenario):
