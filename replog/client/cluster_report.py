@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from replog.client.old_status import completed
 from replog.cluster_version import VERSION_9
-from replog.config import MIB
+from replog.config import MIB, VOTERS_MAX
 from replog.deprecated import attributes
 from replog.query_deadline import A_QUERY
 from replog.raft.quorum import failures_tolerated
@@ -329,7 +329,7 @@ def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_n
             notes.append(f"{row.node} at {row.address}: no answer{since}: {_cause(row.why_silent, row.address)}")
     notes += _copy_notes(rows)
     notes += _different_histories(rows) + _different_machines(by_node) + _different_releases(by_node)
-    notes += _absence_notes(best, rows)
+    notes += _absence_notes(best, rows) + _size_notes(best, rows)
     notes += _backup_notes(by_node) + _different_sqlite(by_node)
     notes += [
         f"{node}: cannot read the whole revocation list, so a revoked certificate may be accepted: {error}"
@@ -529,6 +529,30 @@ def _absence_notes(best: Status, rows: tuple[NodeRow, ...]) -> list[str]:
         names = ", ".join(row.node for row in absent)
         notes.append(f"the cluster version stays at {best['cluster_version']} without {names}: start or remove them")
     return notes
+
+
+def _size_notes(best: Status, rows: tuple[NodeRow, ...]) -> list[str]:
+    """A note if the cluster is more fragile than its number of machines suggests."""
+    voters, intended = len(best["membership"]["voters"]), best["membership"].get("intended_voters", 0)
+    standbys = [row.node for row in rows if row.standby and row.member == "learner"]
+    possible = min(VOTERS_MAX, voters + len(standbys))
+    if 0 < 2 * intended <= voters:
+        return [
+            (
+                f"there are {voters} voters instead of the intended {intended}, so the quorum depends on the extra "
+                "nodes: run `replog member remove` for spare ones before you power them off, or set "
+                f"expected_size = {voters} on all nodes to keep them"
+            )
+        ]
+    if (possible - 1) // 2 > (voters - 1) // 2:
+        return [
+            (
+                f"standbys ({', '.join(standbys)}) do not vote, so the cluster tolerates the simultaneous failure of "
+                f"{(voters - 1) // 2} of its voters instead of {(possible - 1) // 2}: unless they are spares or "
+                f"replacements, restart them with expected_size = {possible - 1 + possible % 2}"
+            )
+        ]
+    return []
 
 
 def _cause(error: str, address: str = "") -> str:

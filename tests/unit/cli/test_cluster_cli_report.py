@@ -345,6 +345,38 @@ def test_the_kinds_of_learners_are_told_apart(show: Any, stays: bool, standby: b
     assert any(row.startswith(f"n3 {kind} ") for row in rows)
 
 
+@pytest.mark.parametrize(
+    ("voters", "standbys", "intended", "advice"),
+    [
+        (3, 1, 3, ""),
+        (3, 2, 3, "restart them with expected_size = 5"),
+        (1, 2, 1, "restart them with expected_size = 3"),
+        (5, 1, 3, ""),
+        (7, 2, 7, ""),
+        (6, 0, 3, "set expected_size = 6"),
+        (2, 0, 1, "set expected_size = 2"),
+        (6, 0, 0, ""),
+    ],
+)
+def test_a_size_that_makes_the_cluster_fragile_gets_a_note(
+    voters: int, standbys: int, intended: int, advice: str
+) -> None:
+    names = tuple(f"n{number + 1}" for number in range(voters + standbys))
+    membership = replace(
+        MEMBERSHIP,
+        voters=names[:voters],
+        learners=names[voters:],
+        members=dict.fromkeys(names, MEMBERSHIP.members["n1"]),
+        intended_voters=intended,
+    )
+    waiting = [replace(status("n3", role="learner", standby=True), node_id=name) for name in names[voters:]]
+    found = {each.node_id: json.loads(each.to_json()) for each in (replace(LEADER, membership=membership), *waiting)}
+
+    notes = [note for note in report_of(found).notes if "expected_size" in note]
+
+    assert [advice in note for note in notes] == ([True] if advice else [])
+
+
 def test_a_recovered_cluster_counts_before_the_one_it_came_from() -> None:
     """By its epoch, whatever the term of the old members."""
     recovered = replace(MEMBERSHIP, voters=("n3",), members={"n3": MEMBERSHIP.members["n3"]}, epoch=1)
