@@ -29,6 +29,10 @@ and falls only when an operator removes or demotes a voter (`replog.raft.rules.m
 that states no size may be meant to grow the cluster, so it is promoted. That leaves the intended
 size as it is, so the extra voters are demoted again when they stop. A voter that was demoted
 without a successor keeps its seat, whatever size it states, so an outage does not undo that growth.
+
+**A sixth voter** beside three intended ones waits as a standby until there is a seventh, unless it
+states a larger size. Six voters tolerate no more failures than five, and the three extra ones may
+be a blue-green replacement, which would end the quorum if it were abandoned.
 """
 
 from __future__ import annotations
@@ -348,12 +352,21 @@ class Replacement:
         count = len(membership.voters)
         if not membership.intended_voters or count < membership.intended_voters or learner in self._invited:
             return True
-        if membership.members[learner].incarnation in self._vacated:
-            return True
         # A voter of an earlier release stops without a handover, so its successor must vote before.
         if any(intents.is_connected(node) and not intents.takes_part(node) for node in (learner, *membership.voters)):
             return True
-        if (size := intents.stated_sizes.get(learner)) is None:
+        if not self._asks_for_seat(learner, count):
+            return False
+        is_doubling = count > _VOTERS_MIN and count + 1 == 2 * self._size()
+        if not is_doubling or count < intents.stated_sizes.get(learner, 0):
+            return True
+        return any(self._asks_for_seat(other, count + 1) for other in self._successors() if other != learner)
+
+    def _asks_for_seat(self, learner: NodeId, count: int) -> bool:
+        """Whether the settings or the past of `learner` give it a vote beside `count` voters."""
+        if self._core.membership.members[learner].incarnation in self._vacated:
+            return True
+        if (size := self._intents.stated_sizes.get(learner)) is None:
             return False  # it has yet to report to this leader
         return not size or count < size
 

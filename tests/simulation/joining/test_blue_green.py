@@ -70,9 +70,49 @@ def test_nodes_beyond_the_stated_size_are_ready_standbys_under_every_leader():
 
 
 def test_mutant_that_promotes_beyond_the_stated_size():
-    mutant = edit(Replacement._has_seat, "return not size or count < size", "return True")
+    mutant = edit(Replacement._asks_for_seat, "return not size or count < size", "return True")
     with edited(mutant), pytest.raises(AssertionError, match="it has grown"):
         run(surplus_nodes_wait())
+
+
+async def green_loses_power(expected_size=0):
+    async with Fleet(6) as fleet:
+        await add(fleet, *GREEN, expected_size=expected_size)
+        for _ in range(2):  # the second time, the machines return as demoted voters
+            await asyncio.sleep(GONE)
+            voters = (await fleet.membership()).voters
+            assert len(voters) < 6, "the old machines are no majority"
+            await fleet.nodes[await fleet.leader()].transfer_leadership(max(voters))
+
+            for name in GREEN:
+                fleet.kill(name)
+
+            await fleet.write()
+            await fleet.becomes(THREE, GREEN)
+            for name in reversed(GREEN):
+                await fleet.start(name)
+                await fleet.ready(name)
+
+
+@STATED
+def test_an_abandoned_replacement_leaves_the_old_machines_serving(expected_size):
+    run(green_loses_power(expected_size), seed=1)
+
+
+def test_mutant_that_gives_half_of_the_votes_to_spare_machines():
+    mutant = edit(Replacement._has_seat, "if not is_doubling", "if True")
+    with edited(mutant), pytest.raises(AssertionError, match="no majority"):
+        run(green_loses_power(), seed=1)
+
+
+@pytest.mark.parametrize(("count", "expected_size"), [(4, 0), (5, 0), (7, 0), (6, 6)])
+@virtual
+async def test_a_cluster_grows_by_one_ready_node_at_a_time(count, expected_size):
+    async with Fleet(count) as fleet:
+        for name in fleet.names[3:]:
+            await add(fleet, name, expected_size=expected_size)
+
+        await fleet.becomes(fleet.names)
 
 
 @STATED
