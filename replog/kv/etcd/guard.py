@@ -1,14 +1,17 @@
 """Authentication and authorization for the etcd API, based on this node's local state.
 
-Tokens are stateless: they are signed with a replicated secret, so every node can verify them::
+Tokens are signed with a replicated secret, so every node can verify them::
 
     user . password generation . expiry time . signature
+
+As with etcd's simple tokens, each use postpones the expiry, on the node that serves it.
 """
 
 from __future__ import annotations
 
 import hashlib
 import hmac
+from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from typing import Final
 
@@ -26,6 +29,9 @@ from replog.security.identity import ClientRole
 _BOUND: Final = (ClientRole.READER, ClientRole.WRITER)
 _CHECKED_MAX: Final = 10_000
 """The size of each permission cache. A full cache is cleared."""
+_RENEWED_MAX: Final = 50_000
+"""Beyond this many renewed tokens, the least recently used one falls back to its signed expiry."""
+_RENEWAL_STEP_MS_MAX: Final = 1000
 
 
 class Guard:
@@ -38,7 +44,11 @@ class Guard:
         self._context = context
         self._store = store
         self._now = now
-        self._token_seconds = token_seconds
+        self._token_ms = int(1000 * token_seconds)
+        self._renewal_step_ms = min(_RENEWAL_STEP_MS_MAX, self._token_ms // 100)
+        """A smaller renewal is skipped, so a client that logs in for one call takes no memory."""
+        self._renewed: OrderedDict[str, int] = OrderedDict()
+        """The postponed expiry times by signature, the earliest first."""
         self._checked: dict[tuple[str, int], tuple[int, int]] = {}
         """The auth and store revisions at which a user could last write all keys of a lease."""
         self._has_all: dict[tuple[str, bool, int], bool] = {}
@@ -78,7 +88,7 @@ class Guard:
 
     def token_for(self, name: str) -> str:
         number = self._store.auth.users[name].number
-        ends = self._now() + int(1000 * self._token_seconds)
+        ends = self._now() + self._token_ms
         content = f"{name.encode().hex()}.{number}.{ends}"
         return f"{content}.{self._signature(content)}"
 
@@ -97,9 +107,19 @@ class Guard:
             raise Refused(*errors.BAD_TOKEN)
         name, number, ends = content.split(".")
         user = self._store.auth.users.get(bytes.fromhex(name).decode())
-        if user is None or user.number != int(number) or int(ends) < self._now():
+        now, expiry = self._now(), self._renewed.get(signature) or int(ends)
+        if user is None or user.number != int(number) or expiry < now:
             raise Refused(*errors.BAD_TOKEN)
+        if now + self._token_ms >= expiry + self._renewal_step_ms:
+            self._renew(signature, now)
         return user.name
+
+    def _renew(self, signature: str, now: int) -> None:
+        renewed = self._renewed
+        renewed[signature] = now + self._token_ms
+        renewed.move_to_end(signature)
+        while len(renewed) > _RENEWED_MAX or next(iter(renewed.values())) < now:
+            renewed.popitem(last=False)
 
     # -- checks: each raises `Refused` ------------------------------------------------------------
 

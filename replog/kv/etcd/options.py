@@ -32,7 +32,7 @@ class EtcdOptions:
     quota_bytes: int = 2 * 1024 * 1024 * 1024
     """Quota for keys, values and history. Above it, only deletions and compactions are accepted."""
     token_seconds: float = 12 * 3600.0
-    """Lifetime of an authentication token."""
+    """How long an authentication token stays valid after its last use."""
     lease_reads: bool = False
     """Serve reads from the leader's lease, without a quorum round trip.
 

@@ -292,6 +292,30 @@ async def test_users_do_what_their_roles_allow(etcd: EtcdCaller) -> None:
         await etcd.put(b"b", b"")
 
 
+@pytest.mark.parametrize("end", ["idle", "new password"])
+async def test_a_token_in_use_does_not_expire(end: str) -> None:
+    async with etcd_nodes(token_seconds=60) as (_, caller):
+        etcd, now = caller(0), 0
+        etcd.api.guard._now = lambda: now
+        await etcd.call("Auth/UserAdd", pb.AuthUserAddRequest(name="root", password="secret"), pb.AuthResponse)
+        await etcd.call("Auth/UserGrantRole", pb.AuthUserGrantRoleRequest(user="root", role="root"), pb.AuthResponse)
+        await etcd.call("Auth/AuthEnable", pb.AuthEnableRequest(), pb.AuthResponse)
+        etcd.metadata = (("token", etcd.api.guard.token_for("root")),)
+
+        for use in (partial(etcd.range, b"k"), partial(etcd.put, b"k", b"")) * 3:
+            now += 59_000
+            await use()
+        if end == "idle":
+            now += 61_000
+        else:
+            change = pb.AuthUserChangePasswordRequest(name="root", password="other")
+            await etcd.call("Auth/UserChangePassword", change, pb.AuthResponse)
+
+        for _attempt in range(2):  # a refusal renews nothing
+            with pytest.raises(Refusal, match="invalid auth token"):
+                await etcd.range(b"k")
+
+
 @pytest.mark.long
 async def test_a_token_holds_as_long_as_configured() -> None:
     async with etcd_nodes(token_seconds=0.1) as (_, caller):
