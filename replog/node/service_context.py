@@ -82,6 +82,10 @@ class ServiceContext:
         return self._replica.core.membership.members.keys()
 
     @property
+    def is_learner(self) -> bool:
+        return self.config.node_id in self._replica.core.membership.learners
+
+    @property
     def is_corrupt(self) -> bool:
         """Whether the node has found its files corrupt, or its state different from its peers'."""
         replica = self._replica

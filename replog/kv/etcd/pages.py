@@ -145,16 +145,17 @@ class JsonPages:
 
     async def _health(self, request: HttpRequest) -> Response:
         """As in etcd, healthy means that a read succeeds and no alarm is raised."""
-        reason, excluded = "", parse_qs(request.query).get("exclude", [])
+        query, reason = parse_qs(request.query), ""
+        excluded, is_serializable = query.get("exclude", []), query.get("serializable", [""])[0] == "true"
         kinds = [kind for _, kind in self._api.alarms if pb.AlarmType.Name(kind) not in excluded]
         if kinds:
             reason = "ALARM " + pb.AlarmType.Name(min(kinds))
-        elif not self._api.has_leader:
+        elif not (is_serializable or self._api.has_leader):
             reason = "RAFT NO LEADER"
         else:
             try:
                 async with asyncio.timeout(self._api.request_seconds_max):
-                    await self._api.read(stale="serializable=true" in request.query)
+                    await self._api.read(stale=is_serializable)
             except Exception as error:  # noqa: BLE001 - any error means unhealthy
                 reason = f"RANGE ERROR:{self._api.refused(error).text}"
         return _json(503 if reason else 200, {"health": "false" if reason else "true", "reason": reason})

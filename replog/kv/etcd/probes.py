@@ -17,6 +17,8 @@ from replog.rpc.etcd import api_pb2 as pb
 class _Check(NamedTuple):
     reason: str
     fails: Callable[[Backend], object]
+    fails_probe: bool = True
+    """Whether a failure counts for the whole probe, and not only at the check's own path."""
 
 
 def _is_corrupt(api: Backend) -> bool:
@@ -29,6 +31,10 @@ CHECKS: Final[Mapping[str, _Check]] = {
     "/readyz/data_corruption": _Check("corruption was detected", _is_corrupt),
     "/readyz/serializable_read": _Check("the node refuses reads", lambda api: api.gate.refusal()),
     "/readyz/linearizable_read": _Check("the node is not ready", lambda api: api.node.not_ready_reason()),
+    # Unlike etcd's learners, standbys and read replicas serve all requests, so they are ready.
+    "/readyz/non_learner": _Check(
+        "the node is a learner", lambda api: api._replog_context.is_learner, fails_probe=False
+    ),
 }
 
 
@@ -44,6 +50,8 @@ def answer(api: Backend, request: HttpRequest) -> Response | None:
         name, check = path.rpartition("/")[2], CHECKS[path]
         if name not in query.get("exclude", ()):
             fails = bool(check.fails(api))
+            if fails and not (is_single or check.fails_probe):
+                continue
             lines += f"[-]{name} failed: {check.reason}\n" if fails else f"[+]{name} ok\n"
             has_failed |= fails
     if has_failed:

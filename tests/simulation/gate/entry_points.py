@@ -318,7 +318,9 @@ OTHERS = [
     ),
     Entry("/readyz/linearizable_read", partial(http, "/readyz/linearizable_read", None), only="store"),
     Entry("/health", partial(http, "/health", None), only="store"),
-    Entry("/health", partial(http, "/health?serializable=true", None), "serializable", only="store"),
+    Entry(
+        "/health", partial(http, "/health?serializable=true", None), "serializable", needs_quorum=False, only="store"
+    ),
     Entry(CHECK, partial(_grpc_health, CHECK)),
     Entry(WATCH, partial(_grpc_health, WATCH)),
     Entry(admin_method(HEALTH), _admin_health),
@@ -346,6 +348,7 @@ EXEMPT = {
         / /livez /metrics /version Maintenance/Status Admin/Status Node.status Node.failure Node.applied_index
         Node.bound_address Node.cluster_time Node.is_leader Node.leader_hint Node.other_addresses Node.term
         Node.staleness_seconds ServerReflection/ServerReflectionInfo /livez/serializable_read /readyz/data_corruption
+        /readyz/non_learner
     """,
     "it continues, or begins like, `Admin/BackupBegin`": "Admin/BackupRead Admin/BackupEnd Node.create_backup",
     "it opens a connection": "hello Client/Session replog-client replog-clock replog-peer",
