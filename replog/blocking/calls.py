@@ -12,6 +12,7 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import copy_context
+from copy import copy as shallow_copy
 from types import TracebackType
 from typing import Any, Final, Generic, TypeVar
 
@@ -185,8 +186,7 @@ def own_copy(error: BaseException) -> BaseException:
     """
     if not isinstance(error, ReplogError):
         return error
-    copy = type(error).__new__(type(error), *error.args)
-    copy.__dict__.update(error.__dict__)
+    copy = shallow_copy(error)
     copy.__cause__, copy.__context__ = error.__cause__, error.__context__
     copy.__suppress_context__ = error.__suppress_context__
     return copy

@@ -16,6 +16,7 @@ from replog.objects.calls import EXACT, ObjectMethod
 from replog.objects.exceptions import exception_of, understood_exact
 from replog.objects.machine import NOT_ANNOUNCED, UPGRADE_PENDING
 from replog.objects.moments import NEEDS_CLOCK
+from replog.objects.validation_errors import for_both_handlers
 from replog.types import Consistency, Index
 from replog.validation.arguments import WrongArgument, check_seconds, check_timeout
 
@@ -139,7 +140,7 @@ def _raise(failure: CommandFailed | QueryFailed, method: ObjectMethod, *, is_exa
     error = exception_of(failure, method.scope, is_exact=is_exact)
     if error is failure:
         raise failure
-    raise error from failure
+    raise for_both_handlers(error, failure) from failure
 
 
 def _needs_version_4(method: ObjectMethod) -> UpgradePending:

@@ -99,7 +99,10 @@ class ObjectRoutes:
             await self._shared.query_time.wait()
         try:
             result = await (caller.call if method.is_command else caller.read)(method.bound, *args, **kwargs)
-        except (CommandFailed, QueryFailed) as failure:  # this node's code lacks the exception's class
+        except (CommandFailed, QueryFailed) as failure:
+            if isinstance(failure, ValueError):  # pydantic's error has both classes
+                raise _of_application(failure, omitted=("kind", "detail")) from None
+            # This node's code lacks the exception's class.
             raise HttpError(409, failure.kind, failure.detail, source="application") from None
         except (HttpError, ReplogError):
             raise
@@ -122,9 +125,11 @@ def _read(request: HttpRequest, method: JsonMethod) -> tuple[list[Any], dict[str
     return args, kwargs, numbers_for(request, content) if method.is_command else None
 
 
-def _of_application(error: Exception) -> HttpError:
+def _of_application(error: Exception, omitted: tuple[str, ...] = ()) -> HttpError:
     status = next((status for kinds, status in _STATUSES if isinstance(error, kinds)), 409)
-    attributes = {name: to_json(value) for name, value in vars(error).items() if not name.startswith("_")}
+    attributes = {
+        name: to_json(value) for name, value in vars(error).items() if not (name.startswith("_") or name in omitted)
+    }
     return HttpError(status, type(error).__name__, readable(error), source="application", attributes=attributes)
 
 
