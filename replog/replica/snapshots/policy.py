@@ -79,6 +79,7 @@ class Snapshots:
         self._timeline = context.log.timeline
         self._trust = trust
         trust.provisional.whole_digest.may_snapshot = lambda: not self.is_writing
+        trust.provisional.whole_digest.has_stored_snapshot = lambda: self.meta is not None
         self.is_writing = False
         """A snapshot is being written."""
         self.is_replaying = False

@@ -10,7 +10,7 @@ from replog.testing.shell import run
 from tests.simulation.disks.support import until, virtual
 from tests.simulation.rollout.programs import Release, changed
 from tests.simulation.rollout.service import Service
-from tests.simulation.rollout.shop import Shops, as_opaque
+from tests.simulation.rollout.shop import Shops, as_custom, as_opaque
 from tests.simulation.rollout.test_rollouts import redeploy
 
 
@@ -60,6 +60,46 @@ async def a_state_cannot_be_stored():
 
 def test_the_old_code_keeps_serving_while_its_state_cannot_be_stored():
     run(a_state_cannot_be_stored(), seed=1)
+
+
+def with_stub(price):
+    def snapshot():
+        raise RuntimeError("this program replays its log")
+
+    machine = as_custom(price)
+    machine.snapshot = snapshot
+    return machine
+
+
+def with_digest_only(price):
+    machine = as_opaque(price)
+    machine.snapshot = lambda: 1 / 0
+    machine.state_digest = lambda: repr(machine.orders).encode()
+    return machine
+
+
+@pytest.mark.parametrize("kind", [with_stub, with_digest_only])
+@virtual
+async def test_a_program_that_has_never_had_a_snapshot_deploys_code_with_the_same_outcomes(kind):
+    async with Shops(kind) as cluster:
+        await cluster.roll("refactored", *reversed(await cluster.by_role()))
+        await cluster.check("refactored", is_routine=False)
+
+
+@pytest.mark.parametrize("kind", [with_stub, with_digest_only])
+@virtual
+async def test_a_program_that_has_never_had_a_snapshot_keeps_its_outcomes(kind):
+    async with Shops(kind) as cluster:
+        leader, *followers = await cluster.by_role()
+        for name in followers:
+            await cluster.stop(name)
+            await cluster.deploy("fixed", name)
+            await asyncio.sleep(2)
+        await asyncio.sleep(20)
+
+        await asyncio.wait_for(cluster.order(cluster.nodes[leader]), 5)
+        assert await cluster.orders(cluster.nodes[leader]) == {1: 179, 2: 179}
+        assert cluster.nodes[followers[1]].not_ready_reason()
 
 
 @pytest.mark.parametrize("changes", [["order of a dict"], ["body", "removed field"]])

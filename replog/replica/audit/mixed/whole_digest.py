@@ -8,6 +8,7 @@ bytes of a snapshot. Strict parts can differ between equal states, which only co
 
 from __future__ import annotations
 
+import dis
 from collections.abc import Callable, Generator, Iterator
 from enum import Enum, auto
 from io import BufferedWriter, RawIOBase
@@ -66,6 +67,7 @@ class WholeDigest:
         self.is_writing = False
         """A thread reads a snapshot of the state machine, so no other may be taken."""
         self.may_snapshot: Callable[[], bool] = lambda: True
+        self.has_stored_snapshot: Callable[[], bool] = lambda: True
         self.is_opaque: bool | None = None
         """The state machine has snapshots, but no digest. None until the first `get` has ended."""
         self._agenda = agenda
@@ -155,9 +157,18 @@ class WholeDigest:
 
     def _snapshot_failed(self, error: StateMachineFailed) -> None:
         is_stub = error.__cause__ is None or isinstance(error.__cause__, NotImplementedError)
+        if not self.has_stored_snapshot():
+            # The program has always replayed its log. To wait for a snapshot protects nothing if
+            # a digest compares the states, or if there can never be one.
+            is_stub |= bool(self._without_snapshot) or _never_returns(self._application.state_machine.snapshot)
         if self._application.is_built_in or (self._has_periodic_snapshots and not is_stub):
             self.snapshot_error = error
         self._parts, self.is_opaque = self._without_snapshot | _NO_SNAPSHOT, False
+
+
+def _never_returns(function: object) -> bool:
+    code = getattr(function, "__code__", None)
+    return code is not None and not any(each.opname.startswith("RETURN") for each in dis.get_instructions(code))
 
 
 def _folded(parts: Parts) -> Parts:
