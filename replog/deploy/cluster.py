@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 from functools import cached_property
 from typing import Final
 
+from replog.deploy import env_file
 from replog.deploy.host import Failure, Host, Result, Streams
 from replog.deploy.layout import generated_compose_file
 
@@ -20,6 +21,8 @@ FIVE: Final = (*THREE, "node4", "node5")
 DATA: Final = "/var/lib/replog"
 _HEALTHCHECK: Final = ("python3", "/opt/replog/healthcheck.py")
 _ADVICE: Final = re.compile(r"done: start |restore the other nodes |the data in that directory |dry run: |restored; ")
+_WITH_REGISTRY: Final = re.compile(r"(localhost|[^/]*[.:][^/]*)/")
+"""Docker takes the first part of an image's name for a host if it has one of these forms."""
 _PROBES: Final = 5
 """An election or a busy machine can fail one probe of a healthy node."""
 
@@ -36,6 +39,7 @@ class Cluster:
         self.checkout = checkout
         self.remedy = ""
         """What the user must do if the procedure ends now."""
+        self._has_sought_image = False
         self._compose: tuple[str, ...] = ("docker", "compose")
         if not host.run(*self._compose, "version", streams=Streams.SILENT).has_succeeded:
             self._compose = ("docker-compose",)
@@ -53,9 +57,30 @@ class Cluster:
     def docker(self, *arguments: str) -> str:
         return self.host.run("docker", *arguments, streams=Streams.CAPTURED).checked().strip()
 
+    def pull_missing_image(self) -> None:
+        """Fetch `REPLOG_IMAGE` if it names a registry. Any other name may be a stranger's there.
+
+        A compose file cannot make that distinction, so it never pulls.
+        """
+        if self._has_sought_image:
+            return
+        self._has_sought_image = True
+        host, image = self.host, env_file.setting(self.host, "REPLOG_IMAGE")
+        if not _WITH_REGISTRY.match(image):
+            return
+        if not host.run("docker", "image", "inspect", image, streams=Streams.SILENT).has_succeeded:
+            self.warn(f"pulling {image}")
+            if not host.run("docker", "pull", image, streams=Streams.CAPTURED).has_succeeded:
+                self.warn(f"warning: {image} could not be pulled, so it must be built here")
+
+    def _run_compose(self, *arguments: str, streams: Streams, piped: str = "") -> Result:
+        if {"run", "up"}.intersection(arguments[:3]):  # the command follows at most a profile
+            self.pull_missing_image()
+        return self.host.run(*self._compose, *arguments, streams=streams, piped=piped)
+
     def attempt(self, *arguments: str, streams: Streams = Streams.SHOWN) -> Result:
         """Run Compose on all five nodes, whether or not the last two are members."""
-        return self.host.run(*self._compose, "--profile", "five", *arguments, streams=streams)
+        return self._run_compose("--profile", "five", *arguments, streams=streams)
 
     def compose(self, *arguments: str, streams: Streams = Streams.SHOWN) -> str:
         return self.attempt(*arguments, streams=streams).checked()
@@ -65,7 +90,7 @@ class Cluster:
         return self.attempt("run", "--rm", "--no-deps", "-T", *arguments, streams=streams)
 
     def offline_with_input(self, *arguments: str, piped: str, streams: Streams = Streams.SHOWN) -> Result:
-        return self.host.run(*self._compose, "run", "--rm", "--no-deps", "-T", *arguments, streams=streams, piped=piped)
+        return self._run_compose("run", "--rm", "--no-deps", "-T", *arguments, streams=streams, piped=piped)
 
     def with_keys(self, script: str) -> str:
         """Run a shell script in the directory that has the certificates of all nodes."""
@@ -86,7 +111,7 @@ class Cluster:
 
     def serve_status_page(self) -> None:
         command = ("--profile", "status-page", "run", "--rm", "--no-deps", "--service-ports", "status-page")
-        self.host.run(*self._compose, *command, streams=Streams.INTERACTIVE).checked()
+        self._run_compose(*command, streams=Streams.INTERACTIVE).checked()
 
     # -- The state of the nodes -------------------------------------------------------------------
 

@@ -106,6 +106,7 @@ def setup(cluster: Cluster, name: str) -> None:
         _record(host, {VARIABLE: name, "REPLOG_IMAGE": f"{name}-node"})
     else:
         name = name_generated_project(host, ".")
+    cluster.pull_missing_image()
     host.say(f"This checkout's project is {name}. Keep .env, which records that.")
     if not cluster.is_generated and not env_file.setting(host, "REPLOG_BACKUP_VOLUME"):
         cluster.warn(

@@ -15,6 +15,8 @@ case "$*" in
     *"ps --all"*) [ -z "$OWNER" ] || echo container ;;
     *working_dir*) echo "$OWNER" ;;
     "volume ls"*) [ -z "$VOLUMES" ] || echo replog_authority ;;
+    "image inspect"*) [ -z "$LACKS_IMAGE" ] ;;
+    pull*) [ -z "$PULL_FAILS" ] ;;
     *pyrage*) echo "# public key: age1" ;;
 esac
 """
@@ -120,3 +122,23 @@ def test_an_image_that_is_built_here_is_never_pulled(file):
     services = yaml.safe_load((ROOT / file).read_text())["services"].values()
 
     assert {each.get("pull_policy") for each in services if "replog-" in each.get("image", "")} == {"never"}
+
+
+@pytest.mark.parametrize("command", ["setup", "keygen secret.txt"])
+@pytest.mark.parametrize(
+    ("image", "variables", "is_pulled"),
+    [
+        ("127.0.0.1:5000/shop/node:2", {}, True),
+        ("localhost/node", {"PULL_FAILS": "yes"}, True),
+        ("localhost/node", {"LACKS_IMAGE": ""}, False),
+        ("shop/node", {}, False),
+        ("shop.node:1.2", {}, False),
+    ],
+)
+def test_a_missing_image_is_pulled_only_if_its_name_has_a_registry(checkouts, command, image, variables, is_pulled):
+    (checkouts[0] / ".env").write_text(f"REPLOG_IMAGE={image}\n")
+
+    done = script(checkouts[0], command, **{"LACKS_IMAGE": "yes", **variables})
+
+    assert done.returncode == 0, done.stderr
+    assert (checkouts[0] / "calls").read_text().splitlines().count(f"pull {image}") == is_pulled
