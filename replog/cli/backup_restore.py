@@ -17,7 +17,7 @@ from replog.cli import values
 from replog.cli.exit_codes import NegativeAnswer
 from replog.cli.groups import Commands
 from replog.cli.output import JSON_OPTION, Form, ProgressLine, emit, print_result, print_warning, say
-from replog.cli.restore_trial import TrialInconclusive, try_replay
+from replog.cli.restore_trial import TrialInconclusive, expected_refusal, try_replay
 from replog.errors import ApplicationOutdated, ConfigError
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.kv.store import KeyValueStore
@@ -129,13 +129,15 @@ def restore(
         bool, typer.Option("--dry-run", help="Verify the source and show the plan. It needs no node settings.")
     ] = False,
     check: Annotated[
-        bool,
+        bool | None,
         typer.Option(
-            "--check",
+            "--check/--no-check",
             help="First replay the backup on a temporary node, and change nothing if the code in `app` cannot. "
-            "With --dry-run, the old node may be running.",
+            "With --dry-run, the old node may be running. By default, other code than the backup's is tried after the "
+            "restore.",
+            show_default=False,
         ),
-    ] = False,
+    ] = None,
     force: Force = False,
     keep_revisions: Annotated[
         bool,
@@ -213,6 +215,16 @@ def restore(
             )
         if is_new and not dry_run and platform.is_root() and "SUDO_UID" in os.environ:
             print_warning(f"the directory belongs to root; for another user: chown -R USER {quote(node.directory)}")
+        if check is None and not dry_run:
+            with keeping_owner(node.directory):
+                problem = expected_refusal(plan, target, config, environment)
+            if problem:
+                print_result(as_json, {**plan.as_dict(), "executed": True}, *lines)
+                raise ApplicationOutdated(
+                    "the data was restored, but the installed code will refuse to serve it. Start the node with code "
+                    f"version {plan.code_version}, or run `replog accept {quote(node.directory)}` on one node to take "
+                    f"the new outcomes. A temporary node has reported: {problem}"
+                )
     lines.append("dry run: nothing was changed" if dry_run else "restored; start the node with the same settings")
     print_result(as_json, {**plan.as_dict(), "executed": not dry_run}, *lines)
 

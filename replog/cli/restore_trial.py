@@ -23,6 +23,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, BinaryIO, Final, cast
 
+from replog.cli.installed_code import has_other_code
 from replog.cli.output import print_warning
 from replog.config import MIB, NodeConfig
 from replog.errors import ApplicationOutdated, ConfigError, ReplogError, SnapshotCorrupt, StateMachineFailed
@@ -90,7 +91,27 @@ def try_replay(plan: RestorePlan, target: Configuration, config: str | None, env
     raise ApplicationOutdated(
         "this code cannot serve that point of the backup; nothing was changed. Install the code of that time, and "
         f"repeat the command. A temporary node has reported: {problem}"
-    )
+    ) from ApplicationOutdated(problem)
+
+
+def expected_refusal(
+    plan: RestorePlan, target: Configuration, config: str | None, environment: Mapping[str, str]
+) -> str:
+    """Why the installed code will refuse the restored data; empty if nothing shows that it will.
+
+    Only code that differs from the backup's is tried, so most restores need no second replay.
+    """
+    app = target.process.app
+    if not plan._code_versions or plan.state_machine not in ("", _SERVICE_CLASSES.get(app, plan.state_machine)):
+        return ""  # the program that embeds or serves the node names its state machine
+    try:
+        if app in _SERVICE_CLASSES or has_other_code(plan._code_versions, config, environment):
+            try_replay(plan, target, config, environment)
+    except ApplicationOutdated as refusal:
+        return str(refusal.__cause__)  # the temporary node's own words
+    except TrialInconclusive as reason:
+        print_warning(f"other code has written the backup, and the replay was not checked: {reason}")
+    return ""
 
 
 def _has_code_of(plan: RestorePlan, target: Configuration) -> bool:

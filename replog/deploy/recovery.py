@@ -21,19 +21,22 @@ def restore(cluster: Cluster, arguments: Sequence[str]) -> None:
         return
     # The old data is set aside, so a trial that cannot finish must not refuse the restore.
     options = replace(options, arguments=tuple(word for word in options.arguments if word != "--force"))
-    _rehearse(cluster, options)
+    # The image may be that of a release without some options, as when an upgrade is undone.
+    usage = cluster.offline("node1", "backup", "restore", "--help", streams=Streams.CAPTURED).output
+    _rehearse(cluster, options, usage)
     lock(cluster)
     reset(cluster, FIVE)
-    restored = options.run(cluster, "restore", "--initial-members", "node1=node1:7000", streams=Streams.CAPTURED)
+    unchecked = ["--no-check"] if "--no-check" in usage else []  # the rehearsal has decided
+    restored = options.run(
+        cluster, "restore", "--initial-members", "node1=node1:7000", *unchecked, streams=Streams.CAPTURED
+    )
     cluster.show_without_advice(restored)
     _continue_from(cluster, "node1")
 
 
-def _rehearse(cluster: Cluster, options: BackupOptions) -> None:
+def _rehearse(cluster: Cluster, options: BackupOptions, usage: str) -> None:
     check = ["--check"] if options.checks else []
-    # The image may be that of a release without --check, as when an upgrade is undone.
-    usage = ("node1", "backup", "restore", "--help")
-    if check and "--check" not in cluster.offline(*usage, streams=Streams.CAPTURED).output:
+    if check and "--check" not in usage:
         cluster.warn("the replay is not checked, because the image's release of replog cannot do that")
         check = []
     try:

@@ -92,6 +92,34 @@ async def test_a_replay_with_another_outcome_is_refused_and_the_former_code_star
     assert "needs:" not in plan_restore(tmp_path / source).describe()
 
 
+def rounding_till():
+    return Till(round)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("app", "version", "options", "fails"),
+    [
+        ("rounding_till", "round", [], True),
+        ("rounding_till", "round", ["--no-check"], False),
+        ("Till", "refactored", [], False),
+        ("Till", "int", [], False),
+        ("NotInstalled", "round", [], False),
+    ],
+)
+async def test_a_restore_fails_if_the_installed_code_will_refuse_it(
+    app, version, options, fails, tmp_path, monkeypatch
+):
+    await back_up(tmp_path)
+    new = configure(tmp_path / "new", "a", code_version=version)
+    monkeypatch.setenv("REPLOG_APP", f"{__name__}:{app}")
+
+    done = await asyncio.to_thread(replog, "backup", "restore", tmp_path / "single", "--config", *new, *options)
+
+    assert (bool(done.code), "replog accept" in done.err) == (fails, fails), done.err
+    assert await totals(new, int) == {6}
+
+
 async def test_a_point_between_two_records_names_its_code_and_a_point_for_other_code(tmp_path):
     last = await back_up(tmp_path)
 
