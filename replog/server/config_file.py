@@ -36,6 +36,7 @@ variables named after services; `unknown_variables` finds them for a warning.
 from __future__ import annotations
 
 import difflib
+import math
 import re
 import tomllib
 from collections.abc import Callable, Mapping
@@ -45,7 +46,7 @@ from types import UnionType
 from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints
 from urllib.parse import urlsplit
 
-from replog.config import ClusterConfig, NodeConfig, check_choice, check_flag, check_whole
+from replog.config import ClusterConfig, NodeConfig, check_choice, check_flag, check_range, check_whole
 from replog.deprecated import settings as old_settings
 from replog.errors import ConfigError
 from replog.kv.disk import CACHE_BYTES_DEFAULT, CACHE_BYTES_RANGE
@@ -73,6 +74,8 @@ class ProcessConfig:
     """
     storage_cache_bytes: int = CACHE_BYTES_DEFAULT
     """Size of the disk engine's read cache. The operating system's page cache adds to it."""
+    sql_read_seconds_max: float = 0.0
+    """Seconds after which the SQL service interrupts a read of any client; 0 means no limit."""
     log_level: str = "info"
     """Minimum level logged to stderr: debug, info, warning or error."""
     log_format: str = "text"
@@ -112,6 +115,7 @@ class ProcessConfig:
         if self.storage == "disk" and self.app != KEY_VALUE:
             raise ConfigError("storage", self.storage, "memory, because only the key-value store has a disk engine")
         check_whole("storage_cache_bytes", self.storage_cache_bytes, *CACHE_BYTES_RANGE)
+        check_range("sql_read_seconds_max", self.sql_read_seconds_max, 0, math.inf)
         check_choice("log_level", self.log_level, parsing.LOG_LEVELS)
         check_choice("log_format", self.log_format, ("text", "json"))
         if self.otlp_endpoint and not _is_http_url(self.otlp_endpoint):

@@ -51,7 +51,7 @@ from replog.server.etcd_variables import etcd_warnings
 from replog.server.local_files import write_atomically
 from replog.server.logs import log_to_stderr, print_always
 from replog.server.reload import Reloader
-from replog.server.state_machine import KEY_VALUE, make_machine, module_names
+from replog.server.state_machine import KEY_VALUE, SQL, make_machine, module_names
 from replog.server.traces import check_installed, exporting_traces
 from replog.statemachine import StateMachine
 from replog.system import platform
@@ -92,6 +92,10 @@ def configured_machine(process: ProcessConfig) -> StateMachine:
     """The state machine that `process` names, on its engine. Raises `ConfigError`."""
     if process.storage == "disk":
         return DiskKeyValueStore(cache_bytes=process.storage_cache_bytes)
+    if process.app == SQL:
+        from replog.sqlite import SQLService
+
+        return SQLService(read_seconds_max=process.sql_read_seconds_max)
     return make_machine(process.app)
 
 

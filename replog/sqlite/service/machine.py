@@ -27,6 +27,7 @@ from typing import Any, BinaryIO, Final, TypeVar, final
 from prometheus_client.metrics_core import Metric
 
 from replog.cluster_version import VERSION_8, VERSION_11, VERSION_14, VERSION_15
+from replog.config import check_range
 from replog.errors import DiskFull, LocalFailure, QueryFailed
 from replog.sqlite import protocol, unsupported
 from replog.sqlite.database import Database
@@ -40,6 +41,7 @@ from replog.sqlite.service.activity import Activity, Origin
 from replog.sqlite.service.gate import WriteGate
 from replog.sqlite.service.handover import Handover
 from replog.sqlite.service.lock import WriteLock
+from replog.sqlite.service.read_limits import NO_LIMIT, ReadLimit, limit_for
 from replog.sqlite.service.readers import IsolatedRead, ReaderPool
 from replog.sqlite.service.reads import WAL_BYTES_MAX, SlowRead
 from replog.sqlite.service.speculation import Speculation
@@ -101,6 +103,18 @@ class _Job:
     origin: Origin = field(default_factory=Origin)
     may_stream: bool = False
     stream: ResultStream | None = None
+    limit: ReadLimit = NO_LIMIT
+    read_seconds: float = 0.0
+    """How long `reader` has run until `timed_at`, without its waits for the client's fetches."""
+    timed_at: float = 0.0
+
+    def is_overdue(self, now: float) -> bool:
+        """Call it with every tick, since it also keeps the time."""
+        work = self.work
+        if self.timed_at and work and work.running() and not (self.stream and self.stream.is_paused):
+            self.read_seconds += now - self.timed_at
+        self.timed_at = now
+        return self.read_seconds > self.limit.seconds
 
     @property
     def is_streaming(self) -> bool:
@@ -207,7 +221,8 @@ def _encoded(work: Callable[..., SQLReply | None], *arguments: Any) -> bytes | N
 class SQLService(SQLiteStateMachine):
     """A SQL database for `replog.sqlite.dbapi`, SQLAlchemy and `replog sql`.
 
-    Pass `SQLService()` to a node, or host it with `replog up sql`.
+    Pass `SQLService()` to a node, or host it with `replog up sql`. A read that runs for longer
+    than `read_seconds_max` is interrupted; 0 means no limit.
     """
 
     schema = commands.SCHEMA
@@ -228,6 +243,14 @@ class SQLService(SQLiteStateMachine):
     """The last value of `_wanted` for which a statement has started over."""
 
     _role: Callable[[], tuple[Term, bool]] = staticmethod(lambda: (0, True))
+
+    _read_seconds_max = 0.0
+    _is_stopping = False
+
+    def __init__(self, *, read_seconds_max: float = 0.0) -> None:
+        super().__init__()
+        check_range("read_seconds_max", read_seconds_max, 0, math.inf)
+        self._read_seconds_max = read_seconds_max
 
     def _replog_follow_role(self, role: Callable[[], tuple[Term, bool]]) -> None:
         self._role = self._handover.role = role
@@ -575,8 +598,9 @@ class SQLService(SQLiteStateMachine):
     def _start(self, connection: bytes, query: protocol.Query, reply: Future[bytes]) -> _Job:
         if isinstance(query, protocol.Speculate):
             job = _Job(None, reply=reply, is_speculation=True, may_restart=True)
+            job.limit = limit_for(query, self._read_seconds_max, self.query_seconds_max)
             job.work = self._submit_query(
-                self._speculate, job, Speculation.run, connection, query, self._cluster_version
+                self._speculate, job, Speculation.run, connection, query, self._cluster_version, job.limit.seconds
             )
             return job
         if len(self._jobs) >= _READS_MAX:
@@ -593,6 +617,7 @@ class SQLService(SQLiteStateMachine):
     def _start_read(self, connection: bytes, query: protocol.Read, reply: Future[bytes]) -> _Job:
         job, path = _Job(None, changes=self._changes, reply=reply, origin=Origin(connection)), self._file.path
         job.origin.note(query)
+        job.limit = limit_for(query, self._read_seconds_max, self.query_seconds_max)
         job.may_stream = query.streams and self._cluster_version >= VERSION_14
         if query.snapshot:
             job.snapshot = self._snapshots.use(connection, query.snapshot)
@@ -666,14 +691,21 @@ class SQLService(SQLiteStateMachine):
                 raise sqlite3.OperationalError(job.cancellation or _NO_SPACE) from None
             if job.must_restart or (not isinstance(error, MemoryError) and self._speculation.retry_exactly()):
                 return SQLReply(Status.STALE)
+            if isinstance(error, QueryFailed) and clock.monotonic() - job.running_since > job.limit.seconds:
+                raise protocol.interruption(f"the query was interrupted: {job.limit.cause}") from None
             raise
         finally:
             self._running = None
 
     def _is_cancelled(self) -> bool:
         """A stopping node has no more ticks, and its last checkpoint waits for the statement."""
-        if (job := self._running) and job.cancellation:
-            self._replog_interrupt()
+        if job := self._running:
+            if self._is_stopping and self._is_flushing:
+                job.must_restart = True  # its client repeats it at the next leader
+            elif clock.monotonic() - max(job.polled_at, job.running_since) > _ABANDONED_WRITE_SECONDS:
+                job.cancellation = job.cancellation or "interrupted"
+            if job.cancellation or job.must_restart:
+                self._replog_interrupt()
         return super()._is_cancelled()
 
     def _run_background_step(self) -> None:
@@ -718,6 +750,8 @@ class SQLService(SQLiteStateMachine):
                 if job.stream:
                     job.stream.forget_first_page()
             elif job.reader:
+                if job.is_overdue(now):
+                    job.reader.cancel(job.limit.cause)
                 self._advance(job, job.reader)
 
     def _supervise(self, connection: bytes, job: _Job, now: float) -> None:
@@ -810,6 +844,7 @@ class SQLService(SQLiteStateMachine):
     # -- planned stops --
 
     def _replog_drain_readers(self, idle_seconds: float) -> bool:
+        self._is_stopping = True
         # A client that knows the digest of its whole result can fetch the rest from another node.
         for stream in self._streams.copy().values():
             stream.run_to_end()
@@ -843,7 +878,7 @@ class SQLService(SQLiteStateMachine):
         self._deferred: dict[bytes, _DeferredWrite] = {}
         self._snapshots = snapshots.Snapshots(Path(directory, FILE_NAME).absolute())
         self._commit: Future[None] | None = None
-        self._restarted_for = 0
+        self._restarted_for, self._is_stopping = 0, False
         self._start_readers()
         self._fetcher = ThreadPoolExecutor(1, "replog-sql-fetch")
         try:

@@ -125,7 +125,9 @@ class Speculation:
                 self._db._reset()
             self._db = None
 
-    def run(self, owner: bytes, request: Speculate, cluster_version: int) -> SQLReply:
+    def run(
+        self, owner: bytes, request: Speculate, cluster_version: int, read_seconds: float = _STATEMENT_SECONDS
+    ) -> SQLReply:
         """After an exception, call `end`."""
         file, began, self._budget = self._file, time.thread_time(), None
         continues = request.after is not None and self._db is file._database and owner == self._owner
@@ -149,7 +151,7 @@ class Speculation:
             return SQLReply(Status.STALE)
         self._serial, self.rehearsal = request.serial, None
         try:
-            return run_steps(request.steps, self._version, self._step)
+            return run_steps(request.steps, self._version, partial(self._step, read_seconds))
         finally:
             self.seconds += time.thread_time() - began
 
@@ -187,14 +189,14 @@ class Speculation:
         self._counted = {self._version: rows}
         return not budget.is_exact
 
-    def _step(self, step: SQLStep) -> SQLReply:
+    def _step(self, read_seconds: float, step: SQLStep) -> SQLReply:
         held_bytes = heap_bytes() - self._heap_bytes - 1.25 * (self._file.cache_kib << 10)  # pages have headers
         if step.statement and held_bytes > 0 and held_bytes > 2 * self._memory.measured().available_bytes:
             raise MemoryError  # each step has fit, but together they hold most of the memory
         match step.kind:
             case StepKind.READ:
                 work = partial(select, self._spools, step, available_bytes=self._memory.measured().available_bytes)
-                return cast("SQLReply", self._call(work, _STATEMENT_SECONDS))
+                return cast("SQLReply", self._call(work, min(read_seconds, _STATEMENT_SECONDS)))
             case StepKind.WRITE:
                 return self._write(step)
             case StepKind.ROLLBACK_TO:
