@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from threading import get_ident
-from typing import Any
+from typing import Any, Protocol
 
+from replog.cluster_version import VERSION_15
 from replog.objects.calls import ObjectMethod
 from replog.objects.evolution.lineage import ObjectLineage
+from replog.objects.evolution.versions import Versions
 from replog.objects.hosted import CHECKED_CALLS, Hosted
 from replog.objects.joint import JointStep
 from replog.objects.replicated import Applying, Replicated, live_view, step
@@ -15,38 +17,55 @@ from replog.objects.rollback.undo import ScratchCopies
 from replog.objects.routing import Router
 
 
+class Machine(Applying, Protocol):
+    versions: Versions
+
+
 class ObjectHost:
     """A step is an encoded call of a method, or else the time of an `advance`."""
 
-    def __init__(self, machine: Applying, on_shadow: Callable[[Hosted], None]) -> None:
+    def __init__(self, machine: Machine, on_shadow: Callable[[Hosted], None]) -> None:
         """`on_shadow` is called for an object that has just got its first shadow copy."""
-        self.machine = machine
+        self.machine: Applying = machine
+        self._versions = lambda: machine.versions
         self.router = Router(self._touch)
         self.focused: Hosted | None = None
         """The object whose steps may run now."""
         self.touched: list[Hosted] = []
         """The other objects that the running step has used so far."""
         self._on_shadow = on_shadow
-        self._by_instance: dict[int, Hosted] = {}
+        self._on_read: Callable[[Hosted], object] | None = None
+        self._by_instance: dict[int, ObjectLineage] = {}
 
     def set_objects(self, lineages: Iterable[ObjectLineage]) -> None:
         """Call this between steps, whenever another class has come to hold an object's state."""
-        routes = [(instance, each.active.hosted) for each in lineages for instance in each.instances()]
-        self._by_instance = {id(hosted.instance): hosted for _, hosted in routes}
-        self.router.set_routes((instance, hosted.instance) for instance, hosted in routes)
+        routes = [(instance, each) for each in lineages for instance in each.instances()]
+        self._by_instance = {id(instance): each for instance, each in routes}
+        self.router.set_routes((instance, each.active.hosted.instance) for instance, each in routes)
 
     def focus(self, hosted: Hosted) -> None:
         self.focused = hosted
+        step.is_running = not hosted.is_built_in and self.machine.cluster_version >= VERSION_15
         self.touched.clear()
         self.router.focus(hosted.instance, may_touch=not hosted.is_built_in)
 
+    def begin_read(self, hosted: Hosted, on_touch: Callable[[Hosted], object]) -> None:
+        self._on_read = on_touch
+        self.router.focus(hosted.instance, may_touch=True)
+
     def release(self) -> None:
-        self.focused, step.is_running = None, False
+        self.focused, self._on_read, step.is_running = None, None, False
         self.router.release()
 
     def _touch(self, instance: Replicated) -> None:
-        self.touched.append(hosted := self._by_instance[id(instance)])
-        if hosted.shadow is None and self.focused is not None and self.focused.rolls_back:
+        hosted = self._by_instance[id(instance)].active.hosted
+        if self._on_read is not None:
+            self._on_read(hosted)
+            return
+        assert self.focused is not None
+        self.touched.append(hosted)
+        hosted.may_share = self.focused.may_share = True
+        if hosted.shadow is None and self.focused.rolls_back:
             self.renew_shadow(hosted)
 
     def isolate(self, function: Callable[[], Any]) -> Any:
@@ -54,8 +73,14 @@ class ObjectHost:
             return function()  # the objects refuse its commands
         return self.router.repeat(ScratchCopies(live_view), function)
 
+    def recorded_copy(self, instance: Replicated) -> Replicated:
+        lineage, versions = self._by_instance[id(instance)], self._versions()
+        stored = versions.stored(lineage.names)
+        attributes = lineage.migrated(stored, stored.version, keeps_ints=versions.keeps_ints)[1] if stored else {}
+        return lineage.active.detached(attributes)
+
     def previous_state(self, instance: Replicated) -> Replicated:
-        shadow = self._by_instance[id(instance)].shadow
+        shadow = self._by_instance[id(instance)].active.hosted.shadow
         return live_view(instance) if shadow is None else shadow.instance
 
     def renew_shadow(self, hosted: Hosted) -> None:

@@ -80,6 +80,14 @@ class Host(Protocol):
     def isolate(self, function: Callable[[], Any]) -> Any:
         """Call `function`. While a step is being applied, it reaches only copies of the objects."""
 
+    def begin_read(self, hosted: Hosted, on_touch: Callable[[Hosted], object]) -> None:
+        """Report the other objects that a query of `hosted` uses, until `release`."""
+
+    def release(self) -> None: ...
+
+    def recorded_copy(self, instance: Replicated) -> Replicated:
+        """Return a copy of a hosted instance without its provisional values."""
+
     def previous_state(self, instance: Replicated) -> Replicated:
         """Return the shadow copy of a hosted instance, or a view of it if it has none."""
 
@@ -108,6 +116,8 @@ class Hosted:
         self.rolls_back = any(method.kind == "command" and method.undo for method in self.methods.values())
         self._decode = CallDecoder(method for method in self.methods.values() if method.kind == "command")
         self.shadow = self.new_shadow() if self.rolls_back else None
+        self.may_share = False
+        """A step has used this object together with another, so they may share a value."""
         self._dry_run = DryRun()
         self._judged: dict[tuple[frozenset[type], frozenset[str], bool], SpecialMethods] = {}
         self.attributes_count = len(vars(instance))
@@ -313,8 +323,7 @@ class Hosted:
 
     def query(self, method: ObjectMethod, arguments: tuple[Any, ...]) -> Any:
         """Run a query. Raises `WrongClass` if one of its first calls changes the state."""
-        run = partial(self._host.router.forward, method.run) if self._host.router.is_forwarding else method.run
-        return self._run_read_only(method.name, "is a query", _READ_BUDGET, run, *arguments)
+        return self._run_read_only(method.name, "is a query", _READ_BUDGET, method.run, *arguments)
 
     def wakes_at(self) -> int | None:
         """Call the object's `wakes_at`.
@@ -340,12 +349,21 @@ class Hosted:
         self._reads[name] += 1
         is_early = self._reads[name] <= CHECKED_CALLS
         before = self._contents() if is_early else None
-        nesting = self.state.nesting_defaultdicts() if budget else ()  # `wakes_at` runs too often for a search
-        imprint = Imprint(vars(self.instance), budget, nesting)
+        imprint = self._imprint(budget)
+        others: dict[Hosted, Imprint] = {}
         result = None
         try:
+            self._host.begin_read(self, lambda other: others.setdefault(other, other._imprint(budget)))
             result = function(self.instance, *arguments)
         finally:
+            self._host.release()
+            for other, theirs in others.items():
+                theirs.drop_defaults()
+                if not theirs.matches():
+                    with suppress(Exception):
+                        result = Copier().one(result)
+                    is_undone = other._undo_read(theirs, None, lambda _: function(self.instance, *arguments))
+                    other._report_read(f"{name} {what}", is_refused=False, is_undone=is_undone)
             imprint.drop_defaults()
             is_refused = is_early and before != self._contents()
             if is_refused or not imprint.matches():
@@ -355,6 +373,10 @@ class Hosted:
                 is_undone = self._undo_read(imprint, encoded, lambda each: function(each, *arguments))
                 self._report_read(f"{name} {what}", is_refused=is_refused, is_undone=is_undone)
         return result
+
+    def _imprint(self, budget: int) -> Imprint:
+        nesting = self.state.nesting_defaultdicts() if budget else ()  # `wakes_at` runs too often for a search
+        return Imprint(vars(self.instance), budget, nesting)
 
     def _contents(self) -> tuple[int, Attributes | None]:
         return len(vars(self.instance)), self.state.encode_small(self.instance)

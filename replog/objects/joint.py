@@ -111,7 +111,7 @@ class JointStep:
                 if each.state.is_exact(shadow.instance):
                     raise
         is_large = any(has_more_values(vars(each.instance), SMALL // count) for each in self._members)
-        if count == 1 or not (is_large or self._seconds >= SLOW_SECONDS):
+        if count == 1 or not is_large:
             self._check_rerun(name, count)
 
     def _check_rerun(self, name: str, count: int) -> None:
@@ -123,14 +123,14 @@ class JointStep:
         tiny = [
             each for each in self._members if count <= REPEATED_CALLS and each.state.encode_small(each.instance, TINY)
         ]
-        compared = self._members if count == 1 and name in self._owner.suspects else tiny
-        again = rerun() if compared else {}
+        compared = self._members if count == 1 and any(each.suspects for each in self._members) else tiny
+        again = rerun(reorder_sets=True) if compared else {}
         for each in compared:
             if found := each.difference(again[each.name], states[each.name]):
                 raise _not_repeatable(name, found)
 
-    def _states_after_rerun(self, name: str) -> dict[str, dict[str, Any]]:
-        copy_of = ScratchCopies(self._host.previous_state)
+    def _states_after_rerun(self, name: str, *, reorder_sets: bool = False) -> dict[str, dict[str, Any]]:
+        copy_of = ScratchCopies(self._host.previous_state, reorder_sets=reorder_sets)
         if (error := self._repeat(copy_of)) is not None:
             raise _not_repeatable(name, f"it has raised {type(error).__name__}: {error}")
         return {each.name: vars(copy_of(each.instance)) for each in self._members}

@@ -56,7 +56,7 @@ from replog.objects.recipes.barriers import BARRIERS_NAME, Barriers
 from replog.objects.recipes.locks import LOCKS_NAME, Locks
 from replog.objects.recipes.queue import Queue
 from replog.objects.references import link
-from replog.objects.replicated import Replicated, step
+from replog.objects.replicated import Replicated
 from replog.objects.snapshot import (
     Writer,
     changed_by_loading,
@@ -198,7 +198,6 @@ class ObjectMachine(VersionedStateMachine):
         self.__position.begin_batch(first_index, time, payloads, results)
         began = self.__call_began = self._step_clock()
         self.thread, outer, current.source = get_ident(), current.source, self.__position.draws
-        step.is_running = self.cluster_version >= VERSION_15
         try:
             self._apply(payloads, results)
         except IncompatibleSchema:
@@ -592,7 +591,6 @@ class ObjectMachine(VersionedStateMachine):
     def __advance(self, hosted: Hosted, time: Time, kind: str) -> None:
         self.__position.begin_timer(kind, time, hosted)
         outer, current.source = current.source, self.__position.draws
-        step.is_running = self.cluster_version >= VERSION_15
         self.__host.focus(hosted)
         try:
             hosted.instance.advance(time)

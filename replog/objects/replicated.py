@@ -45,7 +45,7 @@ HOW_TO_REFER: Final = (
 
 class _Step(local):
     is_running = False
-    """Whether this thread applies a command or an `advance` under cluster version 15 or later."""
+    """Whether this thread applies a step of the application's class, from cluster version 15 on."""
 
 
 step: Final = _Step()
@@ -119,6 +119,8 @@ class Replicated:
     """See `replog.objects.references`."""
     _replog_is_value: ClassVar[bool] = False
     """The class is a registered type, so its instances may be part of another object's state."""
+    _replog_received: ClassVar[Any] = None
+    """A method that converts the arguments with which another object calls a command."""
     _replog_names: ClassVar[Mapping[str, Any]] = {}
     """Local names of the function that defined the class, for resolving its annotations."""
     _replog_known: ClassVar[dict[Any, Any]] = {}
@@ -213,6 +215,8 @@ def command(function: Any = None, /, *, since: int = 1, undo: bool = True, frees
                     f"{binding.name}.{name} would change only this node's state; "
                     f"use `await node.call({binding.name.lower()}.{name}, ...)`"
                 )
+            if step.is_running and self._replog_received is not None:
+                args, kwargs = self._replog_received((args, kwargs))
             return function(self, *args, **kwargs)
 
         setattr(run, MARK, Exported("command", function, since, undo, frees_space))

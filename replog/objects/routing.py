@@ -40,8 +40,6 @@ class Router:
         """`on_touch` is called before a step first uses another object."""
         self.is_enabled = True
         """False under the cluster versions that apply each command to one object."""
-        self.is_forwarding = False
-        """Whether some instance stands for another one, such as for that of its previous class."""
         self._on_touch = on_touch
         self._holders: dict[int, Replicated] = {}
         self._classes: dict[int, tuple[Replicated, type, type]] = {}
@@ -51,11 +49,10 @@ class Router:
 
     def set_routes(self, routes: Iterable[tuple[Replicated, Replicated]]) -> None:
         """Each route has an instance that code may refer to, and the one that holds its state."""
-        self._holders, self._classes, self.is_forwarding = {}, {}, False
+        self._holders, self._classes = {}, {}
         for instance, holder in routes:
             self._holders[id(instance)] = holder
             self._classes[id(instance)] = instance, type(instance), _guarded(type(instance))
-            self.is_forwarding |= instance is not holder
         self._unguarded = list(self._classes.values())
 
     def focus(self, instance: Replicated, *, may_touch: bool) -> None:
@@ -83,10 +80,6 @@ class Router:
         finally:
             self._unguard(unguarded)
             _current.router, self._copy_of = outer
-
-    def forward(self, function: Callable[..., _R], *arguments: Any) -> _R:
-        """Call a query while every reference leads to the instance that holds its state."""
-        return self.repeat(self._copy_of or (lambda holder: holder), function, *arguments)
 
     def _guard_all(self) -> None:
         for instance, _, guard in self._unguarded:

@@ -164,7 +164,12 @@ class StateCodec:
         """
         keeps_stored = self._version() >= (VERSION_4 if is_snapshot else VERSION_15)
         with _without_collections():
-            return self._decode(encoded, keeps_stored=keeps_stored)
+            try:
+                return self._decode(encoded, keeps_stored=keeps_stored)
+            except SnapshotCorrupt:
+                if not keeps_stored or self._version() >= VERSION_15:
+                    raise
+                return self._decode(encoded, keeps_stored=False)  # it has opened with `Enum._missing_` until now
 
     def _decode(self, encoded: Attributes, *, keeps_stored: bool) -> dict[str, Any]:
         attributes = {}
@@ -187,9 +192,9 @@ class StateCodec:
             self.codecs[name].store_defaults(value)
         return attributes
 
-    def survey(self, instance: Replicated) -> Survey:
+    def survey(self, instance: Replicated, shared: dict[int, str] | None = None) -> Survey:
         """The input of `check_restored`. Raises `TypeError` if a value is aliased."""
-        found = survey(self._class, vars(instance))
+        found = survey(self._class, vars(instance), shared=shared)
         return {} if self._may_tag() else found or {}  # a codec keeps the types
 
     def check_restored(self, now: Survey, encoded: Attributes) -> None:

@@ -671,8 +671,8 @@ class StoredRecord(Record):
         return self._load(columns, rows)
 
     def _load(self, columns: Columns, rows: list[dict[str, Any]]) -> list[Any]:
-        def decode_again(name: str, at: int) -> Any:
-            return self._by_name[name][1].decode(rows[at][name])
+        def decode_again(name: str, at: int) -> tuple[Any, Any]:
+            return self._by_name[name][1].decode(rows[at][name]), rows[at][name]
 
         load = partial(load_records, is_state=self._options.role == "state")
         found: list[Any] = attempt(load, self._cls, columns, len(rows), decode_again)

@@ -20,6 +20,7 @@ from typing import Any, Final
 import msgspec
 
 from replog.objects.encoding import records, scalars
+from replog.objects.encoding.tags import Tagged
 
 Columns = dict[str, list[Any]]
 """The values of each stored field, with one item for each record."""
@@ -36,9 +37,9 @@ def runs_code(cls: Any) -> bool:
 
 
 def load_records(
-    cls: Any, columns: Columns, count: int, decode_again: Callable[[str, int], Any], *, is_state: bool
+    cls: Any, columns: Columns, count: int, decode_again: Callable[[str, int], tuple[Any, Any]], *, is_state: bool
 ) -> list[Any]:
-    """Return `count` records. `decode_again` returns a new copy of one field of one of them."""
+    """Return `count` records. `decode_again` returns a new copy of a field, and its tree."""
     if not records.is_record(cls) or records.is_model(cls):
         return [records.build(cls, each) for each in _rows(columns, count)]
     made = _assembled(cls, columns, count)
@@ -57,10 +58,30 @@ def load_records(
     for name, column in columns.items():
         if name in before and (after := _contents(column)) != before[name]:  # the hook has changed values in place
             column[:] = [
-                it if after[at] == before[name][at] else decode_again(name, at) for at, it in enumerate(column)
+                it if after[at] == before[name][at] else _completed(it, *decode_again(name, at))
+                for at, it in enumerate(column)
             ]
         _assign(cls, made, name, column)
     return made
+
+
+def _completed(changed: Any, stored: Any, tree: Any) -> Any:
+    """Give the records in `stored` what a hook has put in `changed`, where `tree` has nothing."""
+    cls, tree = type(stored), tree.content if type(tree) is Tagged else tree
+    if cls is not type(changed):
+        return stored
+    if records.is_record(cls) and type(tree) is dict:
+        encoded = dict(zip(records.field_names(cls), getattr(cls, "__struct_encode_fields__", ()), strict=False))
+        for name in dict.fromkeys((*records.field_names(cls), *getattr(changed, "__dict__", ()))):
+            if (key := encoded.get(name, name)) in tree:
+                _completed(getattr(changed, name), getattr(stored, name), tree[key])
+            else:
+                _assign(cls, [stored], name, [getattr(changed, name)])
+    elif isinstance(stored, dict) and type(tree) is dict:
+        deque(map(_completed, map(changed.get, stored), stored.values(), tree.values()), 0)
+    elif isinstance(stored, list | tuple | deque) and type(tree) is list:
+        deque(map(_completed, changed, stored, tree), 0)
+    return stored
 
 
 def _rows(columns: Columns, count: int) -> Iterator[dict[str, Any]]:
@@ -90,12 +111,19 @@ def _assign(cls: Any, made: list[Any], name: str, column: list[Any]) -> None:
                 vars(record)[name] = value
 
 
+class _Unregistered:
+    __slots__ = ()
+
+    def __init_subclass__(cls) -> None:
+        """Keep the application's own hook, which may register its subclasses, from running."""
+
+
 @records.cached_per_class
 def _without_hook(cls: Any) -> Any:
     """A struct can be created only by its constructor, which calls the hook."""
     if records.post_init(cls) is None:
         return cls
-    return type(cls)(cls.__name__, (cls,), {"__post_init__": lambda _: None, "__module__": __name__})
+    return type(cls)(cls.__name__, (_Unregistered, cls), {"__post_init__": lambda _: None, "__module__": __name__})
 
 
 @records.cached_per_class
@@ -110,23 +138,34 @@ def _may_have_unstored(cls: Any) -> bool:
     """A mutable record in a valid state has only fields in its `__dict__`; see `survey`."""
     slots = {name for base in cls.__mro__ for name, each in vars(base).items() if ismemberdescriptor(each)}
     others = (slots | _assigned_names(cls)).difference(records.field_names(cls))
-    return bool(others or (cls.__dictoffset__ and records.is_frozen(cls)))
+    return bool(others or _assigns_to_parts(cls) or (cls.__dictoffset__ and records.is_frozen(cls)))
 
 
 @records.cached_per_class
 def _assigned_names(cls: Any) -> frozenset[str]:
     """Return the attributes that the hook, or a method that it names, visibly assigns."""
-    found, methods = set(), ["__post_init__", "__attrs_post_init__"]
+    return frozenset(name for name, _, is_own in _assignments(cls) if is_own)
+
+
+def _assigns_to_parts(cls: Any) -> bool:
+    """Whether the hook may complete the records inside its fields."""
+    return any(not is_own and ("LOAD_FAST" in load or load == "LOAD_ATTR") for _, load, is_own in _assignments(cls))
+
+
+def _assignments(cls: Any) -> Iterator[tuple[str, str, bool]]:
+    """Yield each attribute, the operation that loads its owner, and whether that is the record."""
+    methods = ["__post_init__", "__attrs_post_init__"]
     for name in methods:
         for code in (each.__code__ for base in cls.__mro__ if isfunction(each := vars(base).get(name))):
             methods += set(code.co_names).difference(methods)
-            owners = (*code.co_varnames[:1], "__dict__")  # as in `object.__setattr__(self, "name", value)`
+            has_setattr = any("setattr" in each for each in code.co_names)
             for before, each in pairwise(dis.get_instructions(code)):
+                # The name is a text in `object.__setattr__(self, "name", value)`.
                 is_text = each.opname == "LOAD_CONST" and type(each.argval) is str and each.argval.isidentifier()
-                loaded = before.argval[-1] if "LOAD_FAST" in before.opname[1:] else before.argval  # it may load two
-                if (each.opname == "STORE_ATTR" or is_text) and loaded in owners:
-                    found.add(each.argval)
-    return frozenset(found)
+                owner = before.argval[-1] if "LOAD_FAST" in before.opname[1:] else before.argval  # it may load two
+                is_own = owner in (*code.co_varnames[:1], "__dict__")
+                if each.opname == "STORE_ATTR" or (is_text and (is_own or has_setattr)):
+                    yield each.argval, before.opname, is_own
 
 
 def _contents(values: Iterable[Any]) -> list[object]:

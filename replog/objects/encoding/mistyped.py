@@ -262,4 +262,4 @@ class _ByRuntimeType(Anything):
         if not self._keeps_stored:
             return records.build(cls, fields)
         columns = {field: [deepcopy(each)] for field, each in fields.items()}
-        return load_records(cls, columns, 1, lambda field, _: fields[field], is_state=True)[0]
+        return load_records(cls, columns, 1, lambda field, _: (fields[field], None), is_state=True)[0]

@@ -41,15 +41,17 @@ For a million values, this cuts the time from a second to a tenth.
 """
 
 
-def survey(name: str, attributes: Mapping[str, object], values_max: int | None = None) -> Survey | None:
+def survey(
+    name: str, attributes: Mapping[str, object], values_max: int | None = None, shared: dict[int, str] | None = None
+) -> Survey | None:
     """Survey the attributes of class `name`; None if there are more than `values_max` values.
 
-    Raises `TypeError` if a mutable value is aliased.
+    Raises `TypeError` if a mutable value is aliased. `shared` has the `id` of each possibly aliased
+    value, and the first path where it was seen. It may come from the survey of another object.
     """
     found: Survey = {}
     seen: Counter[str] = Counter()
-    shared: dict[int, str] = {}
-    """The `id` of each possibly aliased value, and the first path where it was seen."""
+    shared = {} if shared is None else shared
     todo: list[tuple[str, int, type, Iterator[Any]]] = [
         (f"{name}.{attribute}", 0, dict, iter([value])) for attribute, value in attributes.items()
     ]

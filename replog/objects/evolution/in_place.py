@@ -78,16 +78,16 @@ def _resets(values: list[Any], stored: Shape, own: Shape, classes: set[type]) ->
         before = {current_name(new, name): shape for name, _, shape in old[2:]}
         for name, _, shape in new[2:]:
             if name not in before:
-                yield _reset(cls, values, name)
+                yield _reset(cls, values, name, classes)
             elif _gains_field(before[name], shape):
                 yield from _resets([*map(attrgetter(name), values)], before[name], shape, classes)
     else:
         raise _NeedsConversion
 
 
-def _reset(cls: type, values: list[Any], name: str) -> Reset:
+def _reset(cls: type, values: list[Any], name: str, classes: set[type]) -> Reset:
     default = records.defaults_of(cls).get(name)
-    if default is None or setters(cls) or may_assign(records.post_init(cls), cls, name):
+    if default is None or setters(cls) or any(may_assign(records.post_init(it), it, name) for it in classes):
         raise _NeedsConversion
     if default.factory is None and (type(default.value) in IMMUTABLE or isinstance(default.value, Enum)):
         values = values if records.is_model(cls) else [it for it in values if getattr(it, name) is not default.value]

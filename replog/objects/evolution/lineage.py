@@ -56,7 +56,8 @@ from replog.objects.hosted import Host, Hosted
 from replog.objects.moments import Moment
 from replog.objects.references import create_previous, link_previous
 from replog.objects.replicated import Replicated, live_view, set_state, with_state
-from replog.objects.rollback.undo import ScratchCopies
+from replog.objects.rollback.copying import Copier
+from replog.objects.rollback.imprint import Imprint
 from replog.objects.state import Attributes, first_change
 from replog.system.interrupts import reraise_if_interrupt
 from replog.text.escaping import readable
@@ -230,7 +231,7 @@ class ObjectLineage:
         Raises `WrongClass` if a previous class cannot be instantiated, or a class is invalid.
         """
         former = former_names(name, instance)
-        self.names, self._router = (name, *former), by.router
+        self.names, self._host = (name, *former), by
         self.generations = [Generation(Hosted(name, instance, by), former, None)]
         while (first := (last := self.generations[-1]).migrations.get(last.base)) and first.previous:
             try:
@@ -362,7 +363,9 @@ class ObjectLineage:
         generation, doing = self.active, f"encoding the state of {self.names[0]}"
         keeps = if_rounded if keeps_ints else None
         try:
-            values = {name: each for name, each in vars(generation.hosted.instance).items() if name not in kept}
+            values = {
+                name: each for name, each in vars(live_view(generation.hosted.instance)).items() if name not in kept
+            }
             attributes: Attributes = generation.hosted.state.encode(generation.instance_with(values))
             if stored.state is not None:
                 attributes = generation.upgraded(generation.downgraded(attributes, stored.state, keeps), stored.state)
@@ -374,7 +377,8 @@ class ObjectLineage:
                 if generation is old:
                     instance = generation.detached(attributes)
                     before = codec.encode(instance) if records is not None and old is self.active else None
-                    self._migrate(function, instance)
+                    if self._migrate(function, instance):
+                        before = None  # it may have moved the other object's data here
                 else:
                     instance = generation.detached(_carried_over(old, generation, attributes, keeps))
                     self._migrate(function, instance, old.detached(attributes))
@@ -389,26 +393,36 @@ class ObjectLineage:
             raise IncompatibleSchema([problem]) from error
         return generation, attributes
 
-    def _migrate(self, function: Callable[..., Any], instance: Replicated, *old: Replicated) -> None:
-        """Run a migration, which sees the other objects as they were before all migrations."""
-        copies, reached = ScratchCopies(live_view), dict[int, Replicated]()
+    def _migrate(self, function: Callable[..., Any], instance: Replicated, *old: Replicated) -> bool:
+        """Run a migration, and return whether it has read another object.
+
+        It sees the others as they were before all migrations.
+        """
+        reached: dict[int, tuple[Replicated, Replicated, dict[str, Any], Imprint]] = {}
 
         def copy_of(other: Replicated) -> Replicated:
-            return instance if other is self.active.hosted.instance else copies(reached.setdefault(id(other), other))
+            if other is self.active.hosted.instance:
+                return instance
+            if id(other) not in reached:
+                copy = self._host.recorded_copy(other)
+                reached[id(other)] = other, copy, Copier().attributes(copy), Imprint(vars(copy), 0, vars(copy))
+            return reached[id(other)][1]
 
-        self._router.repeat(copy_of, function, instance, *old)
-        for other in reached.values():
-            if (name := first_change(vars(other), vars(copies(other)))) is not None:
+        self._host.router.repeat(copy_of, function, instance, *old)
+        for other, copy, before, imprint in reached.values():
+            imprint.drop_defaults()
+            if (name := first_change(before, vars(copy))) is not None:
                 raise TypeError(
                     f"it changes {name_in_cluster(other)}.{name}, but a migration may only read other objects. Make"
                     " that change in a migration of that object, or in a command"
                 )
+        return bool(reached)
 
 
 def _record_of(
     version: int, generation: Generation, stored: Shape | None, before: Attributes | None, after: Attributes
 ) -> MigrationRecord:
-    """Describe a migration by the attributes `before` and `after` it; None for another class."""
+    """Describe a migration by the attributes `before` and `after` it; `before` may be unknown."""
     state = generation.schema.state
     changed = {name for name in after if before is None or before.get(name) != after[name]}
     filled = added_within(stored or state, state, changed)

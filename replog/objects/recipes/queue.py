@@ -22,6 +22,7 @@ from replog.objects.recipes.expiries import Expiries
 from replog.objects.recipes.locks import TTL_MS_MAX, check_ttl
 from replog.objects.recipes.retry import RESPONSE_SECONDS, call_with_retries
 from replog.objects.replicated import Replicated, command, query, since_version_4
+from replog.objects.rollback.copying import Copier
 from replog.validation.arguments import SECONDS_MAX, check_timeout, check_type
 
 _T = TypeVar("_T")
@@ -222,6 +223,10 @@ class Queue(Replicated, Generic[_T]):
 
     def wakes_at(self) -> int | None:
         return self.expiries.next_end()
+
+    def _replog_received(self, arguments: object) -> object:
+        """A job is a message, so it shares no value with the object that has queued it."""
+        return Copier().one(arguments) if self.__class__ is Queue else arguments
 
     def _replog_void_holds(self) -> None:
         """End every claim after a restore or recovery, which may have undone its worker's writes.

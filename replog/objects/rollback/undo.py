@@ -41,14 +41,17 @@ Isolate = Callable[[Attempt, Replicated], object]
 class ScratchCopies:
     """Gives a repeated run a copy of each object that it reaches, made at the first access."""
 
-    def __init__(self, source_of_copy: CopyOf, shadows: Iterable[ShadowCopy] = ()) -> None:
-        """The objects of `shadows` lead to those instead."""
+    def __init__(
+        self, source_of_copy: CopyOf, shadows: Iterable[ShadowCopy] = (), *, reorder_sets: bool = False
+    ) -> None:
+        """The objects of `shadows` lead to those instead. See `ShadowCopy.rerun` for the rest."""
         self.by_id = {id(each.original): each.instance for each in shadows}
-        self._source_of_copy = source_of_copy
+        self._source_of_copy, self._copier = source_of_copy, _SetReorderer if reorder_sets else Copier
 
     def __call__(self, instance: Replicated) -> Replicated:
         if (found := self.by_id.get(id(instance))) is None:
-            found = self.by_id[id(instance)] = with_state(instance, _copy_state(self._source_of_copy(instance)))
+            state = _copy_state(self._source_of_copy(instance), self._copier())
+            found = self.by_id[id(instance)] = with_state(instance, state)
         return found
 
 

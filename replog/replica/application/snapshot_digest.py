@@ -29,8 +29,9 @@ CONTINUING: Final = (
 )
 """The advice for a mismatch that does not keep the node from serving."""
 REFUSING: Final = (
-    " Nothing was changed. Start code version {}, which wrote the snapshot, and change stored values only in a"
-    " migration. To keep the values as this code loads them, stop all nodes, and run `replog accept DATA_DIR` for each"
+    " Nothing was changed. Start code version {}, which wrote the snapshot. To change how a type is stored, register"
+    " a new class beside the old one, and convert the values in a migration with `previous`. To keep the values as"
+    " this code loads them, stop all nodes, and run `replog accept DATA_DIR` for each node"
 )
 _ALWAYS_SECONDS: Final = 0.05
 _NEVER_SECONDS: Final = 0.5

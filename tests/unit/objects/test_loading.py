@@ -173,3 +173,14 @@ def test_a_stored_member_is_not_read_as_the_fallback_of_its_enum():
 
     with pytest.raises(IncompatibleSchema, match="Invalid enum value 2"):
         hosting(Dict[int, Lenient]()).restore(BytesIO(snapshot(machine)))
+
+
+def test_loading_a_struct_registers_no_subclass_of_it():
+    registered = []
+
+    class Event(Struct):
+        def __init_subclass__(cls):
+            registered.append(cls)
+
+    assert loaded(Event, {"NET": 4}).net == 4
+    assert not registered

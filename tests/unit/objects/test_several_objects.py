@@ -283,3 +283,61 @@ def test_a_new_cluster_that_lacks_a_member_repeats_no_effect():
         apply(machine, shop.run, [0, 10, -1], number)
 
     assert shop.orders == [job.item for job in WIRED["mails"].jobs.values()] == [1, 2, 4, 5, 7, 8]
+
+
+class Desk(replog.Replicated):
+    def __init__(self, other) -> None:
+        self.other = other
+        self.items: list[Item] = []
+        self.readers: set[int] = {1, 8, 64, 515}
+
+    @replog.command
+    def notify_all(self) -> None:
+        for each in self.readers:
+            self.other.put(each)
+
+    @replog.command(undo=False)
+    def share(self) -> None:
+        self.items.append(item := Item(1))
+        self.other.put(item) if isinstance(self.other, Queue) else self.other.set(0, item)
+
+    @replog.query
+    def peek(self, moves: int) -> int:
+        self.other.moves += moves
+        return self.other.asked[1]
+
+
+def test_the_order_of_a_set_does_not_reach_another_object():
+    desk = Desk(mails := Queue[int]())
+
+    assert "does not do the same" in apply(hosting([desk, mails]), desk.notify_all).message
+
+
+@pytest.mark.parametrize("moves", [0, 1])
+def test_a_query_leaves_the_other_objects_as_they_were(moves, caplog):
+    desk = Desk(stock := Stock())
+
+    hosting([desk, stock]).query(encoded(desk.peek, moves))
+
+    assert vars(stock) == vars(Stock())
+    assert ("The change was undone" in caplog.text) == bool(moves)
+
+
+def test_a_queue_takes_a_copy_of_the_item_that_another_object_puts():
+    desk = Desk(mails := Queue[Item]())
+
+    apply(hosting([desk, mails]), desk.share)
+
+    assert mails.jobs[1].item == desk.items[0]
+    assert mails.jobs[1].item is not desk.items[0]
+
+
+def test_no_snapshot_separates_a_value_that_two_objects_share():
+    desk = Desk(index := Dict[int, Item]())
+    apply(machine := hosting([desk, index]), desk.share)
+
+    with pytest.raises(TypeError, match="the same Item is stored in Desk"):
+        snapshot(machine)
+
+    apply(machine, index.clear)
+    assert snapshot(machine)

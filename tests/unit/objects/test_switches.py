@@ -171,3 +171,36 @@ def test_a_migration_may_read_another_object_but_not_change_it():
     reading = shop(totals=NUMBERS, migrate=lambda self: self.totals.update({0: counter.get()}))
     deployed([reading, counter := Counter()], machine)
     assert reading.totals == {0: 1}
+
+
+def test_a_migration_sees_no_provisional_value_of_another_object_and_may_have_moved_its_data():
+    old, new = ORDERS["dataclass"](0), ORDERS["dataclass"](1)
+
+    def add_up(self):
+        self.totals = {0: sum(each.net + each.tax for each in sales.orders.values())}
+
+    before = deployed({"sales": shop(orders=dict[int, old]), "books": shop()})
+    sales, books = shop(orders=dict[int, new]), shop(totals=NUMBERS, migrate=add_up)
+    machine = started({"sales": sales, "books": books}, before)
+    sales.orders[1] = new(100, 20)
+
+    switched(machine)
+
+    assert books.totals == {0: 100}
+    with pytest.raises(IncompatibleSchema, match="books was migrated"):
+        started({"sales": shop(orders=dict[int, new]), "books": shop()}, machine)
+
+
+def test_the_hook_of_a_record_completes_the_records_inside_it_and_changes_nothing_else():
+    def fill(basket):
+        for each in basket.orders:
+            each.tax, each.net = 5, 0
+
+    old, new = ORDERS["dataclass"](0), ORDERS["dataclass"](1)
+    plain = make_dataclass("Basket", [("orders", list[old])])
+    filling = make_dataclass("Basket", [("orders", list[new])], namespace={"__post_init__": fill})
+    machine = holding(shop(baskets=dict[int, plain]), baskets={1: plain([old(100)])})
+
+    deployed(instance := shop(baskets=dict[int, filling]), machine)
+
+    assert instance.baskets[1].orders == [new(100, 5)]
