@@ -50,6 +50,8 @@ def restore_state(storage: Storage, application: Application, node: NodeId = "")
     application.backup_index = _unserved_backup_index(storage)
     if (directory := data_directory_of(storage)) is not None:
         application.accepts_mismatch = directory._replog_acceptance.exists
+    if (mark := storage.recovered.applied) is not None and mark.is_final:
+        application.in_flight_at_stop = range(mark.entry.index + 1, storage.recovered.last_index + 1)
     _load_state(storage, application, node)
     if application.snapshot_mismatch and not application.backup_index:
         application.snapshot_mismatch += _keep_snapshot(storage)

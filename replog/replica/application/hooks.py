@@ -8,7 +8,7 @@ from io import SEEK_SET, BufferedIOBase, BufferedReader, BufferedWriter, BytesIO
 from typing import Any, BinaryIO, Final, NamedTuple, cast
 from zlib import crc32
 
-from replog.cluster_version import VERSION_2, VERSION_6, VERSION_9, VERSION_14
+from replog.cluster_version import VERSION_2, VERSION_6, VERSION_9, VERSION_14, VERSION_15
 from replog.errors import (
     ApplicationOutdated,
     IncompatibleSchema,
@@ -133,6 +133,10 @@ class Application:
         """The recorded schema is not this code's, so a command's values could be reset later."""
         self.is_unmigrated = False
         """That switch has a migration, without which this code may misread the state."""
+        self.in_flight_at_stop = range(0)
+        """The entries that this node had stored, but not applied, when it last stopped cleanly."""
+        self.declined_at: Index = 0
+        """The last of them that was declined, because this code's migration had not run."""
         self.is_discarding = False
         """`NodeConfig.discard` leaves out part of the state that the cluster still has."""
         self.has_discarded = False
@@ -210,6 +214,14 @@ class Application:
         Returns the results, which cover only a prefix if the time budget runs out, and whether they
         are all bytes. With `may_pause` there may be none: a long command takes several turns.
         """
+        if self.is_unmigrated and self.has_other_code and self.cluster_version >= VERSION_15:
+            # After a stop of all nodes, this replay becomes the cluster's state. New code would
+            # store such a call in cents, and its migration would then convert it a second time.
+            if first in self.in_flight_at_stop:
+                self.declined_at = first
+                return [CommandError("UpgradePending", "the call was in flight when a migration was deployed")], False
+            if first < self.in_flight_at_stop.start:
+                payloads = payloads[: self.in_flight_at_stop.start - first]
         machine, count = self.state_machine, len(payloads)
         began = self.now()
         results: Any

@@ -487,6 +487,8 @@ class Rollout:
         # Nodes can run different versions for weeks, and one failure must not stop them meanwhile.
         if adoption is Adoption.AWAITED and commands.has_agreed and self._has_waited(1):
             adoption = Adoption.UNVERIFIED
+        if adoption is Adoption.UNVERIFIED and self._application.declined_at >= own.provisional_from:
+            adoption = Adoption.AWAITED  # a call may be declined only if it is certain that no node has applied it
         if adoption in (Adoption.CERTAIN, Adoption.UNVERIFIED):
             first = own.provisional_from if adoption is Adoption.UNVERIFIED else 0
             self._switch(CodeSwitch(version=own.version, is_adopted=True, unverified_from=first))

@@ -137,3 +137,27 @@ def test_generated_histories(seed):
     changes += random.sample(migrations, random.randint(0, 1))
     print(arguments := (changes, random.choice(list(IDIOMS)), random.choice(WAYS[1:])))
     run(history(*arguments), seed=seed)
+
+
+async def all_nodes_stop_with_commands_in_flight(change="converting migration"):
+    good = Release("dataclass")
+    mistake, correction = CHANGES[change]
+    async with History(good, "together") as service:
+        await asyncio.sleep(0.5)
+        leader, *followers = await service.by_role()
+        await service.stop(*followers)
+        call = asyncio.ensure_future(service.nodes[leader].call(service.shop.order, 99, 1))
+        await asyncio.sleep(0.01)
+        await service.stop(leader)
+        await asyncio.gather(call, return_exceptions=True)
+
+        await service.deploy(replace(good, **mistake), leader, followers[0])
+        await asyncio.sleep(3)
+        await service.release(replace(good, **mistake | correction))
+
+        await service.compare()
+
+
+@pytest.mark.parametrize("change", ["converting migration", "failing migration"])
+def test_new_code_applies_no_command_in_flight_before_its_migration(change):
+    run(all_nodes_stop_with_commands_in_flight(change), seed=1)
