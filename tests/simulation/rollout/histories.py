@@ -126,6 +126,7 @@ class Release:
     def undoing(self, bad, version):
         """Return this release with the migration that takes the state of `bad` back."""
         migration = f"self.till = old.till // {bad.unit}"
+        bad = replace(bad, vat=self.vat, least=self.least)  # both classes use this release's `Order`
         return replace(
             self, previous=bad, base=version - 1, migration=migration, renamed=bad.renamed, has_member=bad.has_member
         )
