@@ -69,8 +69,10 @@ class SeededCluster(VirtualCluster):
         """Wait until exactly `names`, by default all running nodes, are one cluster.
 
         All of them vote, except for those beyond seven voters or beyond the size that they state.
+        A sixth that states none may wait for a seventh.
         """
         names = names or tuple(self.nodes)
+        unstated_size = 5 if len(names) == 6 else 7
 
         def is_formed():
             statuses = [self.nodes[name].status() for name in names]
@@ -78,7 +80,7 @@ class SeededCluster(VirtualCluster):
             return (
                 set(membership.nodes) == set(names)
                 and all(
-                    len(membership.voters) >= (self.nodes[name].config.expected_size or 7)
+                    len(membership.voters) >= (self.nodes[name].config.expected_size or unstated_size)
                     for name in {*names} - {*membership.voters}
                 )
                 and all(each.membership == membership and not each.bootstrap_pending for each in statuses)

@@ -274,7 +274,9 @@ def test_mutant_that_waits_for_a_surplus_voter_with_an_open_connection():
 @virtual
 async def test_a_cluster_that_has_doubled_tolerates_a_failure_soon_after_its_old_machines_stop():
     async with Fleet(6, dead_member_seconds=600) as fleet:
-        await fleet.grow("n4", "n5", "n6")
+        await fleet.grow("n4", "n5")
+        await fleet.launch("n6", expected_size=0)
+        await fleet.ready("n6")
         for name in ("n1", "n2"):
             await fleet.stop(name)
             await asyncio.sleep(GONE)
