@@ -24,6 +24,7 @@ from replog.cli.output import JSON_OPTION, Form, console, emit, print_result, pr
 from replog.cli.rendering import new_table, print_table
 from replog.config import AUTHORITY_FILE, CertificateFiles
 from replog.errors import ConfigError
+from replog.security import compose_clients
 from replog.security.authority import AUTHORITY_DAYS, CERTIFICATE_DAYS, KEY_FILE, RENEWED_BEFORE, Authority
 from replog.security.description import describe, remaining, shown
 from replog.security.discovery import DIRECTORY_DEFAULT, dir_option, directories_with
@@ -168,6 +169,9 @@ def renew(
         print_warning(
             f"the CA certificate expires {remaining(left)}: replace it with `replog cert rotate{dir_option(directory)}`"
         )
+    if not directories and (roles := compose_clients.listed_roles(directory)) is not None:
+        for change in compose_clients.apply_roles(authority, directory, roles):
+            print_warning(change)
     has_failed = False
     for where in directories or _all(directory):
         try:
