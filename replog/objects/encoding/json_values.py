@@ -346,7 +346,7 @@ def _differ_in_class(one: Any, other: Any) -> bool:
 def _fit_of(value: Any, other: Any, sources: Mapping[int, Any]) -> int:
     """The worst fit of the records in `value`, except in the parts that it shares with `other`."""
     cls, fit = type(value), _Fit.EXACT
-    if type(tree := sources.get(id(value))) in (dict, list) and _has_fields(cls):
+    if isinstance(tree := sources.get(id(value)), dict | list) and _has_fields(cls):
         count = len(tree.keys() - {_TYPE, *_tag_of(cls)} if type(tree) is dict else tree)
         if records.is_model(cls):
             if type(tree) is dict and count > (used := len(value.model_fields_set & cls.model_fields.keys())):
