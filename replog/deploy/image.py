@@ -5,8 +5,8 @@ Users keep that Dockerfile, so these two command lines must keep working::
     python -m replog.deploy.image dependencies DIRECTORY
     python -m replog.deploy.image project DIRECTORY
 
-The first gets only `pyproject.toml` and `requirements.txt`, so Docker caches its result while the
-code changes. It leaves whatever needs more files to the second.
+The first gets only `pyproject.toml`, `requirements.txt` and lock files, so Docker caches its result
+while the code changes. It leaves whatever needs more files to the second.
 """
 
 from __future__ import annotations
@@ -19,25 +19,36 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
-import tomllib
 import zipfile
 from collections.abc import Iterable
+from importlib import invalidate_caches, metadata
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
+from urllib.parse import urlsplit
 
-from replog.deploy import requirements
-from replog.deploy.layout import LOCAL, SUBDIRECTORY
+from replog.deploy import locks, requirements
+from replog.deploy.layout import LOCAL, SUBDIRECTORY, WHEELS
+from replog.deploy.sources import UNAVAILABLE, Sources, name_of, read_toml
+
+_PYPI: Final = ("pypi.org", "/simple")
 
 
 class Pip:
-    """Runs pip in `directory`. Whatever requires replog can only get its wheel in `wheels`."""
+    """Runs pip in `directory`. Whatever requires replog can only get its wheel in `wheels`.
+
+    Likewise, constraints tie each package that has a source of its own to that source.
+    """
 
     def __init__(self, directory: Path, wheels: Path, scratch: Path) -> None:
         self.directory = directory
         self.scratch = scratch
         (self._wheel,) = wheels.glob("replog-[0-9]*.whl")
-        constraint = scratch / "constraint.txt"
-        constraint.write_text(f"replog @ {self._wheel.as_uri()}\n", encoding="utf-8")
+        self.wheels = wheels
+        self.sources = Sources(directory)
+        self._constraint = constraint = scratch / "constraint.txt"
+        self._constraints: dict[str, list[str]] = {}
+        self._settled: set[str] = set()
+        self._constrain("replog", [f"@ {self._wheel.as_uri()}"])
         self._environment = os.environ | {
             "PIP_CONSTRAINT": str(constraint),
             "PIP_BUILD_CONSTRAINT": str(constraint),
@@ -49,20 +60,114 @@ class Pip:
         command = [sys.executable, "-Pm", "pip", *arguments]
         subprocess.run(command, cwd=self.directory, env=self._environment | variables, check=True)
 
+    def _constrain(self, name: str, conditions: list[str]) -> None:
+        self._constraints[name] = conditions
+        lines = (f"{package} {each}\n" for package, listed in self._constraints.items() for each in listed)
+        self._constraint.write_text("".join(lines), encoding="utf-8")
+
+    def _settle(self, names: Iterable[str]) -> None:
+        """Keep later runs from replacing those of these packages that are installed."""
+        invalidate_caches()
+        versions = {name_of(each.name): each.version for each in reversed([*metadata.distributions()])}
+        for name in versions.keys() & set(names):
+            self._settled.add(name)
+            self._constrain(name, [f"=={versions[name]}"])
+
+    def _own_wheel(self, name: str) -> Path | None:
+        found = (each for each in self.wheels.glob("*.whl") if name_of(each.name.partition("-")[0]) == name)
+        return max(found, key=lambda each: each.stat().st_mtime, default=None)
+
+    def follow_sources(self, lines: list[str]) -> None:
+        """Apply the sources of uv and Poetry, unless the requirements in `lines` have others."""
+        located = {name_of(name) for line in lines if (name := requirements.located_name(line))}
+        for name, urls in self.sources.locations.items():
+            if name in located:
+                continue
+            is_missing = urls[0].startswith(UNAVAILABLE)
+            is_offline = "PIP_NO_INDEX" in self._settings and not urls[0].startswith("file:")
+            if (is_missing or is_offline) and (wheel := self._own_wheel(name)):
+                self._constrain(name, [f"@ {wheel.as_uri()}"])
+                continue
+            if is_missing:
+                _warn(
+                    f"{name} has a local source that is not in the build context (see [tool.uv.sources] or"
+                    f" [tool.poetry.dependencies]); if the nodes need it, put its wheel into {WHEELS}"
+                )
+            _provide_git(urls)
+            self._constrain(name, [f"@ {url}" for url in urls])
+        if any(re.match(r"-i|--(?:extra-)?index-url|--no-index", line) for line in lines):
+            self.sources.indexes.clear()
+        for name in located:
+            self.sources.indexes.pop(name, None)
+
+    @property
+    def _settings(self) -> dict[str, str]:
+        return {name: value for name, value in os.environ.items() if value.lower() not in ("", "0", "false", "no")}
+
+    def install_from_own_indexes(self, lines: Iterable[str]) -> None:
+        """Each index gets its own run, since pip would take the highest version of any."""
+        if "PIP_NO_INDEX" in self._settings:
+            return
+        default = self._settings.get("PIP_INDEX_URL", "")
+        wanted: dict[str, list[str]] = {}
+        for line in lines:
+            if (name := name_of(line)) not in self._settled and (index := self.sources.indexes.get(name)):
+                index = default if _place(default) == _place(index) else index  # the variable may have credentials
+                wanted.setdefault(index, []).append(line.partition("--hash")[0])
+        for index, listed in wanted.items():
+            options = "--no-deps", "--force-reinstall", "--index-url", index
+            self("install", *options, "--", *listed, PIP_CONSTRAINT="", PIP_EXTRA_INDEX_URL="")
+            self._settle(map(name_of, listed))
+        for name in self.sources.indexes.keys() - self._settled:
+            self._constrain(name, [f"@ {UNAVAILABLE}/{name}"])
+
+    def install_lock(self) -> bool:
+        """Install the packages of a lock file, and return whether that was possible."""
+        if (lock := locks.lock_file(self.directory)) is None:
+            return False
+        declared = {*map(_place, self.sources.declared_indexes.values())}
+        indexes = {name: url for name, url in locks.indexes_in(lock).items() if "://" in url and name != "replog"}
+        places = {*map(_place, indexes.values())}
+        # A lock's only index is the developer's default, for which the build has its own setting.
+        own = declared | (places if _PYPI in places else set())
+        bound = {name: url for name, url in indexes.items() if _place(url) in own - {_PYPI}}
+        if "PIP_NO_INDEX" in self._settings:
+            _warn(f"the lock file {lock.name} is not used without an index; export it to requirements.txt")
+            return False
+        try:
+            lines = locks.export(lock, self.wheels / "tools", self)
+        except subprocess.CalledProcessError:
+            _warn(f"the lock file {lock.name} is not used, since {lock.stem} could not export it")
+            return False
+        # A lock does not pin a local library, so that is installed later, from its source.
+        lines = [line for line in lines if name_of(line) and not re.search(r"@\s*file:", line)]
+        self.sources.indexes |= {name: bound[name] for name in map(name_of, lines) if name in bound}
+        self.install_from_own_indexes(lines)
+        if rest := [line for line in lines if name_of(line) not in self.sources.indexes]:
+            _provide_git(rest)
+            self("install", "--no-deps", "--", *rest, PIP_CONSTRAINT="")
+            self._settle(name_of(line) for line in rest if "@" in line)
+            self("install", str(self._wheel))  # this replog may need newer packages than the locked one
+        return True
+
     def install(self, listed: Iterable[str]) -> None:
         if lines := [requirements.without_source_of_replog(each.strip()) for each in listed]:
+            # A branch in the project's metadata must not replace the commit of its lock file.
+            lines = [re.sub(r"@\s*\S+", "", line) if name_of(line) in self._settled else line for line in lines]
             self._prepare(lines)
             self("install", "--", *map(requirements.without_extras_of_replog, lines))
 
     def install_file(self, path: Path) -> list[str]:
         """Install all but the project itself, and return the file's lines."""
-        if lines := requirements.rewrite(path):
+        self.follow_sources(lines := requirements.rewrite(path))
+        if lines:
             self._prepare(lines)
             self("install", "--requirement", str(path))
         return lines
 
     def _prepare(self, lines: list[str]) -> None:
         _provide_git(lines)
+        self.install_from_own_indexes([*lines, *self.sources.requirements])
         # pip 23.0 cannot combine extras with a constraint that is a URL, so they get their own run.
         extras = filter(None, (re.match(r"replog(\[.*?\])[^;]*(.*)", line) for line in lines))
         if wanted := [f"replog{found[1]} @ {self._wheel.as_uri()} {found[2]}".strip() for found in extras]:
@@ -76,12 +181,18 @@ def _provide_git(lines: Iterable[str]) -> None:
             subprocess.run(["apt-get", "-qq", *arguments], check=True)  # noqa: S607
 
 
+def _warn(message: str) -> None:
+    sys.stderr.write(f"WARNING: {message}\n")
+
+
+def _place(url: str) -> tuple[str, str]:
+    """Identify an index, whatever its credentials are."""
+    parts = urlsplit(url)
+    return parts.netloc.rpartition("@")[2], parts.path.rstrip("/")
+
+
 def _pyproject(directory: Path) -> dict[str, Any]:
-    path = directory / "pyproject.toml"
-    try:
-        return tomllib.loads(path.read_text(encoding="utf-8-sig")) if path.exists() else {}
-    except ValueError as error:
-        sys.exit(f"pyproject.toml is not valid: {error}")
+    return read_toml(directory / "pyproject.toml")
 
 
 def _is_package(directory: Path, pyproject: dict[str, Any]) -> bool:
@@ -94,6 +205,10 @@ def _is_package(directory: Path, pyproject: dict[str, Any]) -> bool:
 
 def install_dependencies(pip: Pip) -> None:
     pinned = pip.directory / "requirements.txt"
+    if pip.sources.locations or pip.sources.declared_indexes:
+        return  # which names are safe to look up depends on files that this step lacks
+    if not pinned.exists() and pip.install_lock():
+        return
     if pinned.exists():
         if not any(map(requirements.needs_other_files, requirements.read_lines(pinned))):
             pip.install_file(pinned)
@@ -105,6 +220,10 @@ def install_dependencies(pip: Pip) -> None:
 def install_project(pip: Pip) -> None:
     pyproject, pinned = _pyproject(pip.directory), pip.directory / "requirements.txt"
     lines = pip.install_file(pinned) if pinned.exists() else []
+    is_locked = False
+    if not pinned.exists():
+        pip.follow_sources([])
+        is_locked = pip.install_lock()
     itself = list(filter(None, map(requirements.ITSELF.fullmatch, lines)))
     if itself or _is_package(pip.directory, pyproject):
         # pip would follow a URL of replog in the project's own metadata. The build context has no
@@ -113,8 +232,15 @@ def install_project(pip: Pip) -> None:
         (wheel,) = pip.scratch.glob("*.whl")
         pip.install(_required_by(wheel, ",".join(found["extras"] or "" for found in itself)))
         pip("install", "--no-deps", "--force-reinstall", str(wheel))
-    elif pyproject.get("tool", {}).get("poetry", {}).get("dependencies") and not pinned.exists():
-        sys.exit("pip cannot read [tool.poetry.dependencies]: export them to requirements.txt")
+    elif (listed := pyproject.get("tool", {}).get("poetry", {}).get("dependencies")) and not (
+        pinned.exists() or "dependencies" in pyproject.get("project", {})
+    ):
+        if not is_locked:
+            sys.exit(
+                "pip cannot read [tool.poetry.dependencies]: run `poetry lock`, or export them to requirements.txt"
+            )
+        tables = (each for name, each in listed.items() if name != "replog" and isinstance(each, dict))
+        pip.install(str(pip.directory / each["path"]) for each in tables if "path" in each and not each.get("optional"))
     else:
         pip.install(pyproject.get("project", {}).get("dependencies", []))
     pip("check")
@@ -131,8 +257,8 @@ def _required_by(wheel: Path, extras: str) -> list[str]:
 
     with zipfile.ZipFile(wheel) as archive:
         name = next(name for name in archive.namelist() if name.partition("/")[0].endswith(".dist-info"))
-        metadata = email.message_from_bytes(archive.read(f"{name.partition('/')[0]}/METADATA"))
-    return [re.sub(r"""extra *== *["'](.*?)["']""", decided, each) for each in metadata.get_all("Requires-Dist", [])]
+        fields = email.message_from_bytes(archive.read(f"{name.partition('/')[0]}/METADATA"))
+    return [re.sub(r"""extra *== *["'](.*?)["']""", decided, each) for each in fields.get_all("Requires-Dist", [])]
 
 
 def _tidy(directory: Path) -> None:

@@ -73,3 +73,9 @@ def rewrite(path: Path, *, including: frozenset[Path] = frozenset()) -> list[str
 def needs_other_files(line: str) -> bool:
     """Whether a line may refer to another file of the project."""
     return bool(re.match(r"[-./]|[\w.-]+/|\S+\.(?:whl|zip|gz)\b", line)) or "file:" in line
+
+
+def located_name(line: str) -> str:
+    """Return the name of the package for which a line gives a URL or an archive, if it does."""
+    found = re.search(r"^([\w.-]+)(?:\[.*\])?\s*@|egg=([\w.-]+)|([\w.]+)-\d[^/]*\.(?:whl|gz)\b", line)
+    return "".join(found.groups("")) if found else ""
