@@ -158,7 +158,7 @@ class ClaimJudge:
             is_rival=processes.is_rival(peer),
             is_duplicate=processes.is_duplicate(peer) or (not has_answered and self._is_old_copy(peer)),
             is_elsewhere=self._routes.is_elsewhere(peer),
-            is_detached=self._routes.is_detached(peer),
+            is_detached=self._routes.is_detached(peer) and not self._has_stayed(peer),
             is_former_member=peer.incarnation in self._directories.known and not self._is_recorded(peer),
             address=self._claims.recorded_address(self._node_id),
             age_ms=self._identity.age_ms,
@@ -168,6 +168,19 @@ class ClaimJudge:
             acknowledged=acknowledged,
             acknowledged_at_hello=min(acknowledged, at_hello) if is_dialled and term == core.term else 0,
         )
+
+    def _has_stayed(self, peer: Claim) -> bool:
+        """Whether the runs of `peer` show the member itself, and not a copy that took its address.
+
+        The old machines of a majority that has moved can elect a leader, and only a member that has
+        stayed can stop them. It is still the process that they knew, or has restarted while they
+        were down. A copy that has run elsewhere first has started at least twice.
+        """
+        last_run = self._directories.last_run(peer.node, peer.incarnation)
+        if last_run is None or not peer.run.follows(last_run):
+            return False
+        starts = peer.run.number - last_run.number
+        return starts == 0 or (starts == 1 and not self._processes.has_called(peer.node))
 
     def _is_old_copy(self, peer: Claim) -> bool:
         """Whether `peer` is at a new address, with less than its member had stored.

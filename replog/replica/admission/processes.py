@@ -49,6 +49,10 @@ class Processes:
         """Whether `peer` is the process that this node reaches at the address of its id."""
         return self._answerers.get(peer.node) == peer.run.latest
 
+    def has_called(self, node: NodeId) -> bool:
+        """Whether this process has accepted a call from any process of `node`."""
+        return node in self._callers
+
     def is_mere_caller(self, node: NodeId) -> bool:
         """Whether the process that is connected as `node` has never answered at its address."""
         return node in self._callers and not self._callers[node][1]

@@ -92,7 +92,10 @@ class Contact:
     """The peer has at least half of the shared voters at other addresses, as a cloned cluster does.
     """
     is_detached: bool = False
-    """The peer has this node, and at least half of the shared voters, at other addresses."""
+    """The peer has this node, and at least half of the shared voters, at other addresses.
+
+    It is false for a peer whose runs show that it is the member itself.
+    """
     is_former_member: bool = False
     """This node's log has removed or replaced the peer's directory."""
     address: str = ""

@@ -231,6 +231,31 @@ async def test_the_old_machines_of_a_moved_majority_give_way():
         assert await cluster.nodes["n3"].propose(b"k=later", timeout=5) == b"ok"
 
 
+async def the_old_machines_of_a_moved_majority_elect_a_leader(*, restarts=False):
+    async with Production() as cluster:
+        await cluster.stop("n1", "n2")
+        await cluster.start(*cluster.copy("n1", "n2"))
+        await cluster.nodes["n3"].propose(b"k=moved", timeout=20)
+        await asyncio.sleep(10)
+        cluster.network.part(["n1", "n2"], ["n3", "n4", "n5"])
+        if restarts:
+            await cluster.stop("n3")
+            await cluster.start("n3")
+        await cluster.start("n1", "n2")
+        await cluster.nodes["n1"].propose(b"k=old", timeout=20)
+
+        cluster.heal()
+        await asyncio.sleep(15)
+
+        assert {name for name, node in cluster.nodes.items() if node.status().fenced} == {"n1", "n2"}
+        assert await cluster.nodes["n3"].propose(b"k=later", timeout=5) == b"ok"
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_member_that_has_stayed_fences_the_old_machines_of_a_moved_majority(restarts):
+    run(the_old_machines_of_a_moved_majority_elect_a_leader(restarts=restarts), seed=1)
+
+
 @virtual
 async def test_a_clone_remembers_what_it_is_when_all_machines_restart():
     async with Production() as cluster:
@@ -415,6 +440,7 @@ RECORDS_A_CALLER = "self._processes.called(peer); self._directories.accepted(pee
             (ClaimJudge._meet, "is_detached=self", "is_detached=False and self"),
             a_moved_copy_gets_the_address_of_its_original,
         ),
+        ((ClaimJudge._has_stayed, "starts == 0", "False"), the_old_machines_of_a_moved_majority_elect_a_leader),
     ],
 )
 def test_a_scenario_finds_the_mutant(change, scenario):
