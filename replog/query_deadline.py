@@ -87,7 +87,7 @@ class RunningQuery:
             ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(self.thread), ctypes.py_object(_Interrupt))
             self.error = self.error or (
                 f"the query {own[-1][0].f_code.co_qualname} timed out, and was interrupted after"
-                f" {monotonic() - self.began:.1f} s in {places(own)}"
+                f" {monotonic() - self.began:.1f} s in {places(own)}. If it needs more time, pass a longer `timeout`"
             )
             SIGNAL.send(self.thread)
             return True

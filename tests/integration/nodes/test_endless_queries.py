@@ -138,7 +138,7 @@ async def test_a_served_query_is_interrupted_inside_a_c_function(tmp_path, name)
     SIGNAL.install()
     try:
         async with serving(tmp_path, Shop) as (_, client):
-            with pytest.raises(DeadlineExceeded, match=rf"interrupted after \d\.\d s in Shop.{name} "):
+            with pytest.raises(DeadlineExceeded, match=rf"interrupted after \d\.\d s in Shop.{name} .*`timeout`"):
                 await client.read(getattr(Shop(), name))
     finally:
         SIGNAL.uninstall()
