@@ -27,7 +27,7 @@ class ObjectHost:
     def __init__(self, machine: Machine, on_shadow: Callable[[Hosted], None]) -> None:
         """`on_shadow` is called for an object that has just got its first shadow copy."""
         self.machine: Applying = machine
-        self._versions = lambda: machine.versions
+        self._versions: Callable[[], Versions] = lambda: machine.versions
         self.router = Router(self._touch)
         self.focused: Hosted | None = None
         """The object whose steps may run now."""
