@@ -83,7 +83,7 @@ def prepare_restore(code: Code, found: Snapshot) -> list[Callable[[], None]]:
             for path in sorted(set(found.discarded) - set(discarded(code, versions)))
         )
     if problems:
-        raise IncompatibleSchema(problems)
+        raise code.refusal(problems, versions)
     installs, keeps = [], always if versions.keeps_ints else None
     for lineage in code.lineages.values():
         stored = versions.stored(lineage.names)

@@ -246,7 +246,7 @@ class Code:
             history.append(after := history[-1].copy())
             after.announce(msgspec.msgpack.decode(news, type=Announcement))
             if problems := self.refusals(after, history[-2]):
-                raise IncompatibleSchema(problems)
+                raise self.refusal(problems, after)
             self.foreseen = after.parameters | self.foreseen
         announced = {tag for each in history for tag in each.offered()}
         if problems := list(self._ambiguities(history[-1], announced)):
@@ -307,6 +307,13 @@ class Code:
             for version, path in skipped(versions.migrated.get(stored.name, ()), stored.state, own.schema.state)
             if version in own.migrations
         ]
+
+    def refusal(self, problems: list[str], versions: Versions) -> IncompatibleSchema:
+        """Return the error for `problems`, with all else that a rollback would have to confirm."""
+        problems = [*problems, *self.missing_members(versions)]
+        error = IncompatibleSchema(remedies.with_setting(problems, self.discard))
+        error.problems = IncompatibleSchema(problems).problems  # the setting is no further problem
+        return error
 
     def missing_members(self, versions: Versions) -> list[str]:
         """Return a message for each enum or `Literal` that lacks a value of the recorded one."""

@@ -2,15 +2,29 @@
 
 from __future__ import annotations
 
+import re
+import shlex
+from collections.abc import Mapping
 from typing import Final
 
 from replog.objects.encoding.schema import Difference
 
 _ROLLED_BACK: Final = "If this is an older version of the application, start the newer one"
+_DISCARD_ADVICE: Final = re.compile(r"add '([^']+)' to the setting `discard`")
 
 
 def _discarding(path: str) -> str:
     return f", or add {path!r} to the setting `discard` to delete that data"
+
+
+def with_setting(problems: list[str], discarded: Mapping[str, str]) -> list[str]:
+    """If `discard` solves all `problems`, append its value, with what is `discarded` already."""
+    found = [_DISCARD_ADVICE.search(each) for each in problems]
+    if not all(found):
+        return problems
+    present = [f"{path}={member}" if member else path for path, member in discarded.items()]
+    value = ",".join(dict.fromkeys([*present, *(each[1] for each in found if each)]))
+    return [*problems, f"To roll back and delete all of that, start each node with REPLOG_DISCARD={shlex.quote(value)}"]
 
 
 def missing(path: str) -> str:
@@ -143,4 +157,5 @@ def of_parameters(difference: Difference) -> str:
         return missing(difference.path)
     if difference.kind == "required":
         return f"{difference.path} is new, so earlier calls lack it; give it a default"
-    return f"{difference.path} changed {difference.detail}; keep the old method, and give the changed one a new name"
+    remedy = "keep the old method, and give the changed one a new name, or restore the type"
+    return f"{difference.path} changed {difference.detail}; {remedy}"

@@ -1,6 +1,7 @@
 """What a switch of the schema does to a state, also in a rollback."""
 
 import enum
+import shlex
 from dataclasses import field, make_dataclass
 from io import BytesIO
 
@@ -204,3 +205,15 @@ def test_the_hook_of_a_record_completes_the_records_inside_it_and_changes_nothin
     deployed(instance := shop(baskets=dict[int, filling]), machine)
 
     assert instance.baskets[1].orders == [new(100, 5)]
+
+
+def test_the_first_error_of_a_rollback_has_the_whole_setting():
+    new, old = enum.Enum("Kind", ["A", "B"]), enum.Enum("Kind", ["A"])
+    machine = holding(shop(kinds=dict[int, new], totals=NUMBERS), kinds={1: new.B})
+    with pytest.raises(IncompatibleSchema, match="REPLOG_DISCARD=") as refusal:
+        started(shop(kinds=dict[int, old]), machine)
+    (setting,) = shlex.split(str(refusal.value).partition("REPLOG_DISCARD=")[2])
+
+    deployed(instance := shop(kinds=dict[int, old]), machine, setting.split(","))
+
+    assert vars(instance) == {"kinds": {1: old.A}}
