@@ -28,6 +28,7 @@ from replog.net.scheduling import cancel_and_wait
 from replog.rpc import client_pb2 as pb
 from replog.rpc.methods import CLOCK_PROTOCOL
 
+TASK_NAME: Final = "replog-stalls"
 _PROBE_SECONDS: Final = 3.0
 _REDIAL_SECONDS: Final = 0.5
 _REFUSED_SECONDS: Final = 30.0
@@ -95,7 +96,7 @@ class StallWatch:
             self._is_running, self._prepared_at = True, self.now() + _PREPARE_SECONDS_MAX
             if self._needs_thread and self._thread is None:
                 self._loop = asyncio.SelectorEventLoop()
-                self._thread = threading.Thread(target=self._run_thread, name="replog-stalls", daemon=True)
+                self._thread = threading.Thread(target=self._run_thread, name=TASK_NAME, daemon=True)
                 self._thread.start()
             self._loop.call_soon_threadsafe(self._start, context=self._context)
 
@@ -128,7 +129,7 @@ class StallWatch:
 
     def _start(self) -> None:
         if not self._is_closed:
-            self._task = self._loop.create_task(self._run(), name="replog-stalls")
+            self._task = self._loop.create_task(self._run(), name=TASK_NAME)
 
     def _is_wanted(self) -> bool:
         with self._lock:
@@ -172,7 +173,7 @@ class _Link:
         self._clock = RemoteClock()
         self._probes = self._answered = 0
         self._probed_at = -math.inf
-        self.task = asyncio.get_running_loop().create_task(self._run(), name="replog-stalls")
+        self.task = asyncio.get_running_loop().create_task(self._run(), name=TASK_NAME)
 
     def probe(self) -> None:
         if self._frames is not None and self._answered == self._probes:

@@ -9,6 +9,7 @@ from collections.abc import Coroutine, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, Final, TypeVar, cast
 
+from replog.client import stall_watch
 from replog.system.random import drawing_from
 from replog.system.wall_clock import clocks
 from replog.testing.shell.loop import Deadlock, Livelock, VirtualLoop
@@ -145,6 +146,9 @@ class Steps:
 def _clean_up(loop: VirtualLoop) -> LeftBehind:
     """Cancel what still runs, and return the leaks."""
     loop.time_max = float("inf")
+    for task in loop.tasks_left():
+        if task.get_name() == stall_watch.TASK_NAME:  # it outlasts the last lease on purpose, and ends by itself
+            task.cancel()
     _run_for(loop, SETTLE_SECONDS)
     tasks = loop.tasks_left()
     connections = [repr(end) for each in loop.network.connections() for end in (each.client, each.server)]
