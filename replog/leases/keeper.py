@@ -18,7 +18,7 @@ from contextlib import suppress
 from typing import Final
 
 from replog.errors import LeaseLost, NodeStopped, ReplogError
-from replog.leases.stalls import Stalls
+from replog.leases.stalls import HasStalls, Stalls
 from replog.leases.tasks import LEAVE_SECONDS, PAUSE_SECONDS, in_background, shielded
 
 _SHARE_USED: Final = 0.9
@@ -106,8 +106,8 @@ class LeaseKeeper(ABC):
     async def _leave(self, timeout: float) -> bool:
         """Leave the lock or its queue. Returns False if it was in neither. Raises `ReplogError`."""
 
-    async def _watch_stalls(self, stalls: Stalls | None) -> None:
-        self._stalls = stalls
+    async def _watch_stalls(self, access: HasStalls) -> None:
+        self._stalls = stalls = access._replog_stalls()
         if stalls is not None:
             await stalls.prepare()
 

@@ -23,3 +23,9 @@ class Stalls(Protocol):
     def seconds_since(self, time: float) -> float:
         """For how long the cluster time has provably stood still since `time`."""
         ...
+
+
+class HasStalls(Protocol):
+    """The client or node through which a lease is renewed."""
+
+    def _replog_stalls(self) -> Stalls | None: ...

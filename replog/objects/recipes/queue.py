@@ -285,7 +285,7 @@ class _Claim(LeaseKeeper, Generic[_T]):
 
     async def begin(self, sent: float) -> None:
         """`sent` is when the job was requested. That may be long ago if there was no leader."""
-        await self._watch_stalls(self._access._replog_stalls())
+        await self._watch_stalls(self._access)
         now = asyncio.get_running_loop().time()
         if now - sent > self._ttl / 2:
             with suppress(ReplogError):
