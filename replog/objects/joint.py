@@ -98,8 +98,8 @@ class JointStep:
     def check(self, name: str, count: int) -> None:
         """Raise `TypeError` if the `count`th such call of `name` has violated a rule.
 
-        The first one is checked in a state of any size, because it is often a new release that
-        makes a command use another object.
+        A pass over a large state blocks the node, so only a first call that may use a clock or
+        randomness gets one. A snapshot finds the values that large objects share.
         """
         if not self._knows_previous:
             return
@@ -111,20 +111,21 @@ class JointStep:
                 if each.state.is_exact(shadow.instance):
                     raise
         is_large = any(has_more_values(vars(each.instance), SMALL // count) for each in self._members)
-        if count == 1 or not is_large:
-            self._check_rerun(name, count)
+        is_suspect = count == 1 and (name in self._owner.suspects or any(each.suspects for each in self._members[1:]))
+        if is_suspect or not is_large:
+            self._check_rerun(name, count, is_suspect=is_suspect, is_large=is_large)
 
-    def _check_rerun(self, name: str, count: int) -> None:
+    def _check_rerun(self, name: str, count: int, *, is_suspect: bool, is_large: bool) -> None:
         """The copies share no value beforehand, so every node finds the same ones afterwards."""
         rerun = partial(self._states_after_rerun, name)
         states = rerun()
-        if self._host.machine.cluster_version >= VERSION_15:
+        if self._host.machine.cluster_version >= VERSION_15 and not is_large:
             check_disjoint(states)
         tiny = [
             each for each in self._members if count <= REPEATED_CALLS and each.state.encode_small(each.instance, TINY)
         ]
-        compared = self._members if count == 1 and any(each.suspects for each in self._members) else tiny
-        again = rerun(reorder_sets=True) if compared else {}
+        compared = self._members if is_suspect else tiny
+        again = rerun(reorder_sets=not is_large) if compared else {}
         for each in compared:
             if found := each.difference(again[each.name], states[each.name]):
                 raise _not_repeatable(name, found)

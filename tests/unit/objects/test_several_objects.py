@@ -244,7 +244,7 @@ class Careless(replog.Replicated):
     ("mistake", "size", "says"),
     [
         ("alias", 0, "the same Item is stored in Careless.items[...] and in Dict.data[...]"),
-        ("alias", 11_000, "Store a copy or a key"),
+        ("chance", 6_000, "does not do the same on every node"),
         ("type", 0, "Dict.data cannot be encoded"),
         ("chance", 0, "does not do the same on every node"),
         ("stub", 0, "does not host. To use another object"),
@@ -341,3 +341,20 @@ def test_no_snapshot_separates_a_value_that_two_objects_share():
 
     apply(machine, index.clear)
     assert snapshot(machine)
+
+
+def test_the_first_call_that_uses_another_object_copies_no_large_state(monkeypatch):
+    live, copies = objects(), []
+    live["shop"].orders = list(range(11_000))
+    machine = hosting(live)
+    monkeypatch.setattr(machine.hosted["shop"].shadow.instance, "orders", _Watched(live["shop"].orders, copies))
+
+    assert apply(machine, live["shop"].run, [1], 1) == 11_000
+
+    assert not copies
+
+
+class _Watched(list):
+    def __init__(self, items, copies):
+        super().__init__(items)
+        self.__deepcopy__ = lambda _: copies.append(self) or list(self)
