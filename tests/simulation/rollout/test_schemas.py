@@ -191,7 +191,8 @@ async def test_an_added_attribute_leaves_the_others_in_place():
 @pytest.mark.long
 @virtual
 async def test_code_whose_fields_cannot_be_recorded_takes_no_command_and_the_old_code_returns():
-    old, new = (each.source.replace('.get("city")', '.get("city", address.keys())') for each in (OLD, NEW))
+    releases = OLD, changed(OLD, ["added id"])  # a constant default would need no conversion
+    old, new = (each.source.replace('.get("city")', '.get("city", address.keys())') for each in releases)
     async with Service(count=1) as service:
         await service.roll(old, "n1")
         await service.store_a_mistyped_value()
