@@ -62,7 +62,8 @@ def migrated_further(name: str, version: int, own_version: int, *, has_same_stat
 def _undoing(version: int) -> str:
     return (
         f"To roll back, copy the newer class into this code, and convert the data back in a"
-        f" @replog.migration({version + 1}, previous=NewerClass). The release after that declares"
+        f" @replog.migration({version + 1}, previous=NewerClass). Then run `replog snapshot take` on each node."
+        " The release after that declares"
         f" @replog.removed(migrations={version + 1}), and numbers its own migration {version + 2}"
     )
 
