@@ -24,7 +24,11 @@ from tests.simulation.rollout.test_remedies import (
     the_previous_code_on_one_node_unblocks,
 )
 from tests.simulation.rollout.test_rollouts import Plan, rolling, the_followers_stop_directly_after_a_command
-from tests.simulation.rollout.test_schemas import a_migration_fails_its_rehearsal, the_last_old_node_is_read_directly
+from tests.simulation.rollout.test_schemas import (
+    a_command_reaches_the_new_leader_before_its_schema,
+    a_migration_fails_its_rehearsal,
+    the_last_old_node_is_read_directly,
+)
 
 _PROVISIONAL, _RULES = "replog.replica.audit.mixed.provisional", "replog.replica.rollout.rules"
 _COORDINATOR = "replog.replica.rollout.coordinator"
@@ -109,7 +113,7 @@ MUTANTS = {
         Edit(_DIGEST, "WholeDigest._step", "if parts and is_strict:", "if False:"),
     ),
     "commands do not wait for the schema": (
-        partial(deployment, "added field"),
+        a_command_reaches_the_new_leader_before_its_schema,
         Edit(
             "replog.replica.proposals",
             "Proposals.propose",

@@ -123,6 +123,27 @@ async def test_a_rollback_first_says_what_it_would_discard():
         await service.check()
 
 
+async def a_command_reaches_the_new_leader_before_its_schema():
+    async with Service() as service:
+        _, *followers = await service.by_role()
+        await service.roll(NEW, followers[0])
+        await service.deploy(NEW, followers[1])
+        # The schema follows the election within a few ticks, which random traffic usually misses.
+        async with asyncio.timeout(10):
+            while not (leaders := [name for name in followers if service.nodes[name].is_leader]):
+                await asyncio.sleep(0.0001)
+        _, after = await service.nodes[leaders[0]].call(service.shop.order, 100, {"city": "A"})
+        service.acknowledged = json.loads(after)
+        await service.ready()
+        await service.order()
+        assert service.acknowledged["tax1 of 100"] == "7"
+
+
+@pytest.mark.long
+def test_the_first_command_of_new_code_keeps_its_added_field():
+    run(a_command_reaches_the_new_leader_before_its_schema(), seed=1)
+
+
 async def a_migration_fails_its_rehearsal():
     fixed = changed(OLD, ["migration", "body"])
     broken = fixed.source.replace("1000 *", "1 // 0 *")
