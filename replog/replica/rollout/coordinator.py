@@ -38,7 +38,6 @@ logger = named_logger("replog")
 
 _Reports = Mapping[NodeId, CodeReport]
 _FILES_NAMED: Final = 5
-_WAY_OUT: Final = "Restart the nodes with the previous code, or with the corrected one"
 _RESTART_MS: Final = 60_000
 _POLL_MS: Final = 500
 _RECONNECT_MS: Final = 1_000
@@ -98,6 +97,8 @@ class Rollout:
         """The index of the switch after which that rehearsal has failed."""
         self._unconvertible = ""
         """Why this leader can take no command, and no running node can take over."""
+        self._previous_version = ""
+        """The last code version other than its own that this process has seen in force."""
         self._fetcher = StateFetcher(context, state)
         self._sent_bytes: dict[tuple[Index, NodeId | None], int] = {}
         """The furthest that a transfer has come, by the switch's index and the receiver."""
@@ -245,6 +246,9 @@ class Rollout:
             self._has_rejoined = True
         if self._failed_rehearsal and self._trust.decides and self._applier.last_command > provisional.record.since:
             self._failed_rehearsal = ""  # this code has changed the state, so there is no way back
+        # A replay passes through older versions, so only the current leader's term counts.
+        if self._application.has_other_code and core.leader and core.term_at(self._applier.applied_index) == core.term:
+            self._previous_version = provisional.record.version
         self._switching_at, self._unconvertible, blocked = 0, "", ""
         self._proposals.is_paused = False
         if core.is_leader:
@@ -361,7 +365,7 @@ class Rollout:
         # Where no switch carries the migrations, the announcer rehearses them.
         machine = self._application.versioned
         if machine is not None and (failed := machine._replog_failed_migrations()) and machine._replog_is_unmigrated():
-            self._unconvertible = f"{failed[0]}. {_WAY_OUT}"
+            self._unconvertible = f"{failed[0]}. {self._way_out()}"
         if not (own.in_force and self._trust.is_enabled):
             if own.in_force != own.version:
                 self._switch(CodeSwitch(version=own.version), with_digest=False)
@@ -423,7 +427,7 @@ class Rollout:
         except IncompatibleSchema as error:
             failure = " ".join(str(error).split()), self._provisional.record.since
             if failure == (self._failed_rehearsal, self._failed_since):  # no smaller switch is left
-                self._unconvertible = f"{failure[0]}. Nothing was changed. {_WAY_OUT}"
+                self._unconvertible = f"{failure[0]}. Nothing was changed. {self._way_out()}"
                 return
             self._failed_rehearsal, self._failed_since = failure
             logger.exception("%s: %s", self._node_id, self._failed_rehearsal)
@@ -435,6 +439,13 @@ class Rollout:
         with suppress(ReplogError):  # a transfer of leadership is in progress
             self._logged = self._proposals.announce(VERSIONS + payload).index
             logger.info("%s: puts the schema of its code in force at index %d", self._node_id, self._logged)
+
+    def _way_out(self) -> str:
+        """Advise the operator of a cluster whose code cannot convert the state."""
+        advice = "Restart the nodes with the previous code, or with the corrected one"
+        if self._previous_version:
+            advice += f". This release has replaced code version {self._previous_version}"
+        return advice
 
     def _lead_suspended(self, voters: _Reports) -> str:
         able = {node: each for node, each in _not_suspended(voters).items() if each.has_state}

@@ -168,6 +168,30 @@ def test_the_old_code_continues_if_a_migration_fails_its_rehearsal():
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("count", [1, 3])
+@virtual
+async def test_the_advice_after_a_failed_migration_names_the_version_that_was_replaced(count):
+    previous = changed(OLD, ["body"])
+    broken = changed(previous, ["migration"]).source.replace("1000 *", "1 // 0 *")
+    async with Service(count=count) as service:
+
+        async def advice_after_a_restart():
+            await service.deploy(broken, *service.names)
+            await until(lambda: all("previous code" in node.status().rollout for node in service.nodes.values()))
+            return [node.not_ready_reason() for node in service.nodes.values()]
+
+        await service.roll(previous, *service.names)
+        await service.check()
+        version = service.nodes["n1"].status().code_version
+        for advice in await advice_after_a_restart():
+            assert f"This release has replaced code version {version}" in advice
+        for advice in await advice_after_a_restart():
+            assert "has replaced" not in advice  # these processes have seen no other version in force
+        await service.deploy(previous, *service.names)
+        await service.check()
+
+
+@pytest.mark.long
 @virtual
 async def test_a_forgotten_code_version_resets_no_acknowledged_value():
     async with Service(code_version="unchanged") as service:
