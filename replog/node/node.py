@@ -41,6 +41,7 @@ from replog.node.host import Host
 from replog.node.joining.joiner import Joiner
 from replog.node.joining.seeds import Seeds
 from replog.node.joining.service import JoinService
+from replog.node.machine_kind.held import hosted_kinds
 from replog.node.operations import first_query, query
 from replog.node.ordered import LocalCall, ordered_proposals
 from replog.node.paths import with_absolute_paths
@@ -475,6 +476,9 @@ class Node(ObjectAccess):
         return self._group.objects.machine.in_older_words(call) if self._group.objects is not None else None
 
     _resends_after_timeout = True
+
+    def _replog_machine_kinds(self) -> tuple[str, ...]:
+        return hosted_kinds(self.state_machine)
 
     def _replog_stalls(self) -> Stalls | None:
         return self._endpoints.stalls if self._endpoints is not None else None

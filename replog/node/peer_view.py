@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from contextvars import copy_context
+from functools import cached_property
 
 from replog.client.client import ReplogClient
 from replog.node.group_context import GroupContext
+from replog.node.machine_kind.held import hosted_kinds
 from replog.node.welcome import cluster_view
 from replog.rpc import client_pb2 as pb
 from replog.types import NodeId
@@ -41,7 +43,13 @@ class PeerView:
         return self.peer_addresses() if routes.is_admitted() else []
 
     def cluster_view(self) -> pb.Welcome:
-        return cluster_view(self._group.started(), self.other_addresses())
+        view = cluster_view(self._group.started(), self.other_addresses())
+        view.machine_kinds.extend(self._machine_kinds)
+        return view
+
+    @cached_property
+    def _machine_kinds(self) -> tuple[str, ...]:
+        return hosted_kinds(self._group.started().replica.application.state_machine)
 
     def history_id(self) -> str:
         """The id of this node's history; empty if it has none yet."""
