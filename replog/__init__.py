@@ -26,6 +26,7 @@ stays available while a majority of its nodes is up::
 The public API is what `__all__` lists here and in these packages. All other modules are internal.
 
 ==================  ==========================================================
+`replog.service`    a state machine's routes, roles and background work
 `replog.objects`    replicated objects, collections, queues, locks, elections
 `replog.kv`         the key-value store, its client and its etcd API
 `replog.events`     the event log: append, read, subscribe, named consumers
@@ -68,6 +69,7 @@ from replog.version import __version__ as __version__
 
 if TYPE_CHECKING:
     from replog import backup, blocking, client, errors, events, kv, objects, raft, restore, testing, tracing, wal
+    from replog import service as service
     from replog import sqlite as sqlite
     from replog.blocking.threaded_node import ThreadedNode
     from replog.client.client import ReplogClient
@@ -82,6 +84,7 @@ if TYPE_CHECKING:
     from replog.objects.replicated import Replicated, command, query
     from replog.raft.rules.membership import AddLearner, AddVoter, RemoveNode, UpdateMember
     from replog.statemachine import (
+        AppliesInSteps,
         BytesSnapshot,
         Checkpoint,
         CommandError,
@@ -89,6 +92,7 @@ if TYPE_CHECKING:
         HasMetrics,
         HasStateFiles,
         LongPolling,
+        ScreensCommands,
         SnapshotWriter,
         StateFile,
         StateMachine,
@@ -112,7 +116,9 @@ else:
             "objects.encoding.scalars": ["register_type"],
             "raft.rules.membership": ["AddLearner", "AddVoter", "RemoveNode", "UpdateMember"],
             "statemachine": [
+                "AppliesInSteps",
                 "BytesSnapshot",
+                "ScreensCommands",
                 "Checkpoint",
                 "CommandError",
                 "DiskStateMachine",
@@ -131,6 +137,7 @@ else:
 __all__ = [
     "AddLearner",
     "AddVoter",
+    "AppliesInSteps",
     "Busy",
     "BytesSnapshot",
     "CertificateFiles",
@@ -166,6 +173,7 @@ __all__ = [
     "ReplogClient",
     "ReplogError",
     "Role",
+    "ScreensCommands",
     "SnapshotMeta",
     "SnapshotWriter",
     "StateCorrupt",

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 _T = TypeVar("_T")
 
 __all__ = [
+    "AppliesInSteps",
     "BytesSnapshot",
     "Checkpoint",
     "CommandError",
@@ -32,6 +33,7 @@ __all__ = [
     "HasMetrics",
     "HasStateFiles",
     "LongPolling",
+    "ScreensCommands",
     "SnapshotWriter",
     "StateFile",
     "StateMachine",
@@ -128,21 +130,6 @@ def finish(steps: Generator[None, None, _T]) -> _T:
         except StopIteration as end:
             result: _T = end.value
             return result
-
-
-class QueryWaiters(Protocol):
-    """Long-polling queries that wait on one node for a state change. Internal."""
-
-    joined: Callable[[], None]
-    """Called when a query starts waiting, and `left` when it stops. The node sets both."""
-    left: Callable[[], None]
-
-    def poll(self) -> None:
-        """Check for changes that no command has announced, as after a snapshot was restored."""
-
-    async def hold_back(self, request: bytes, seconds: float) -> bytes:
-        """Wait up to `seconds` for a change that affects `request`; return the query to run."""
-        ...
 
 
 class MachineKind(Enum):
@@ -304,10 +291,6 @@ class StateMachine(ABC):
     def close(self) -> None:  # noqa: B027 - optional on purpose
         """Called once when the node stops."""
 
-    def _query_waiters(self, caller_bytes_max: int) -> QueryWaiters | None:  # noqa: ARG002 - for subclasses
-        """Called when a node starts. None: queries are answered immediately."""
-        return None
-
 
 # New hooks are mixins, because an application's subclass may already use any name for itself.
 
@@ -346,6 +329,35 @@ class HasMetrics(ABC):
         """Return metric families of `prometheus_client`, for each scrape of `/metrics`.
 
         If you serve the node's registry yourself, this runs in your thread, beside other methods.
+        """
+
+
+class AppliesInSteps(ABC):
+    """A mixin for a `StateMachine` whose long commands let the node work between their steps."""
+
+    @abstractmethod
+    def apply_in_steps(
+        self, first_index: Index, term: Term, time: Time, payloads: Sequence[bytes], is_over: Callable[[], bool]
+    ) -> list[bytes | CommandError]:
+        """Like `apply_batch`, but it may stop once `is_over()`, with fewer results or none.
+
+        Each call must make progress. The next one resumes at the first command without a result.
+        Queries and snapshots may come between them, so prepare that command's changes aside, and
+        make them visible in its last step. `restore` must drop what was prepared.
+        """
+
+
+class ScreensCommands(ABC):
+    """A mixin for a `StateMachine` that inspects commands on the leader before they are logged."""
+
+    @abstractmethod
+    def screen(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
+        """Return what to log in the place of each proposed command.
+
+        Only the result is replicated, so this may use local settings, such as a size limit. To
+        refuse a command, replace it with one that `apply` rejects. A retry of a command that an
+        earlier leader has logged still gets its first result. The state may lack earlier commands.
+        A command for which this raises is logged unchanged.
         """
 
 
@@ -609,26 +621,6 @@ class BuiltInStateMachine(StateMachine):
         """Whether a snapshot would lack state that the previous version of the code needs."""
         return False
 
-    @property
-    def _can_pause(self) -> bool:
-        """Whether the node calls `_apply_some` in place of `apply_batch`."""
-        return False
-
-    def _apply_some(
-        self,
-        first_index: Index,
-        term: Term,
-        time: Time,
-        payloads: Sequence[bytes],
-        is_over: Callable[[], bool],  # noqa: ARG002 - for subclasses
-    ) -> list[bytes | CommandError]:
-        """Like `apply_batch`, but may stop early once `is_over()`, with fewer results or none.
-
-        The next call resumes at the first command without a result, which has not changed the
-        state.
-        """
-        return self.apply_batch(first_index, term, time, payloads)
-
     def _replog_call_in_thread(self) -> tuple[int, object] | None:
         """The id of the thread that is running a command or query off the event loop, if any.
 
@@ -648,9 +640,6 @@ class BuiltInStateMachine(StateMachine):
         """The steps of the deferred work. Commands and queries may run between them."""
         return iter(())
 
-    def _replog_follow_role(self, role: Callable[[], tuple[Term, bool]]) -> None:
-        """Receive a function that returns the node's term and whether it leads, for local work."""
-
     def _replog_needs_only_flush(self) -> bool:
         """Whether `needs_checkpoint` is true for the sake of readers, and not of the log's size."""
         return False
@@ -666,42 +655,9 @@ class BuiltInStateMachine(StateMachine):
         """A lower bound for the size of a snapshot, if the state can outgrow its log."""
         return 0
 
-    def _replog_alarms(self) -> tuple[ActiveAlarm, ...]:
-        """The conditions in the state that make it refuse writes until an operator acts."""
-        return ()
-
-    def _replog_warnings(self) -> dict[str, str]:
-        """Local trouble for `NodeStatus.warnings`, by its kind in `replog.node.troubles`."""
-        return {}
-
-    def _replog_drain_readers(self, idle_seconds: float) -> bool:  # noqa: ARG002 - for subclasses
-        """Prepare reads for a stop. Returns whether one runs, or was continued this recently."""
-        return False
-
-    def _replog_continues_read(self, request: bytes) -> bool:  # noqa: ARG002 - for subclasses
-        """Whether a query continues a read that began here, so that it needs no read barrier."""
-        return False
-
-    def _replog_for_admins(self, payloads: Sequence[bytes]) -> str:  # noqa: ARG002 - for subclasses
-        """The names of the commands among `payloads` that need an admin; empty if none does."""
-        return ""
-
-    def _replog_audit_target(self, payloads: Sequence[bytes]) -> str:  # noqa: ARG002 - for subclasses
-        """What the commands for admins among `payloads` act on, for the audit log."""
-        return ""
-
     def _shed(self) -> bool:
         """Space is short: drop some of what a snapshot need not have. True: call again."""
         return False
-
-    def screen(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
-        """On the leader, from cluster version 3 on: what to log for these proposed commands.
-
-        A command that exceeds a limit is replaced by one that only returns the refusal. It keeps
-        its number in the client's session, so a retry of a command that an earlier leader has
-        accepted still gets its first result. Default: all commands are logged as they are.
-        """
-        return payloads
 
     def ambiguity(self, payload: bytes) -> str:  # noqa: ARG002 - for subclasses
         """Why builds without a cluster version disagree on this command; empty: they agree."""
@@ -806,6 +762,9 @@ class VersionedStateMachine(BuiltInStateMachine):
     @abstractmethod
     def _replog_changed_by_loading(self, source: BinaryIO) -> str:
         """After `restore`: name a part of the state that differs from its snapshot, if any does."""
+
+    def _replog_discard(self, paths: Sequence[str]) -> None:
+        """Receive `NodeConfig.discard`, before the state is restored."""
 
     def _replog_is_discarding(self) -> bool:
         """Whether `NodeConfig.discard` leaves out part of the state that the cluster still has."""

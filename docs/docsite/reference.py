@@ -50,6 +50,7 @@ PACKAGES: Final = (
     "replog.client",
     "replog.backup",
     "replog.restore",
+    "replog.service",
     "replog.tracing",
     "replog.testing",
     "replog.sqlite",

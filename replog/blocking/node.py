@@ -23,7 +23,7 @@ from replog.storage.interface import Storage
 from replog.types import Index, Term
 
 if TYPE_CHECKING:
-    from replog.node.objects import Objects
+    from replog.bridge.embedded import Objects
 
 
 class NodeInThread(ThreadOwner):

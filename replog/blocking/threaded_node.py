@@ -18,7 +18,7 @@ from replog.node.node import Node
 from replog.types import Index
 
 if TYPE_CHECKING:
-    from replog.node.objects import Replicated
+    from replog.bridge.embedded import Replicated
 
 
 class ThreadedNode(NodeInThread, ObjectAccess):

@@ -38,7 +38,7 @@ def of_object_access(cls: _Class) -> _Class:
 _MOVED_FROM_GROUP: Final = {
     "writes": "forwarder propose_again propose_elsewhere propose_for propose_local propose_numbered",
     "reads": (
-        "confirm_state has_newest_state long_polls queries query_anywhere query_until_true query_waiters"
+        "confirm_state has_newest_state long_polls queries query_anywhere"
         " read_barrier read_for reads_here staleness_seconds"
     ),
     "feed": "applied_page check_objects follow own_applied_page with_history",
@@ -52,6 +52,8 @@ def of_group(cls: _Class) -> _Class:
     """Keep what a group had before it was split, since `EtcdApi.group` hands it to programs."""
     for name, part in _PART_OF.items():
         add_property(cls, name, "it is internal; use the methods of the node", attrgetter(f"{part}.{name}"))
+    add_property(cls, "query_until_true", "it is internal; use long_poll()", attrgetter("reads.long_polls.wait"))
+    add_property(cls, "query_waiters", "use EtcdApi.hub", attrgetter("services.built_in.hub"))
     return cls
 
 
@@ -67,6 +69,12 @@ def _of_node(parts: dict[str, type], cls: _Class) -> _Class:
     async def until_restored(self: Any) -> None:
         await self._group.running().gate.wait()
 
+    async def query_until_true(self: Any, request: bytes, seconds: float) -> object:
+        self._group.running()
+        if self._replog_objects is None:
+            return await self._group.reads.long_polls.wait(request, seconds)
+        return await self._replog_objects.wait_for(seconds, request)
+
     def commands_seen(self: Any, node: str, commands: bytes) -> None:
         self._group.started().replica.peers.announcer.commands_seen(node, commands)
 
@@ -80,7 +88,7 @@ def _of_node(parts: dict[str, type], cls: _Class) -> _Class:
         "use lease_read()": [of_part("has_newest_state")],
         "use propose_many()": map(of_part, ("propose_again", "propose_numbered")),
         "use submit() or propose_many()": map(of_part, ("propose_for", "propose_local")),
-        "use wait_for()": [of_part("query_until_true")],
+        "use wait_for()": [query_until_true],
         "use read_barrier() or lease_read()": [of_part("read_for")],
         "use query() or read_barrier()": [check_readable, until_restored],
         "the node calls it itself": [commands_seen],

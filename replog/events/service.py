@@ -20,11 +20,13 @@ from replog.events import ids, protocol, snapshot
 from replog.events.head import Head
 from replog.events.holds import Holds
 from replog.events.ledger import Batch, Ledger
+from replog.events.on_node import EventsOnNode
 from replog.events.pages import PAGE_BYTES, PAGE_RECORDS
 from replog.events.protocol import QUERIES, Refusal, encode, unpack
 from replog.events.segments import Place
 from replog.events.store import Store
 from replog.events.values import LogInfo
+from replog.service import HasServices, Service, ServiceContext
 from replog.statemachine import (
     Checkpoint,
     DiskStateMachine,
@@ -45,6 +47,7 @@ _VERSION_15: Final = 15
 """From this cluster version on, a shared consumer continues after an unfinished record expires."""
 
 
+@HasServices.register  # as a base, it would conflict with a subclass that lists the mixin first
 class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallClock, HasMetrics):
     """The state machine that hosts the event log. Pass an instance to a node.
 
@@ -53,6 +56,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
 
     _replog_kind = MachineKind.EVENT_LOG
     """Lets a node name the mistake if it is started on the data of another service."""
+    _replog_ignores_python = True
 
     def __init__(self) -> None:
         self._head = Head()
@@ -62,6 +66,10 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
         self._is_loaded = False
         self._failure: LocalFailure | None = None
         """What a query has met. Only `needs_checkpoint` can stop the node with it."""
+
+    def node_services(self, context: ServiceContext) -> Sequence[Service]:
+        """Create the service that has the log's HTTP routes and warnings."""
+        return [EventsOnNode(context, self)]
 
     # -- commands ---------------------------------------------------------------------------------
 
@@ -306,9 +314,9 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
             lag.add_metric([consumer.name], consumer.lag)
         yield lag
 
-    def _replog_warnings(self) -> dict[str, str]:
+    def _replog_conditions(self) -> dict[str, str]:
         if not (self._is_loaded and (expired := self._holds.expired.copy())):
-            return {}
+            return {"event_records_expired": ""}
         return {
             "event_records_expired": "retention has removed unfinished records of the consumer"
             f" {', '.join(map(repr, sorted(expired))):.500}; `replog events consumers` counts them,"

@@ -17,6 +17,7 @@ _CORRUPT: Final = (
 )
 _KINDS: Final = {1: ("NOSPACE", _NO_SPACE), 2: ("CORRUPT", _CORRUPT)}
 """By their numbers in etcd's protocol. The log may hold other numbers, which have no effect."""
+NAMES: Final = tuple(name for name, _ in _KINDS.values())
 
 
 def describe(alarms: Iterable[tuple[int, int]]) -> tuple[ActiveAlarm, ...]:

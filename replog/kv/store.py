@@ -27,7 +27,7 @@ from msgspec.structs import replace
 from replog.cluster_version import VERSION_2, VERSION_3, VERSION_6
 from replog.deprecated import attributes
 from replog.errors import Unavailable
-from replog.kv import alarms, screening
+from replog.kv import screening
 from replog.kv.adoption import Adoption, adopt
 from replog.kv.auth import Auth
 from replog.kv.commands import (
@@ -62,23 +62,29 @@ from replog.kv.commands import (
     decode_command,
     decode_query,
     encode_answer,
-    for_admins,
 )
 from replog.kv.errors import RevisionCompacted, StoreRefusal
 from replog.kv.leases import Leases
 from replog.kv.legacy import format_1_kv, version_2_kv
 from replog.kv.ranges import find_range, gathered, read_range
+from replog.kv.service import StoreService
 from replog.kv.snapshot import Head, MemoryCorruption, StoreSnapshot, leases_of, read_magic, read_state
 from replog.kv.steps import finished
-from replog.kv.targets import targets_of
 from replog.kv.transactions import MemoryTransactions, Transactions, check_operation, check_rules, plain_puts
-from replog.kv.upkeep import StoreHost, StoreUpkeep
 from replog.kv.versions.keyspace import CompactionPolicy, KeySpace
 from replog.kv.versions.past import HistoryCursor, written_to
 from replog.kv.versions.version import MARK_MASK, VERSION_BYTES
 from replog.kv.versions.versions import MemoryVersions
-from replog.kv.watch import WatchHub
-from replog.statemachine import ActiveAlarm, BuiltInStateMachine, CommandError, Digest, MachineKind, beyond_loss
+from replog.service import HasServices, Service, ServiceContext
+from replog.statemachine import (
+    AppliesInSteps,
+    BuiltInStateMachine,
+    CommandError,
+    Digest,
+    MachineKind,
+    ScreensCommands,
+    beyond_loss,
+)
 from replog.types import Declined, Entry, Index, Term, Time
 from replog.wal.format.checksum import crc32
 
@@ -103,6 +109,9 @@ ALARMS_MAX: Final = 1000
 
 
 @attributes.of_key_value_store
+@AppliesInSteps.register  # as bases, these would conflict with a subclass that lists a mixin first
+@ScreensCommands.register
+@HasServices.register
 class KeyValueStore(BuiltInStateMachine):
     """The key-value state machine. `replog.kv.commands` defines its commands and queries."""
 
@@ -167,9 +176,13 @@ class KeyValueStore(BuiltInStateMachine):
         """Apply the commands in order. A rejected command yields a `CommandError`."""
         return self._apply_some(first_index, term, time, payloads, _never)
 
-    @property
-    def _can_pause(self) -> bool:
-        return getattr(self.apply_batch, "__func__", None) is _OWN_APPLY
+    def apply_in_steps(
+        self, first_index: Index, term: Term, time: Time, payloads: Sequence[bytes], is_over: Callable[[], bool]
+    ) -> list[bytes | CommandError]:
+        """Pause within a long command, unless a subclass has its own `apply_batch`."""
+        if getattr(self.apply_batch, "__func__", None) is not _OWN_APPLY:
+            return self.apply_batch(first_index, term, time, payloads)
+        return self._apply_some(first_index, term, time, payloads, is_over)
 
     def _apply_some(
         self,
@@ -403,14 +416,6 @@ class KeyValueStore(BuiltInStateMachine):
     def _replog_snapshot_bytes_min(self) -> int:
         return self.versions.snapshot_bytes_min()
 
-    def _replog_alarms(self) -> tuple[ActiveAlarm, ...]:
-        return alarms.describe(self.alarms)
-
-    _replog_for_admins = staticmethod(for_admins)
-
-    def _replog_audit_target(self, payloads: Sequence[bytes]) -> str:
-        return targets_of(payloads)
-
     def _shed(self) -> bool:
         with self.changing:
             is_pending = self.versions.hurry()
@@ -418,6 +423,7 @@ class KeyValueStore(BuiltInStateMachine):
         return is_pending
 
     def screen(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
+        """Replace each command that exceeds a limit with its refusal."""
         payloads, self._replog_copied_bytes = screening.screen(payloads, self.versions)
         return payloads
 
@@ -612,11 +618,9 @@ class KeyValueStore(BuiltInStateMachine):
                 return count or 1
         return len(requests)
 
-    def _query_waiters(self, caller_bytes_max: int) -> WatchHub:
-        return WatchHub(self, caller_bytes_max)
-
-    def _replog_upkeep(self, node: StoreHost, name: str, room_bytes: Callable[[], float]) -> StoreUpkeep:
-        return StoreUpkeep(self, node, name, room_bytes)
+    def node_services(self, context: ServiceContext) -> Sequence[Service]:
+        """Create the service that has the store's roles, watches, alarms and compaction."""
+        return [StoreService(context, self)]
 
     # -- snapshots --------------------------------------------------------------------------------
 

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, Protocol
+from typing import Final
 
 from replog.errors import CommandFailed, ReplogError
 from replog.kv.commands import HISTORY_BYTES_MAX, Compact, encode_command
 from replog.kv.early_compaction import CompactedStore, EarlyCompaction
 from replog.net.scheduling import TaskBudget, cancel_and_wait
+from replog.service import ServiceContext
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog.etcd")
@@ -23,24 +24,13 @@ _LOG_SECONDS: Final = 3600.0
 """Early compactions are logged at most this often."""
 
 
-class StoreHost(Protocol):
-    """What the upkeep needs of `replog.node.node.Node`."""
-
-    @property
-    def is_leader(self) -> bool: ...
-
-    def propose(self, command: bytes) -> Awaitable[bytes]: ...
-
-    def read_barrier(self) -> Awaitable[object]: ...
-
-
 class StoreUpkeep:
-    """The node runs it for as long as it serves. `room_bytes` is the node's own room."""
+    """The node runs it for as long as it serves."""
 
-    def __init__(self, store: CompactedStore, node: StoreHost, name: str, room_bytes: Callable[[], float]) -> None:
+    def __init__(self, store: CompactedStore, node: ServiceContext) -> None:
         self.quota_room_bytes: Callable[[], float] = lambda: math.inf
         """A front end with a quota sets this to return what is left of it."""
-        self._store, self._node, self._name, self._node_room_bytes = store, node, name, room_bytes
+        self._store, self._node = store, node
         self._early_compaction = EarlyCompaction(store, self._room_bytes)
         self._budget = TaskBudget()
         self._work: asyncio.Task[None] | None = None
@@ -74,7 +64,7 @@ class StoreUpkeep:
 
     def _room_bytes(self) -> float:
         """What the store may grow before a write is refused, for any reason."""
-        return min(self.quota_room_bytes(), self._node_room_bytes())
+        return min(self.quota_room_bytes(), self._node.free_bytes)
 
     def _keep_room(self) -> None:
         """Compact early if room is short, and free what is compacted."""
@@ -102,6 +92,6 @@ class StoreUpkeep:
             logger.warning(
                 "%s: compacting the history early, at revision %d, because memory, disk space or quota_bytes is short;"
                 " add room to keep more of it",
-                self._name,
+                self._node.node_id,
                 revision,
             )

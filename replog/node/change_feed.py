@@ -109,14 +109,8 @@ class ChangeFeed:
 
     def _unknown_object(self, names: Sequence[str]) -> UnknownCall | None:
         """The error for the first of `names` that no member is known to host."""
-        if not names:
+        if not names or (known := self._group.services.built_in.feed_names()) is None:
             return None
-        if self._group.objects is None:
-            return no_object(names[0], ())
-        own, versions = self._group.objects.machine.hosted.keys(), self._group.objects.machine.versions
-        if own >= set(names) or not versions.admitted:  # no member has announced its objects yet
-            return None
-        known = own | versions.objects()
         return next((no_object(name, known) for name in names if name not in known), None)
 
     async def _next(self, since: Index) -> Page:

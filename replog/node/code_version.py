@@ -18,7 +18,7 @@ from replog.node.fingerprint.classes import fingerprint_of, imported_modules, in
 from replog.node.fingerprint.contents import checksum
 from replog.node.fingerprint.modules import Part
 from replog.replica.application.code_identity import CodeIdentity
-from replog.statemachine import DiskStateMachine, MachineKind, StateMachine, internal_hooks
+from replog.statemachine import DiskStateMachine, StateMachine, internal_hooks
 
 _LABEL_BYTES_MAX: Final = 140
 """Leaves room for the versions of Python and SQLite within 200 bytes."""
@@ -50,8 +50,8 @@ def identify_code(
         level = checksum(str(sys.flags.optimize))
         parts.add(Part(level, "python -O", level, is_since_14=True))
         name = _combined(parts)
-    # A subclass of the event log has code of its own, so only the class that sets the kind counts.
-    ignores_python = vars(type(machine)).get("_replog_kind") is MachineKind.EVENT_LOG
+    # A subclass has code of its own, so only the class that sets the attribute counts.
+    ignores_python = "_replog_ignores_python" in vars(type(machine))
     return CodeIdentity(
         version=name if ignores_python else name + runtime,
         version_before_14=former + runtime,

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from functools import cache
-from typing import Any, Final, cast
+from typing import Final, Protocol
 
 from prometheus_client import CollectorRegistry
 from prometheus_client.metrics_core import Metric
 
-from replog.bridge.requests import Requests
 from replog.client.stall_watch import StallWatch
 from replog.config import ClusterConfig, NodeConfig, first_difference
 from replog.deprecated import settings as old_settings
 from replog.errors import ConfigError, NodeStopped
+from replog.machine_kind.peers import machine_name, other_kind
 from replog.net.certificates import Certificates
 from replog.net.grpc import Answer, GrpcMethods, UnaryCall
 from replog.net.http1 import Response
@@ -24,17 +24,18 @@ from replog.net.streams import UNIMPLEMENTED, Refused, Stream
 from replog.node.backup.exporter import Exporter
 from replog.node.backup.shipper import Shipper
 from replog.node.driver.owner import Owner
-from replog.node.event_log import RepairLog
+from replog.node.erasure import Erasure
 from replog.node.group import Group
 from replog.node.host import Host
-from replog.node.http_api.rules import HttpApi, Resource
-from replog.node.machine_kind.peers import other_kind
+from replog.node.http_api.rules import HttpApi
 from replog.node.member_address import check_member_address, may_have_moved
 from replog.node.member_status import statuses_of
 from replog.node.metrics.collector import NodeCollector
 from replog.node.metrics.definitions import Counts
+from replog.node.observations import RepairLog
 from replog.node.pages import MonitoringPages
 from replog.node.recent_events import Condition, RecentEvents
+from replog.node.service_context import NodeCalls
 from replog.node.services.admin import FORWARDED, AdminService
 from replog.node.services.clock_reports import ClockReports
 from replog.node.services.health import CHECK, WATCH, HealthService
@@ -43,7 +44,7 @@ from replog.node.services.log import ClientService
 from replog.node.services.reflection import REFLECTION, ReflectionService
 from replog.node.services.request_metrics import request_metrics
 from replog.node.services.roles import Roles
-from replog.node.status import NodeStatus, machine_name
+from replog.node.status import NodeStatus
 from replog.node.status_page.view import StatusPage
 from replog.raft.events import LeaderChanged, MembershipChanged
 from replog.replica.effects import MessageRejected, Observe
@@ -52,7 +53,7 @@ from replog.replica.replica import Replica
 from replog.rpc import admin_pb2 as pb
 from replog.rpc.methods import CLIENT_PROTOCOL, CLOCK_PROTOCOL, PEER_PROTOCOL, SESSION
 from replog.security.callers import ANONYMOUS
-from replog.statemachine import MachineKind, are_alike
+from replog.statemachine import are_alike
 from replog.system.memory_budget import fitted_bytes
 from replog.text.loggers import named_logger, report_suppressed
 from replog.transport import WireLimits
@@ -93,23 +94,6 @@ def _advertised(cluster: ClusterConfig, replica: Replica | None, config: NodeCon
     return listed
 
 
-def _admin_check(replica: Replica, services: MoreServices | None) -> Callable[[Sequence[bytes]], str]:
-    """Return a function that names the commands which need an admin.
-
-    Services can add to the state machine's own admin commands, but cannot exempt one.
-    """
-    of_machine = replica.application.hooks._replog_for_admins
-    if services is None or services.for_admins is of_machine:  # etcd's API shares the store's check
-        return of_machine
-    of_services = services.for_admins
-
-    def of_both(commands: Sequence[bytes]) -> str:
-        first, second = of_machine(commands), of_services(commands)
-        return f"{first}, {second}" if first and second and first != second else first or second
-
-    return of_both
-
-
 def check_host(cluster: ClusterConfig, config: NodeConfig, *, has_data: bool) -> None:
     """Raise the `ConfigError` that a start would, before the data directory is opened."""
     WireLimits.of(cluster).check(config)
@@ -117,12 +101,16 @@ def check_host(cluster: ClusterConfig, config: NodeConfig, *, has_data: bool) ->
         _advertised(cluster, None, config)
 
 
+class ServedNode(ServedForOperators, NodeCalls, Protocol):
+    """What the endpoints need of `replog.node.node.Node`."""
+
+
 class Endpoints:
     """Serves from `start` to `stop`. `stop` also cleans up after a failed start."""
 
     def __init__(
         self,
-        node: ServedForOperators,
+        node: ServedNode,
         host: Host,
         group: Group,
         replica: Replica,
@@ -155,11 +143,13 @@ class Endpoints:
         self.certificates, self._audit = certificates, audit = host.certificates, host.audit
         audit.cluster_version = lambda: replica.application.cluster_version
         self.transport, self.ticker = host.connect(self.identity)
+        if services is not None:
+            group.services.roles.add(services.for_admins)
         roles = self._roles = Roles(
             audit,
             lambda member: member in replica.core.membership.members,
             services.needs if services is not None else None,
-            _admin_check(replica, services),
+            group.services.roles,
             services.missing_rights if services is not None else None,
         )
         self._client_service = ClientService(group, roles)
@@ -185,7 +175,7 @@ class Endpoints:
             roles=roles,
             services=services,
         )
-        self._http_api = HttpApi(self._client_service.shared, self._http_resources(), self._pages.answer)
+        self._http_api = HttpApi(node, self._client_service.shared, self._pages.answer)
         reflection = ReflectionService(services.service_files if services is not None else tuple)
         self._methods = GrpcMethods(
             {
@@ -207,7 +197,9 @@ class Endpoints:
         )
         self.bound_http_address: str | None = None
         self._registry = registry
-        self.collector: NodeCollector = NodeCollector(registry, self._read, self._service_metrics)
+        self.collector: NodeCollector = NodeCollector(
+            registry, self._read, self._service_metrics, group.services.conditions
+        )
         self._health: asyncio.Task[None] | None = None
         self._address_check: asyncio.Task[None] | None = None
         self._owner: Owner | None = None
@@ -215,21 +207,7 @@ class Endpoints:
         """`host:port` after `start`, with the actual port if port 0 was requested."""
 
     async def _erase(self, request: pb.EraseRequest, timeout: float | None) -> pb.AdminReply:
-        from replog.node.erasure import Erasure  # other state machines do not load the event log
-
-        return await Erasure(cast("Any", self._node), self._group, self._shipper, timeout).answer(request)
-
-    def _http_resources(self) -> dict[str, Resource]:
-        if self._group.state_machine._replog_kind is MachineKind.EVENT_LOG:
-            from replog.node.http_api.events import EventRoutes
-
-            return {"events": EventRoutes(cast("Any", self._node), self._client_service.shared)}
-        if self._group.objects is None:
-            return {}
-        from replog.node.http_api.objects import ObjectRoutes  # a plain state machine does not load them
-
-        assert isinstance(self._node, Requests)
-        return {"objects": ObjectRoutes(self._node, self._client_service.shared, self._group.objects.machine)}
+        return await Erasure(self._group, self._shipper, timeout).answer(request)
 
     def observe(self, observed: Observe) -> None:
         """Record rejected peer messages in the audit log, and tell clients of changes."""
@@ -365,12 +343,13 @@ class Endpoints:
             self._host.troubles.poll(self._host.listeners)
             self._update_health()
             self._log_alarms()
+            self._group.services.conditions()  # a scrape in another thread gets these
             self._events.follow(self._conditions())
             await asyncio.sleep(_HEALTH_SECONDS)
 
     def _log_alarms(self) -> None:
         node = self._node.config.node_id
-        active = {each.kind: each.text for each in self._replica.application.hooks._replog_alarms()}
+        active = {each.kind: each.text for each in self._group.services.built_in.alarms()}
         for kind, text in (dict.fromkeys(self._alarms, "") | active).items():
             if text and not self._alarms.get(kind):
                 logger.warning("%s: the alarm %s is active: %s", node, kind, text)
@@ -408,6 +387,7 @@ class Endpoints:
         if services is not None:
             yield from services.metrics()
         if self._owner is not None:
+            yield from self._group.services.metrics()
             yield from self._owner.replica.application.metrics()
 
     def _read(self) -> tuple[NodeStatus, Counts]:

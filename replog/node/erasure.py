@@ -1,4 +1,4 @@
-"""Carries out `replog events erase` on all members, and reports where deleted records remain.
+"""Erases a service's deleted records on all members, and reports where they remain.
 
 The state machine erases its own files once it has applied the command. The records are also in the
 Raft log and in earlier snapshots, which each member removes when it is asked here. The member that
@@ -8,13 +8,9 @@ the operator has reached asks the others, since their addresses may work only in
 from __future__ import annotations
 
 import asyncio
-from typing import Any, Final
-
-from msgspec.msgpack import Decoder
+from typing import Final
 
 from replog.errors import ConfigError, ReplogError, StorageFailed, TryLater, Unavailable
-from replog.events import protocol
-from replog.events.requests import Access, check_name, outcome_of
 from replog.filesystem import OS_FILE_SYSTEM, list_if_present
 from replog.node.backup.shipper import Shipper
 from replog.node.deadlines import within
@@ -23,11 +19,9 @@ from replog.node.services.forwarding import MemberClient
 from replog.replica.snapshots.purge import Purge
 from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods
-from replog.statemachine import MachineKind
 from replog.storage.data_directory import DiskStorage, data_directory_of
 from replog.types import Index, NodeId
 
-_STATUS: Final = Decoder(protocol.ErasureStatus)
 _SECONDS_MAX: Final = 86_400.0
 _POLL_SECONDS: Final = 0.2
 _RETRY_SECONDS: Final = 3.0
@@ -40,28 +34,24 @@ _FOLLOWER_SECONDS: Final = 5.0
 class Erasure:
     """One call. Repeating it is harmless, and continues where it has ended."""
 
-    def __init__(self, node: Access, group: Group, shipper: Shipper | None, timeout: float | None) -> None:
-        self._node, self._group, self._shipper = node, group, shipper
+    def __init__(self, group: Group, shipper: Shipper | None, timeout: float | None) -> None:
+        if (eraser := group.services.built_in.eraser) is None:
+            raise ConfigError("the cluster's state machine", group.state_machine._replog_kind.value, "the event log")
+        self._eraser, self._group, self._shipper = eraser, group, shipper
         self._replica = group.running().replica
         self._clock = asyncio.get_running_loop().time
         self._ends = self._clock() + (timeout or _SECONDS_MAX)
         self._unhindered_at = self._clock()
 
     async def answer(self, request: pb.EraseRequest) -> pb.AdminReply:
-        if (kind := self._group.state_machine._replog_kind) is not MachineKind.EVENT_LOG:
-            raise ConfigError("the cluster's state machine", kind.value, MachineKind.EVENT_LOG.value)
         if not request.node:
-            for stream in request.streams:
-                check_name("stream", stream)
-            for stream in request.streams:
-                await self._propose(protocol.DeleteStream(stream, None, None))
-            return pb.AdminReply(message=await self._everywhere())
+            number = await within(self._left_seconds, self._eraser.begin(request.streams))
+            return pb.AdminReply(message=await self._everywhere(number))
         if request.node != self._group.config.node_id:
             raise Unavailable(f"the node at that address is {self._group.config.node_id}")
         return pb.AdminReply(message="erased", index=await self._here(request.erasure))
 
-    async def _everywhere(self) -> str:
-        number = await self._propose(protocol.Erase())
+    async def _everywhere(self, number: int) -> str:
         results: dict[NodeId, Index | ReplogError] = {}
         # A node that joins meanwhile may have received the log or the files before their erasure.
         while members := sorted(self._replica.core.membership.members.keys() - results.keys()):
@@ -98,9 +88,6 @@ class Erasure:
         except ReplogError as error:
             return error
 
-    async def _propose(self, command: protocol.Command) -> Any:
-        return await outcome_of(self._node.propose(protocol.pack(command), timeout=self._left_seconds))
-
     @property
     def _left_seconds(self) -> float:
         return max(0.001, self._ends - self._clock())
@@ -121,7 +108,7 @@ class Erasure:
             raise StorageFailed(f"{directory.directory}: {error}") from error
         if self._shipper is not None and self._replica.core.is_leader:
             # Earlier points expire only behind later snapshots, and the log may be idle at `index`.
-            await self._propose(protocol.Append([], {}, None))
+            await within(self._left_seconds, self._eraser.advance_log())
             self._shipper.request_snapshot()
         if leftovers:
             raise Unavailable(
@@ -131,17 +118,16 @@ class Erasure:
         return index
 
     async def _until_files_erased(self, number: int) -> Index:
-        request = protocol.pack(protocol.GetErasure(number))
         while True:
             try:
                 # Not through `Node.query`, which another node may answer during a rollout.
                 await within(_PROBLEM_SECONDS, self._group.reads.confirm_state(), reads=True)
-                status: protocol.ErasureStatus = protocol.result_of(self._group.state_machine.query(request), _STATUS)
+                index, problem = self._eraser.progress(number)
             except TryLater as error:
-                status = protocol.ErasureStatus(0, str(error))
-            if status.completed_index:
-                return status.completed_index
-            await self._pause("it is still searching its files", status.problem)
+                index, problem = 0, str(error)
+            if index:
+                return index
+            await self._pause("it is still searching its files", problem)
 
     async def _purge_log(self, directory: DiskStorage, index: Index) -> None:
         replica, patience_ends, awaits_backup = self._replica, self._clock() + _FOLLOWER_SECONDS, False

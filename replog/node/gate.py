@@ -49,6 +49,7 @@ class Gate:
     def __init__(self, owner: _Owner) -> None:
         cluster = owner.replica.config.cluster
         self.on_poll: Callable[[], None] = lambda: None
+        self.continues_read: Callable[[bytes], bool] = lambda _request: False
         self._owner = owner
         self._replica = owner.replica
         self.is_stopping = False
@@ -101,8 +102,7 @@ class Gate:
         """Whether a node that `is_stopping` may answer these queries, which continue reads."""
         if self._owner.has_ended or self._owner.failure is not None:
             return False
-        continues = self._replica.application.hooks._replog_continues_read
-        return bool(requests) and self._replica.read_refusal() is None and all(map(continues, requests))
+        return bool(requests) and self._replica.read_refusal() is None and all(map(self.continues_read, requests))
 
     def check(self) -> None:
         """Raise the `refusal`, if there is one."""

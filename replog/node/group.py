@@ -9,29 +9,29 @@ listeners or connections.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Executor, Future
 from contextlib import AsyncExitStack
 from contextvars import copy_context
 from functools import cached_property
 from threading import get_ident
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from replog.config import ClusterConfig, NodeConfig
 from replog.deprecated import attributes
 from replog.errors import NodeStopped, Unavailable
 from replog.net.bursts import BurstGuard
+from replog.node.attachment.attached import AttachedServices
 from replog.node.change_feed import ChangeFeed
 from replog.node.deadlines import within
 from replog.node.driver.inbox import Inbox
 from replog.node.driver.owner import Observer, Owner
 from replog.node.driver.persist_thread import Persister
 from replog.node.driver.ticker import Ticker
-from replog.node.event_log import Observations, RepairLog, log_events
 from replog.node.forwarded_reads import ForwardedReads
 from replog.node.gate import Gate
 from replog.node.local_state import LocalState, OpenStorage
+from replog.node.observations import Observations, RepairLog, log_events
 from replog.node.peer_view import PeerView
 from replog.node.reads import Reads
 from replog.node.scrubber import Scrubber
@@ -39,12 +39,10 @@ from replog.node.writes import Writes
 from replog.replica.application.failures import Failures, guarded
 from replog.replica.inputs import Inputs
 from replog.replica.replica import Replica
-from replog.statemachine import MachineKind, StateMachine, VersionedStateMachine
+from replog.service import ServiceContext
+from replog.statemachine import StateMachine
 from replog.transport.interface import PeerSender
 from replog.types import EntryId, Index, NodeId, SnapshotMeta, Time
-
-if TYPE_CHECKING:
-    from replog.node.objects import NodeObjects
 
 _T = TypeVar("_T")
 
@@ -58,7 +56,8 @@ class Group:
         cluster: ClusterConfig,
         config: NodeConfig,
         state_machine: StateMachine,
-        clock: Callable[[], float] = time.monotonic,
+        clock: Callable[[], float],
+        service_context: Callable[[Group], ServiceContext],
     ) -> None:
         self.clock = clock
         self.cluster = cluster
@@ -77,13 +76,13 @@ class Group:
         self._failures = Failures(config.node_id, clock)
         self._task: asyncio.Task[None] | None = None
         self.loop_affinity = LoopAffinity(config.node_id)
-        self.objects = _objects_of(config.node_id, state_machine)
         self.bursts = BurstGuard()
         self.local_state = LocalState(self, self._failures)
         self.peers = PeerView(self)
         self.forwarded_reads = ForwardedReads(lambda address: self.peers.new_client([address], follow_leader=False))
         self.writes = Writes(self, self.peers)
         self.reads = Reads(self, self.forwarded_reads)
+        self.services = AttachedServices(state_machine, service_context(self), self._failures)
 
     @cached_property
     def feed(self) -> ChangeFeed:
@@ -123,11 +122,9 @@ class Group:
             self._threads,
         )
         self.forwarded_reads.replica = replica
-        replica.application.hooks._replog_follow_role(lambda: (replica.core.term, replica.core.is_leader))
         self.owner.propose_again = self.writes.retry_each
         self.reads.connect(self.owner)
-        if self.objects is not None:
-            self.objects.start(self.owner)
+        self.services.connect(self.owner)
         return self.owner
 
     def start(self) -> None:
@@ -287,14 +284,6 @@ class Group:
 
     def cluster_time(self) -> Time:
         return self.started().replica.cluster_time
-
-
-def _objects_of(node_id: str, machine: StateMachine) -> NodeObjects | None:
-    if not isinstance(machine, VersionedStateMachine) or machine._replog_kind is not MachineKind.OBJECTS:
-        return None
-    from replog.node.objects import NodeObjects  # a plain state machine does not load them
-
-    return NodeObjects(node_id, machine)
 
 
 class LoopAffinity:

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 from replog.config import ClusterConfig, NodeConfig
+from replog.node.attachment.attached import AttachedServices
 from replog.node.driver.owner import Owner
 from replog.replica.inputs import Inputs
 from replog.statemachine import StateMachine
-
-if TYPE_CHECKING:
-    from replog.node.objects import NodeObjects
 
 _T = TypeVar("_T")
 
@@ -25,7 +23,7 @@ class GroupContext(Protocol):
     config: NodeConfig
     """The node replaces this at its start, to make the paths absolute. Do not keep a copy."""
     state_machine: StateMachine
-    objects: NodeObjects | None
+    services: AttachedServices
     owner: Owner | None
 
     @property

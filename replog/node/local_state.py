@@ -21,12 +21,12 @@ from replog.errors import (
     StateMachineFailed,
     StorageError,
 )
+from replog.machine_kind.check import KindCheck
+from replog.machine_kind.peers import machine_name
 from replog.node.code_version import identify_code
 from replog.node.driver.owner import Owner
-from replog.node.event_log import RepairLog
 from replog.node.group_context import GroupContext
-from replog.node.machine_kind.check import KindCheck
-from replog.node.status import machine_name
+from replog.node.observations import RepairLog
 from replog.replica.application import Application
 from replog.replica.application.failures import Failures
 from replog.replica.application.snapshot_digest import SnapshotDigest
@@ -72,13 +72,13 @@ class LocalState:
         self._threads = workers
         group = self._group
         cluster, config = group.cluster, group.config
-        if group.objects is not None:
-            group.objects.machine._replog_discard(config.discard)
         application = self._new_application()
+        if application.versioned is not None:
+            application.versioned._replog_discard(config.discard)
         application.code = identify_code(
             group.state_machine, config.code_version, served_modules, config.cluster_version_max
         )
-        application.is_read_directly = group.objects is not None and not served_modules
+        application.is_read_directly = application.versioned is not None and not served_modules
         application.suspendable_as = config.node_id if cluster.state_digest_entries else ""
         meter = MemoryMeter(config.memory_limit_bytes, reads_cgroups=config.memory_limit_from_cgroup)
         if application.disk_machine is not None:  # it may be a frozen dataclass

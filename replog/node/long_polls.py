@@ -35,9 +35,17 @@ class LongPollConditions:
         if isinstance(self._state_machine, LongPolling) and owner.gate.refusal() is None:
             with suppress(Exception):  # the query reports what is wrong with the request
                 condition = self._state_machine.long_poll_condition(request)
-        if condition is None or _is_met(condition):
-            return
-        future = asyncio.get_running_loop().create_future()
+        if condition is not None and not _is_met(condition):
+            await self.until(condition, seconds)
+
+    def wake_all(self) -> None:
+        for future in self._waiting:
+            if not future.done():
+                future.set_result(None)
+
+    async def until(self, condition: Callable[[], object], seconds: float) -> None:
+        """Wait up to `seconds` for entries that make `condition` true."""
+        owner, future = self._owner, asyncio.get_running_loop().create_future()
         self._waiting[future] = condition
         owner.check_long_polls = self._after_turn
         try:

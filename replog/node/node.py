@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
+from functools import partial
 from threading import get_ident
 from types import TracebackType
 from typing import TYPE_CHECKING, ParamSpec, Self
@@ -19,16 +20,15 @@ from prometheus_client import CollectorRegistry
 
 from replog.backup.catalog import Backup
 from replog.backup.create import create_backup
-from replog.bridge.access import ObjectAccess
+from replog.bridge.embedded import EmbeddedAccess, as_state_machine
 from replog.client.ordered import OrderedProposals
 from replog.client.requests import READ_ATTEMPT_SECONDS_MAX, Consistency
-from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig, NodeConfig
 from replog.deprecated import attributes
 from replog.errors import ConfigError, DirectoryLocked, NodeStopped, NotLeader, Unavailable
 from replog.filesystem import OS_FILE_SYSTEM, StrPath
 from replog.leases.stalls import Stalls
-from replog.net.scheduling import cancel_and_wait
+from replog.machine_kind.held import hosted_kinds
 from replog.node import on_sigterm, operations
 from replog.node.backup.exporter import Exporter
 from replog.node.backup.shipper import Shipper
@@ -41,12 +41,12 @@ from replog.node.host import Host
 from replog.node.joining.joiner import Joiner
 from replog.node.joining.seeds import Seeds
 from replog.node.joining.service import JoinService
-from replog.node.machine_kind.held import hosted_kinds
 from replog.node.operations import first_query, query
 from replog.node.ordered import LocalCall, ordered_proposals
 from replog.node.paths import with_absolute_paths
 from replog.node.reads import Reads
-from replog.node.services.interfaces import MoreServices, NeedsUpkeep, Upkeep
+from replog.node.service_context import NodeContext
+from replog.node.services.interfaces import MoreServices
 from replog.node.services.membership_plans import MembershipPlan
 from replog.node.status import NodeStatus, describe, not_ready_reason
 from replog.node.writes import Writes
@@ -55,6 +55,7 @@ from replog.raft.rules.membership import MembershipChange
 from replog.replica.application.queries import answers_of
 from replog.replica.effects import Result
 from replog.replica.pending import Interrupted
+from replog.service import Service
 from replog.statemachine import StateMachine
 from replog.storage import hard_state
 from replog.storage.interface import Storage
@@ -63,7 +64,7 @@ from replog.types import EntryId, Index, NodeId, OrderedCommand, Page, SnapshotM
 from replog.validation.arguments import check_bytes, check_many_bytes, check_seconds, check_timeout, check_type
 
 if TYPE_CHECKING:
-    from replog.node.objects import Objects, Replicated
+    from replog.bridge.embedded import Objects
 
 _P = ParamSpec("_P")
 _SERVICE_CALLS_SECONDS_MAX = 1.0
@@ -74,7 +75,7 @@ _ONE_NODE_PER_DIRECTORY = (
 
 
 @attributes.of_node(feed=ChangeFeed, reads=Reads, writes=Writes)
-class Node(ObjectAccess):
+class Node(EmbeddedAccess):
     """One member of a Raft cluster, running on the application's asyncio event loop.
 
     Use it as `async with Node(...) as node:`, or call `start` and `stop`. Call its methods only on
@@ -83,8 +84,6 @@ class Node(ObjectAccess):
     Writes and linearizable reads work on any member, since a follower forwards to the leader. All
     timeouts are in seconds.
     """
-
-    _objects_ready = False
 
     def __init__(
         self,
@@ -106,7 +105,8 @@ class Node(ObjectAccess):
         - `state_machine`: a `StateMachine`, or replicated objects: one, a list, or a dict by name.
         - `registry`: the Prometheus registry served at `/metrics`; by default a new one.
         - `observers`: callbacks that receive every event, such as a leader change.
-        - `services`: a factory of further services, such as `replog.kv.EtcdApi`.
+        - `services`: a factory of a further protocol, such as `replog.kv.EtcdApi`. For routes and
+          roles of your own, see `replog.service`.
         - `open_storage`: replaces the data directory, for tests and custom storage.
         - `draw_timeout`: returns election timeouts in ticks, for tests.
         - `clock`: monotonic seconds, for an event loop with virtual time.
@@ -117,10 +117,7 @@ class Node(ObjectAccess):
         """
         check_type("cluster", cluster, ClusterConfig)
         check_type("config", config, NodeConfig)
-        if not isinstance(state_machine, StateMachine):
-            from replog.node.objects import ObjectMachine  # a plain state machine does not load them
-
-            state_machine = ObjectMachine(state_machine)
+        state_machine = as_state_machine(state_machine)
         config.check_seeds(cluster)
         if open_storage is None and not hard_state.exists(OS_FILE_SYSTEM, config.directory):
             _check_is_initial_member(cluster, config)  # before the directory is created
@@ -133,11 +130,9 @@ class Node(ObjectAccess):
         self._draw_timeout = draw_timeout
         self._services = services
         self._observers = tuple(observers)
-        self._group = Group(cluster, config, state_machine, clock)
+        self._group = Group(cluster, config, state_machine, clock, partial(NodeContext, self))
         self._exporter = Exporter(self._group, state_machine)
         self._shipper = Shipper(self._group, self._exporter) if config.backup_to else None
-        self._replog_upkeep: Upkeep | None = None
-        self._replog_upkeep_task: asyncio.Task[None] | None = None
         self._host: Host | None = None
         self._endpoints: Endpoints | None = None
         self._joiner = Joiner(self._group)
@@ -201,8 +196,6 @@ class Node(ObjectAccess):
             raise
         if not replica.core.last_index:
             _check_is_initial_member(self.cluster, self.config)
-        if isinstance(machine := self.state_machine, NeedsUpkeep):
-            self._replog_upkeep = machine._replog_upkeep(self, config.node_id, lambda: replica.space.room_bytes)
         services = self._services(self) if self._services is not None else None
         self._join_service = joins = JoinService(self._group, self._joiner, host.audit)
         self._endpoints = endpoints = Endpoints(
@@ -224,8 +217,7 @@ class Node(ObjectAccess):
         await endpoints.start(owner)
         self._group.start()
         self._joiner.start()
-        if self._replog_upkeep is not None:
-            self._replog_upkeep_task = asyncio.create_task(self._replog_upkeep.run(), name="replog-upkeep")
+        self._group.services.start()
         if self._shipper is not None:
             self._shipper.start()
         on_sigterm.stop_on_sigterm(self.stop, self._group.loop_affinity.leave_to_parent)
@@ -234,9 +226,9 @@ class Node(ObjectAccess):
         """Transfer leadership, finish the work in flight, and close everything.
 
         If the cluster has a standby, a voter first gives it its vote, for which it waits up to
-        three election timeouts. The SQL service gives its readers up to eight seconds to finish,
-        and etcd's API gives its calls one second. The writes that were forwarded to the leader then
-        get one second, and further ones are refused.
+        three election timeouts. Services get up to eight seconds to drain, and then HTTP requests
+        and etcd's calls get one second. The writes that were forwarded to the leader then get one
+        second, and further ones are refused.
 
         Stopping twice is harmless. The shutdown completes even if the caller is cancelled.
         """
@@ -254,13 +246,11 @@ class Node(ObjectAccess):
             await self._joiner.stop()
             if self._group.is_running:
                 await operations.give_up_vote(self._group)
-            if self._group.objects is not None:
-                self._group.objects.stop()
             if self._shipper is not None:
                 await self._shipper.stop()
             if self._group.is_running:
                 await operations.hand_over(self._group)
-                await operations.let_readers_finish(self._group)
+                await self._group.services.drain()
                 await self._replog_finish_calls()
                 await operations.let_writes_finish(self._group)
             async with AsyncExitStack() as steps:  # runs in reverse order, even if a step fails
@@ -276,16 +266,17 @@ class Node(ObjectAccess):
                     steps.push_async_callback(self._host.stop)
                 if self._endpoints is not None:
                     steps.push_async_callback(self._endpoints.stop)
-                if self._replog_upkeep_task is not None:
-                    steps.push_async_callback(cancel_and_wait, self._replog_upkeep_task)
+                steps.push_async_callback(self._group.services.stop)
                 steps.push_async_callback(self._group.end)
         finally:
             on_sigterm.forget(self.stop)
             self._group.mark_ended()
 
     async def _replog_finish_calls(self) -> None:
-        """etcd's clients have no sessions, so they could not retry an interrupted write."""
-        if self._host is not None and self._endpoints is not None and self._endpoints.services is not None:
+        """Only native clients have sessions, so others could not retry an interrupted write."""
+        assert self._host is not None
+        assert self._endpoints is not None
+        if self._endpoints.services is not None or self._group.services.resources:
             self._endpoints.end_monitoring_streams()
             seconds = _SERVICE_CALLS_SECONDS_MAX
             await asyncio.gather(*(each.drain(seconds, only_http=True) for each in self._host.listeners))
@@ -466,31 +457,17 @@ class Node(ObjectAccess):
 
     # -- replicated objects -----------------------------------------------------------------------
 
-    def _makes_exact_calls(self) -> bool:
-        """See `ObjectAccess`."""
-        objects = self._group.objects
-        return objects is not None and objects.machine.cluster_version >= VERSION_4
+    def _replog_service(self) -> Service:
+        return self._group.services.built_in
 
-    def _in_older_words(self, call: bytes) -> bytes | None:
-        """See `ObjectAccess`."""
-        return self._group.objects.machine.in_older_words(call) if self._group.objects is not None else None
-
-    _resends_after_timeout = True
+    def _replog_check_running(self) -> None:
+        self._group.running()
 
     def _replog_machine_kinds(self) -> tuple[str, ...]:
         return hosted_kinds(self.state_machine)
 
     def _replog_stalls(self) -> Stalls | None:
         return self._endpoints.stalls if self._endpoints is not None else None
-
-    async def _before_objects(self, timeout: float | None = None, *, reads: bool = False) -> None:
-        """See `ObjectAccess`."""
-        self._group.running()
-        if (objects := self._group.objects) is None:
-            raise TypeError("this node runs a StateMachine and has no replicated objects; use propose and query")
-        if not (reads or objects.is_announced):
-            await within(timeout, objects.may_call.wait(), reads=True)
-        self._objects_ready = objects.is_announced
 
     async def wait_for(
         self, seconds: float, method: Callable[_P, object], /, *args: _P.args, **kwargs: _P.kwargs
@@ -514,7 +491,7 @@ class Node(ObjectAccess):
                 )
                 if found is not None:
                     return found
-            if await group.reads.query_until_true(request, left()):
+            if await self._replog_running_objects().wait_for(left(), request):
                 return True
             if not left() or not group.forwarded_reads.are_needed(may_be_stale=True):
                 return False
@@ -550,9 +527,6 @@ class Node(ObjectAccess):
 
     def _newest_index(self) -> Index:
         return self.applied_index
-
-    def _own_objects(self) -> Sequence[Replicated] | None:
-        return self._group.objects.machine.own_objects if self._group.objects is not None else None
 
     # -- administration ---------------------------------------------------------------------------
 
@@ -666,8 +640,11 @@ class Node(ObjectAccess):
         assert endpoints is not None  # they are created before the owner
         status = describe(owner, endpoints.transport, endpoints.certificates)
         troubles = self._host.troubles.current() if self._host is not None else {}
-        if warnings := troubles | owner.replica.application.hooks._replog_warnings():
+        services = self._group.services
+        if warnings := troubles | {kind: text for kind, text in services.conditions().items() if text}:
             status = replace(status, warnings=warnings)
+        if alarms := services.built_in.alarms():
+            status = replace(status, alarms=alarms)
         if self._joiner.waiting_for:
             status = replace(status, bootstrap_pending=self._joiner.waiting_for)
         if self._host is not None and (slow_call := self._host.slow_call):

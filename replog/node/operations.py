@@ -29,8 +29,6 @@ logger = named_logger("replog")
 _READS_BETWEEN_PAUSES: Final = 64
 _HANDOVER_TIMEOUTS: Final = 3
 """In maximum election timeouts. It allows for an election, and fits the 10 s that Docker grants."""
-_READERS_SECONDS_MAX: Final = 8.0
-"""A stopping node serves its readers this long. The Compose files allow 15 s for the whole stop."""
 _WRITES_SECONDS_MAX: Final = 1.0
 """A stopping node waits this long for the writes that it has forwarded to the leader."""
 _SUCCESSOR_SECONDS_MAX: Final = 20.0
@@ -79,6 +77,7 @@ async def give_up_vote(group: Group) -> None:
 async def hand_over(group: Group) -> None:
     """Prepare to stop: close the gate, and transfer leadership to save an election timeout."""
     group.started().gate.stop()
+    group.reads.long_polls.wake_all()
     core, rollout = group.started().replica.core, group.started().replica.rollout
     await _settle(group)
     if not core.is_leader or len(core.membership.all_voters) < 2:
@@ -90,19 +89,6 @@ async def hand_over(group: Group) -> None:
         )
     except ReplogError:
         return  # no successor: the others will hold an election
-
-
-async def let_readers_finish(group: Group) -> None:
-    """Keep serving the reads that began here, while another node serves everything else."""
-    replica, clock = group.started().replica, asyncio.get_running_loop().time
-    core, ends = replica.core, clock() + _READERS_SECONDS_MAX
-    leader_seen_at = clock()
-    while group.is_running and clock() < ends and replica.application.hooks._replog_drain_readers(_READERS_SECONDS_MAX):
-        if core.leader is not None:
-            leader_seen_at = clock()
-        if core.is_leader or clock() - leader_seen_at > group.election_seconds_max:
-            return  # waiting would prolong an outage
-        await asyncio.sleep(group.cluster.tick_ms / 1000)
 
 
 async def let_writes_finish(group: Group) -> None:

@@ -22,7 +22,6 @@ class Reads:
         self._group = group
         self._forwarded = forwarded
         self.queries: EmbeddedQueries | None = None
-        self.query_waiters = group.state_machine._query_waiters(group.config.caller_bytes_max)
         self.reads_here = 0
         """Counts reads that need not wait, in order to yield to the loop now and then."""
 
@@ -32,9 +31,6 @@ class Reads:
         self.long_polls = LongPollConditions(machine, owner)
         self.queries = EmbeddedQueries(machine, owner.inbox, owner.gate.wait)
         self.queries.forward = lambda: self.query_anywhere if self._forwarded.are_needed() else None
-        if (waiters := self.query_waiters) is not None:
-            waiters.joined, waiters.left = owner.commit_waiters.join, owner.commit_waiters.leave
-            owner.after_restore = waiters.poll
 
     def staleness_seconds(self) -> float:
         """See `replog.node.node.Node.staleness_seconds`."""
@@ -99,10 +95,10 @@ class Reads:
         replica = owner.replica
         return replica.core.is_newest(replica.applied_index, owner.ticker.now_ticks())
 
-    async def query_until_true(self, request: bytes, seconds: float) -> object:
-        """See `NodeObjects.wait_for`. Without objects it waits as a long poll, and returns None."""
+    async def hold_query(self, request: bytes, seconds: float) -> bytes:
+        """Wait up to `seconds` until a client's long poll is due, and return the query to run."""
         self._group.running()
-        if self._group.objects is None:
-            await self.long_polls.wait(request, seconds)
-            return None
-        return await self._group.objects.wait_for(seconds, request)
+        if (hold := self._group.services.built_in.hold_query) is not None:
+            return await hold(request, seconds)
+        await self.long_polls.wait(request, seconds)
+        return request

@@ -1,113 +1,135 @@
-"""`ServiceContext`: what a further service, such as etcd's API, may use beside `Node`'s methods."""
+"""`NodeContext`: the implementation of `replog.service.ServiceContext`."""
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from contextlib import AbstractContextManager
-from dataclasses import dataclass
-from typing import Final
+import asyncio
+import math
+from collections.abc import Callable
+from typing import Final, Protocol
 
-from prometheus_client.metrics_core import Metric
-
-from replog.config import NodeConfig
-from replog.node.endpoints import Endpoints
+from replog.config import ClusterConfig, NodeConfig
+from replog.errors import NodeStopped
+from replog.node.deadlines import within
+from replog.node.driver.commit_waiters import CommitWaiters
 from replog.node.gate import Gate
-from replog.node.node import Node
-from replog.node.staleness import has_caught_up
-from replog.replica.replica import Replica
-from replog.types import NodeId
+from replog.node.group import Group
+from replog.replica.audit.trust import Use
+from replog.service import ServiceContext
+from replog.types import Consistency, Index, NodeId, Term
+from replog.validation.arguments import check_timeout
+
+_RECHECK_SECONDS: Final = 1.0
+"""A wait checks its condition at least this often, since it may depend on more than the state."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class NodeCounts:
-    """The figures for a service's metrics that `NodeStatus` lacks."""
+class NodeCalls(Protocol):
+    """What services use of `replog.node.node.Node`."""
 
-    proposals_in_flight: int
-    leaders_seen: int
-    peer_bytes_sent: int
-    peer_bytes_received: int
+    async def propose(self, command: bytes, *, timeout: float | None = None) -> bytes: ...
+
+    async def query(
+        self,
+        request: bytes,
+        consistency: Consistency = "linearizable",
+        max_age: float | None = None,
+        timeout: float | None = None,
+    ) -> bytes: ...
+
+    async def long_poll(self, request: bytes, *, timeout: float | None = None) -> bytes: ...
 
 
-class ServiceContext:
-    """The whole contract between a node's internals and its `MoreServices`.
-
-    A service is created while its node starts. It may use the attributes at once, and the methods
-    and properties from its own `start` on. `Group` and its parts document the attributes.
-    """
-
-    def __init__(self, node: Node) -> None:
-        self._node = node
-        self._group = group = node._group
-        self.query_waiters: Final = group.reads.query_waiters
-        self.upkeep: Final = node._replog_upkeep
-        self.bursts: Final = group.bursts
-        # These are bound here, because most of them run for every batch of requests.
-        self.propose_for: Final = group.writes.propose_for
-        self.propose_again: Final = group.writes.propose_again
-        self.read_for: Final = group.reads.read_for
-        self.has_newest_state: Final = group.reads.has_newest_state
-        self.apply_seconds: Final = group.apply_seconds
+class NodeContext(ServiceContext):
+    def __init__(self, node: NodeCalls, group: Group) -> None:
+        self.node = node
+        self._group = group
 
     @property
-    def _replica(self) -> Replica:
-        return self._group.started().replica
+    def node_id(self) -> NodeId:
+        return self._group.config.node_id
 
     @property
-    def _endpoints(self) -> Endpoints:
-        assert self._node._endpoints is not None, "the node has started"
-        return self._node._endpoints
+    def is_leader(self) -> bool:
+        return (owner := self._group.owner) is not None and owner.replica.core.is_leader
+
+    @property
+    def term(self) -> Term:
+        return owner.replica.core.term if (owner := self._group.owner) is not None else 0
+
+    @property
+    def free_bytes(self) -> float:
+        return self._group.started().replica.space.room_bytes
+
+    async def propose(self, command: bytes, *, timeout: float | None = None) -> bytes:
+        return await self.node.propose(command, timeout=timeout)
+
+    async def query(
+        self,
+        request: bytes,
+        consistency: Consistency = "linearizable",
+        max_age: float | None = None,
+        timeout: float | None = None,
+    ) -> bytes:
+        return await self.node.query(request, consistency, max_age, timeout)
+
+    async def read_barrier(self, *, timeout: float | None = None) -> Index:
+        await within(timeout, self._group.reads.confirm_state(), reads=True)
+        return self._group.applied_index
+
+    async def wait_until(self, condition: Callable[[], object], *, timeout: float | None = None) -> bool:
+        check_timeout(timeout)
+        clock = asyncio.get_running_loop().time
+        ends = math.inf if timeout is None else clock() + timeout
+        await asyncio.sleep(0)  # a loop around a condition that stays true must not starve the node
+        while True:
+            refusal = self._group.running().gate.refusal()
+            if isinstance(refusal, NodeStopped):
+                raise refusal
+            if refusal is None and condition():
+                return True
+            if (left := ends - clock()) <= 0:
+                return False
+            if refusal is None:
+                await self._group.reads.long_polls.until(condition, min(left, _RECHECK_SECONDS))
+            else:
+                await asyncio.sleep(min(left, self.cluster.tick_ms / 1000))
+
+    # -- only for `replog.service.built_in` -------------------------------------------------------
+
+    @property
+    def cluster(self) -> ClusterConfig:
+        return self._group.cluster
 
     @property
     def config(self) -> NodeConfig:
-        """The node's settings, with absolute paths."""
         return self._group.config
 
     @property
     def gate(self) -> Gate:
-        """The gate, which decides whether the state machine may be read."""
         return self._group.gate
 
     @property
-    def commit_waiters(self) -> AbstractContextManager[None]:
-        """While a caller is inside, the leader sends this node each new commit index at once."""
+    def commit_waiters(self) -> CommitWaiters:
         return self._group.started().commit_waiters
 
     @property
-    def restored_at(self) -> int:
-        """The membership's `restored_at`, which changes with each restore from a backup."""
-        return self._replica.core.membership.restored_at
+    def has_leader(self) -> bool:
+        return self._group.is_running and self._group.started().replica.core.leader is not None
 
     @property
-    def members(self) -> Collection[NodeId]:
-        return self._replica.core.membership.members.keys()
+    def is_blocked(self) -> bool:
+        """Whether the node has stopped applying, because its code cannot hold what follows."""
+        state = self._group.started().replica.state
+        return bool(state.quarantine.blocked or state.trust.suspension)
 
     @property
-    def is_learner(self) -> bool:
-        return self.config.node_id in self._replica.core.membership.learners
+    def forwards_reads(self) -> bool:
+        """Whether a peer answers this node's linearizable reads, as during a deployment."""
+        return self._group.forwarded_reads.are_needed()
 
     @property
-    def is_corrupt(self) -> bool:
-        """Whether the node has found its files corrupt, or its state different from its peers'."""
-        replica = self._replica
-        return bool(replica.corruption.problem) or replica.state.repair.wrong_since is not None
+    def forwards_stale_reads(self) -> bool:
+        replica = self._group.started().replica
+        return replica.rollout.reader is not None and not replica.state.trust.allows(Use.READ_LOCALLY)
 
-    def can_grow(self, size_bytes: int) -> bool:
-        """Whether the process may take this much more memory."""
-        return self._replica.space.memory.can_grow(size_bytes)
-
-    def has_caught_up(self) -> bool:
-        """Whether the state is known to include all that was committed before the node started."""
-        return has_caught_up(self._group)
-
-    def counts(self) -> NodeCounts:
-        transport = self._endpoints.transport.counters
-        return NodeCounts(
-            proposals_in_flight=len(self._replica.state.applier.pending),
-            leaders_seen=self._group.observations.leaders_seen,
-            peer_bytes_sent=transport.bytes_sent,
-            peer_bytes_received=transport.bytes_received,
-        )
-
-    def persist_durations(self, name: str) -> Metric:
-        """The histogram of the time to write and sync one batch, under the metric name `name`."""
-        return self._endpoints.collector.persist_durations(name)
+    def call_after_restore(self, callback: Callable[[], None]) -> None:
+        self._group.started().after_restore = callback

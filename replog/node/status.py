@@ -12,13 +12,14 @@ from typing import Final
 from replog.backup.status import BackupStatus
 from replog.cluster_version import VERSION_2
 from replog.deprecated import attributes
+from replog.machine_kind.peers import machine_name
 from replog.net.certificates import Certificates
 from replog.node.driver.owner import Owner
 from replog.raft.status import PeerStatus
 from replog.replica.replica import Replica
 from replog.replica.snapshots.transfer import SnapshotProgress
 from replog.rpc.methods import STATUS_FORMAT
-from replog.statemachine import ActiveAlarm, StateMachine, VersionedStateMachine
+from replog.statemachine import ActiveAlarm
 from replog.storage.repairs import Repair, RepairKind
 from replog.transport import PeerTransport
 from replog.types import Index, Membership, NodeId, Role, Term
@@ -208,14 +209,6 @@ class NodeStatus:
         return json.dumps(attributes.with_old_status_keys(asdict(self)), sort_keys=True)
 
 
-def machine_name(state_machine: StateMachine) -> str:
-    """A readable name, also used to compare nodes (`evolution.versions.are_alike`)."""
-    if isinstance(state_machine, VersionedStateMachine):
-        return state_machine.description
-    kind = type(state_machine)
-    return str(vars(kind).get("_counts_as", kind).__name__)  # engines of one state machine may be mixed
-
-
 def _peer_errors(replica: Replica, transport: PeerTransport) -> dict[NodeId, str]:
     """The last error of each disconnected peer."""
     return {node: error for node in replica.core.peers if (error := transport.peer_error(node))}
@@ -294,7 +287,6 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
         memory_low=replica.space.memory.reason(),
         disk_headroom_bytes=replica.space.disk_room_bytes,
         disk_low=replica.space.reason() if owner.disk.full is None else f"{owner.disk.full}; add disk space",
-        alarms=replica.application.hooks._replog_alarms(),
         repairs=(*repairs, *replica.repairs.recent, *(kept.notes() if (kept := replica.receiver.kept) else ())),
         corruption=replica.corruption.any_problem,
         repair_counts=dict(Counter(repair.kind for repair in repairs) + replica.repairs.counts),

@@ -20,10 +20,8 @@ Kind = Literal[
     "certificate_reload_failed",
     "client_certificate_expiring",
     "config_reload_failed",
-    "event_records_expired",
     "restart_needed",
     "revocation_list_unreadable",
-    "sql_lock_held",
 ]
 KINDS: Final[tuple[str, ...]] = get_args(Kind)
 _POLL_SECONDS: Final = 2.0

@@ -66,6 +66,7 @@ from replog.objects.snapshot import (
     prepare_restore,
 )
 from replog.objects.whole_digest import whole_digest
+from replog.service import HasServices, Service, ServiceContext
 from replog.statemachine import (
     CommandError,
     Digest,
@@ -100,6 +101,7 @@ _CLOCK_WITHOUT_CLUSTER: Final = LoggedClock(1_735_689_600_000, b"")
 _as_tuple: Final = msgspec.structs.astuple
 
 
+@HasServices.register  # as a base, it would conflict with a subclass that lists the mixin first
 class ObjectMachine(VersionedStateMachine):
     """Applies calls to its objects."""
 
@@ -154,6 +156,12 @@ class ObjectMachine(VersionedStateMachine):
         if announced:
             self.__position.clock = _CLOCK_WITHOUT_CLUSTER
             self._announce(Announcement([""], {"": self.commands}, targets=targets_of([self.code.schema])), 0)
+
+    def node_services(self, context: ServiceContext) -> Sequence[Service]:
+        """Create the service that has the objects' HTTP routes and waiting queries."""
+        from replog.objects.service import ObjectService  # a client does not load the node
+
+        return [ObjectService(context, self)]
 
     def _host_active(self) -> None:
         """Direct calls to the classes that hold the state now."""

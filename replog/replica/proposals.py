@@ -54,7 +54,10 @@ class Proposals:
         # No timer may fire between a digest and its entry, or under code that is not in force.
         context.log.holds_time = lambda: self._is_waiting
         self.screen: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None
-        """`BuiltInStateMachine.screen`, once the log has reached cluster version 3."""
+        """`ScreensCommands.screen`. That of a built-in state machine needs cluster version 3."""
+        self._entry_bytes_max = context.cluster.entry_bytes_max
+        if state.application.screens and not state.application.is_built_in:
+            self.screen = self._screen_within_limit
         self.address_of: Callable[[NodeId], str | None] = lambda _node: None
         """Where clients reach a member."""
         self.clock_records: ClockRecords | None = None
@@ -205,6 +208,14 @@ class Proposals:
             space.unlogged_bytes[core.last_index] = unlogged_bytes
         self._unrecorded_batches += kind is EntryKind.COMMAND
         return None
+
+    def _screen_within_limit(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
+        """Followers would refuse a replacement that exceeds the limit on entries."""
+        screened, limit = self._application.screen(payloads), self._entry_bytes_max
+        if max(map(len, screened), default=0) <= limit:
+            return screened
+        self._application.failures.add("screen", None, f"it returned a command above entry_bytes_max = {limit}")
+        return [new if len(new) <= limit else old for new, old in zip(screened, payloads, strict=True)]
 
     def _record_clock(self, records: ClockRecords, kind: EntryKind, payloads: Sequence[bytes]) -> ReplogError | None:
         """Besides commands, an announcement can run a migration, and an empty entry a timer."""

@@ -23,7 +23,15 @@ from replog.sqlite.files import Copy, DatabaseFile
 from replog.sqlite.memory import HEAP, SpareMemory
 from replog.sqlite.transaction import OpenTransaction
 from replog.sqlite.whole_digest import WholeDigest
-from replog.statemachine import BuiltInStateMachine, Checkpoint, Digest, DiskStateMachine, MachineKind
+from replog.statemachine import (
+    AppliesInSteps,
+    BuiltInStateMachine,
+    Checkpoint,
+    Digest,
+    DiskStateMachine,
+    MachineKind,
+    ScreensCommands,
+)
 from replog.system.memory import MemoryMeter
 from replog.text.loggers import named_logger
 from replog.types import CommandError, Entry, EntryKind, Index, SnapshotWriter, Term, Time
@@ -54,6 +62,8 @@ class _Stall(NamedTuple):
     """What was not enough. With that much the disk counts as low, so a leader hands over."""
 
 
+@AppliesInSteps.register  # as bases, these would conflict with a subclass that lists a mixin first
+@ScreensCommands.register
 class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     """Base class of a state machine whose state is a SQLite database.
 
@@ -140,9 +150,9 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         """Select the rules for the commands that follow. An override must call this."""
         self._cluster_version = version
 
-    @property
-    def _can_pause(self) -> bool:
-        return True
+    def screen(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
+        """See `ScreensCommands`. By default, all commands are logged as they are."""
+        return payloads
 
     def apply(self, entry: Entry) -> bytes:
         """Apply one command through `execute`, and wait for it."""
@@ -160,9 +170,10 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
             self._failure = LocalFailure(str(error))
             raise self._failure from None
 
-    def _apply_some(
+    def apply_in_steps(
         self, first_index: Index, term: Term, time: Time, payloads: Sequence[bytes], is_over: Callable[[], bool]
     ) -> _Results:
+        """Like `apply_batch`, but return no results while the thread is still running them."""
         stall = self.__stall
         if stall is not None and clock.monotonic() < stall.retry_at:
             clock.sleep(_WAIT_SECONDS)  # or the node would spin

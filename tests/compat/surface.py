@@ -52,6 +52,7 @@ PUBLIC_PACKAGES = (
     "objects",
     "raft",
     "restore",
+    "service",
     "sqlite",
     "sqlite.dbapi",
     "testing",

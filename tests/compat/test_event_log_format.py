@@ -120,4 +120,4 @@ def test_a_pool_passes_and_counts_an_expired_record_from_cluster_version_15_on(v
     with closing(driver.service) as service:
         assert service._head.encode().endswith(ending)
         assert driver.ask(protocol.ListConsumers())[0][7:] == [1] * (version - 14)
-        assert ("event_records_expired" in service._replog_warnings()) == (version == 15)
+        assert bool(service._replog_conditions()["event_records_expired"]) == (version == 15)

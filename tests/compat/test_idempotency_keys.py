@@ -4,10 +4,10 @@ import pytest
 
 from replog.net.http1 import HttpRequest
 from replog.node.http_api.idempotency import numbers_for
-from replog.node.http_api.rules import HttpError
 from replog.objects.encoding.json_values import canonical, parse
 from replog.security.callers import Principal
 from replog.security.identity import ClientRole, Subject
+from replog.service import HttpError
 from replog.storage.opening import claim_copy
 from replog.testing import virtual_time
 from tests.compat.format_1 import load

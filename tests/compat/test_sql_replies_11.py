@@ -49,7 +49,7 @@ def test_a_renewal_names_its_client():
 )
 def test_a_refusal_of_the_lock_names_its_holder(version, text, service):
     service.set_cluster_version(version)
-    service._replog_follow_role(lambda: (1, True))
+    service._handover.role = lambda: (1, True)
     service._run_background_step()
     greet(service)
     (granted,) = service._start_queries([b"\x01" + FIRST + RENEWAL])
@@ -61,7 +61,7 @@ def test_a_refusal_of_the_lock_names_its_holder(version, text, service):
 def test_a_new_leader_says_that_it_awaits_the_handover(version, text, service):
     service.set_cluster_version(version)
     greet(service)
-    service._replog_follow_role(lambda: (2, True))
+    service._handover.role = lambda: (2, True)
     assert reply_to(service, SECOND, BEGIN_IMMEDIATE) == b"\x99\x04" + text + NO_RESULT
 
 

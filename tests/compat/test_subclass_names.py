@@ -19,7 +19,7 @@ from tests.compat.releases import RELEASES, extract
 from tests.simulation.audit.support import Counters, as_sqlite
 from tests.simulation.disks.support import virtual
 
-DOCUMENTED = {"checkpoint_space_needed", "limits_recursion", "query_bytes_max"}
+DOCUMENTED = {"apply_in_steps", "node_services"}
 """New names for applications to override, specific enough not to be in use."""
 
 

@@ -63,8 +63,6 @@ class ServedNode:
     is ``did <command>``.
     """
 
-    query_waiters = None
-
     def __init__(self, name: str, *, leader: bool = True, cluster_id: str = "test") -> None:
         self.forwarded_reads = ForwardedReads(None)
         self.writes = self.reads = self.feed = self.peers = self
@@ -132,8 +130,8 @@ class ServedNode:
         self.barriers += 1
         return len(self.appended)
 
-    async def query_until_true(self, request: bytes, seconds: float) -> object:
-        return None
+    async def hold_query(self, request: bytes, seconds: float) -> bytes:
+        return request
 
     def staleness_seconds(self) -> float:
         return self.staleness

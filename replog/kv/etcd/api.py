@@ -19,7 +19,7 @@ from replog.kv.etcd import probes
 from replog.kv.etcd.backend import POLL_SECONDS, Backend
 from replog.kv.etcd.batcher import RequestBatcher
 from replog.kv.etcd.methods import Rpc, service_files
-from replog.kv.etcd.metrics import etcd_metrics, grpc_metrics, store_metrics
+from replog.kv.etcd.metrics import etcd_metrics, grpc_metrics, quota_metric
 from replog.kv.etcd.options import EtcdOptions
 from replog.kv.etcd.pages import JsonPages
 from replog.kv.etcd.services.auth import AuthService
@@ -94,8 +94,8 @@ class EtcdApi(Backend):
         return {"etcd": self.calls}
 
     def metrics(self) -> Iterator[Metric]:
-        """The store's Prometheus metrics."""
-        yield from store_metrics(self)
+        """The Prometheus metrics that this API adds to the store's."""
+        yield quota_metric(self)
         if self.options.etcd_metrics:
             yield from etcd_metrics(self)
             yield from grpc_metrics(self, self._methods)

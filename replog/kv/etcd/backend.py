@@ -24,10 +24,9 @@ from replog.kv.etcd.methods import CallContext, Encoded, Rpc
 from replog.kv.etcd.methods import Converse as StreamHandler
 from replog.kv.etcd.options import EtcdOptions
 from replog.kv.etcd.targets import target_of
+from replog.kv.service import StoreService
 from replog.kv.store import KeyValueStore
 from replog.kv.transactions import copied_bytes_max
-from replog.kv.upkeep import StoreUpkeep
-from replog.kv.watch import WatchHub
 from replog.net import streams
 from replog.net.bursts import BURST_BYTES, UNCHECKED_BYTES
 from replog.net.grpc import UnaryCall, seconds_of
@@ -35,9 +34,9 @@ from replog.net.grpc.status import status_name
 from replog.net.quotas import Quota, RequestQuota, bytes_for
 from replog.net.scheduling import TaskBudget, Tasks
 from replog.net.streams import Refused, Stream
+from replog.node.front_end_context import FrontEndContext
 from replog.node.gate import Gate
 from replog.node.node import Node
-from replog.node.service_context import ServiceContext
 from replog.node.services.request_metrics import RequestCounts
 from replog.node.services.roles import missing_role
 from replog.rpc.etcd import api_pb2 as pb
@@ -109,13 +108,14 @@ class Backend:
     def __init__(self, node: Node, options: EtcdOptions) -> None:
         assert isinstance(node.state_machine, KeyValueStore), "etcd's API needs the key-value store"
         self.node = node
-        self._replog_context = ServiceContext(node)
+        self._replog_context = FrontEndContext(node)
         """The name is reserved, so that it cannot collide with an attribute of a subclass."""
         self.store = node.state_machine
         self.options = options
         bytes_max = node.config.caller_bytes_max
-        assert isinstance(self._replog_context.query_waiters, WatchHub)
-        self.hub = self._replog_context.query_waiters
+        service = self._replog_context.service
+        assert isinstance(service, StoreService)
+        self.hub = service.hub
         self.member_number = number_of(node.config.node_id)
         self.request_seconds_max = 5.0 + 2 * node.cluster.election_timeout_ticks_max * node.cluster.tick_ms / 1000
         self.calls = RequestCounts()
@@ -137,8 +137,7 @@ class Backend:
         self._clock = ClockEstimate(node, self.store)
         self.now = self._clock.now
         self.guard = Guard(self._replog_context, self.store, self.now, options.token_seconds)
-        assert isinstance(self._replog_context.upkeep, StoreUpkeep)
-        self._replog_upkeep = self._replog_context.upkeep
+        self._replog_upkeep = service.upkeep
         self._replog_upkeep.quota_room_bytes = lambda: self.options.quota_bytes - self.size_bytes
 
     # -- for the services -------------------------------------------------------------------------

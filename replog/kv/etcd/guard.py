@@ -22,7 +22,7 @@ from replog.kv.etcd.methods import CallContext
 from replog.kv.leases import StoredLease
 from replog.kv.store import KeyValueStore
 from replog.net.streams import Refused
-from replog.node.service_context import ServiceContext
+from replog.node.front_end_context import FrontEndContext
 from replog.security.callers import Principal
 from replog.security.identity import ClientRole
 
@@ -38,7 +38,7 @@ class Guard:
     """Issues and verifies tokens, and checks a user's permissions."""
 
     def __init__(
-        self, context: ServiceContext, store: KeyValueStore, now: Callable[[], int], token_seconds: float
+        self, context: FrontEndContext, store: KeyValueStore, now: Callable[[], int], token_seconds: float
     ) -> None:
         """`now` is the cluster's clock, in milliseconds."""
         self._context = context

@@ -23,8 +23,8 @@ from replog.node.driver.pulses import Pulses
 from replog.node.driver.snapshot_threads import SnapshotThreads
 from replog.node.driver.ticker import Ticker
 from replog.node.driver.waiters import answer, fail, resolve
-from replog.node.event_log import log_failure
 from replog.node.gate import Gate
+from replog.node.observations import log_failure
 from replog.raft.messages import AppendEntries, AppendEntriesReply, Heartbeat, HeartbeatReply
 from replog.replica.disk_state import invalidate_state
 from replog.replica.effects import (

@@ -15,8 +15,8 @@ from replog.cluster_version import VERSION_14
 from replog.errors import CommandFailed, OutcomeUnknown, SessionExpired, UpgradePending
 from replog.net.http1 import HttpRequest
 from replog.node.group import Group
-from replog.node.http_api.rules import HttpError, wrong_argument
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, KEY_REUSED, KEYED_NUMBER_MIN
+from replog.service.http import HttpError, wrong_argument
 from replog.types import Numbers, Refusal
 
 KEY_CHARACTERS_MAX: Final = 255
@@ -24,10 +24,11 @@ _VERSION_ATTEMPTS: Final = 20
 _PAUSE_SECONDS: Final = 0.1
 
 
-def numbers_for(request: HttpRequest, content: bytes) -> Numbers | None:
+def numbers_for(request: HttpRequest, content: bytes, position: int = 0) -> Numbers | None:
     """The session and number of a request whose canonical form is `content`; None without a key.
 
-    Each user has keys of their own, and so cannot obtain the results of another.
+    Each user has keys of their own, and so cannot obtain the results of another. `position` counts
+    the earlier commands of the request, each of which has its own session.
     """
     key = request.headers.get("idempotency-key")
     if key is None:
@@ -37,6 +38,7 @@ def numbers_for(request: HttpRequest, content: bytes) -> Numbers | None:
         raise wrong_argument("Idempotency-Key", f"expected 1 to {KEY_CHARACTERS_MAX} characters, got {len(key)}")
     identity = request.caller.identity
     owner = f"{identity.kind} {identity.name}" if identity is not None else ""
+    key += f"\n{position}" if position else ""  # no header has a line break
     session = _spread(f"{owner}\n{key}".encode(errors="backslashreplace"), CLIENT_SESSION_MIN)
     return Numbers(session, _spread(content, KEYED_NUMBER_MIN), opens=True)
 

@@ -18,13 +18,13 @@ from typing import Final
 from replog.codec import encode_membership
 from replog.config import VOTERS_MAX
 from replog.errors import ConfigError, ReplogError
+from replog.machine_kind.peers import machine_name
 from replog.net.scheduling import cancel_and_wait
 from replog.node.group import Group
 from replog.node.joining import founding
 from replog.node.joining.profile import Profile, View
 from replog.node.joining.search import search_members
 from replog.node.joining.seeds import Seeds
-from replog.node.status import machine_name
 from replog.replica.admission.status import REMEDY_TIMEOUTS
 from replog.replica.log.entries import range_with_memberships
 from replog.replica.replica import Replica

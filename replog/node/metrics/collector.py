@@ -28,8 +28,10 @@ class NodeCollector(Collector):
         registry: CollectorRegistry,
         read: Callable[[], tuple[NodeStatus, Counts]],
         more: Callable[[], Iterable[Metric]] = tuple,
+        conditions: Callable[[], Iterable[str]] = tuple,
     ) -> None:
-        """`more` yields the metrics of the node's services."""
+        """`more` yields the services' metrics, and `conditions` the kinds of their warnings."""
+        self._conditions = conditions
         self._more = more
         self._registry = registry
         self._read = read
@@ -101,7 +103,7 @@ class NodeCollector(Collector):
             "1 while the node has this kind of trouble, such as a failed reload; `replog status` describes it",
             labels=["kind"],
         )
-        for trouble in troubles.KINDS:
+        for trouble in sorted({*troubles.KINDS, *self._conditions()}):
             warnings.add_metric([trouble], float(trouble in status.warnings))
         yield warnings
         repairs = CounterMetricFamily(

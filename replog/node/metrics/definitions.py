@@ -14,7 +14,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
 from replog.deprecated.metrics import OLD_METRICS
 from replog.node.driver.owner import Owner
-from replog.node.event_log import Observations
+from replog.node.observations import Observations
 from replog.node.status import NodeStatus
 from replog.raft.quorum import failures_tolerated
 from replog.transport.interface import Counters

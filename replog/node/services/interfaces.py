@@ -1,9 +1,9 @@
-"""What the admin service needs of the node, and what services and built-in machines provide."""
+"""What the admin service needs of the node, and what `Node(services=)` provides."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Protocol, runtime_checkable
+from typing import Any, Protocol
 
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from prometheus_client.metrics_core import Metric
@@ -43,23 +43,8 @@ class ServedForOperators(Protocol):
     async def scrub(self, *, timeout: float | None = None) -> ScrubReport: ...
 
 
-class Upkeep(Protocol):
-    """Background work that a built-in state machine needs of its node."""
-
-    async def run(self) -> None:
-        """Work until the task is cancelled."""
-        ...
-
-
-@runtime_checkable
-class NeedsUpkeep(Protocol):
-    def _replog_upkeep(self, node: Any, name: str, room_bytes: Callable[[], float]) -> Upkeep:
-        """`room_bytes` returns what the state may grow before `node` refuses writes."""
-        ...
-
-
 class MoreServices(Protocol):
-    """Additional services on the node's address, such as etcd's API."""
+    """A front end: another gRPC protocol on the node's address, such as etcd's API."""
 
     @property
     def unary(self) -> Mapping[str, Answer]: ...

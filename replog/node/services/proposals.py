@@ -32,12 +32,11 @@ from replog.net.streams import Stream
 from replog.node.deadlines import too_late
 from replog.node.group import Group
 from replog.node.services.replies import ReplyWriter, Results
-from replog.node.services.roles import Roles, in_session
+from replog.node.services.roles import Roles
 from replog.node.staleness import has_caught_up
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, KEYED_NUMBER_MIN
 from replog.rpc import client_pb2 as pb
 from replog.security.audit import GIVEN_UP
-from replog.statemachine import internal_hooks
 from replog.text.loggers import named_logger
 from replog.types import INDEX_MAX, NO_NUMBERS, CommandError, Numbers, Refusal
 
@@ -89,7 +88,8 @@ class SessionProposals:
                 # The numbers of a session must be contiguous.
                 commands = self._fitting(commands, waiter, is_atomic=propose.together or bool(numbers.session))
             if self._for_admins is not None and (names := self._for_admins(commands)):
-                waiter.audit = self._authorize(names, commands, propose.on_behalf_of)
+                caller, peer = self._stream.caller, self._stream.peer
+                waiter.audit = self._roles.authorize_admin(caller, peer, names, commands, propose.on_behalf_of)
         except (Unavailable, Busy, ProposalTooLarge, PermissionDenied) as error:
             self._replies.fail(request_id, error, size)
             return
@@ -121,14 +121,6 @@ class SessionProposals:
                     raise ProposalTooLarge(len(command), limit)
                 waiter.oversized[position] = ProposalTooLarge(len(command), limit)
         return [command for command in commands if len(command) <= limit] if waiter.oversized else commands
-
-    def _authorize(self, names: str, commands: list[bytes], claim: str) -> Callable[[str], None]:
-        """Returns the function that audits the named commands. Raises `PermissionDenied`."""
-        caller, address, action = self._stream.caller, self._stream.peer, in_session(names)
-        if refusal := self._roles.refusal(caller, address, action):  # not in the table, so it needs an admin
-            raise PermissionDenied(f"{names}: {refusal}")
-        target = internal_hooks(self._group.state_machine)._replog_audit_target(commands)
-        return partial(self._roles.audit.called, address, caller, action, target=target, claim=claim)
 
     def _forward(self, commands: list[bytes], numbers: Numbers, waiter: _Waiter) -> None:
         """Propose on behalf of a client that cannot reach the leader."""
@@ -162,7 +154,7 @@ class SessionProposals:
         request_id, size, oversized = waiter.request_id, waiter.size_bytes, waiter.oversized
         self._budget.add(self._client, -size)
         if waiter.audit is not None:
-            waiter.audit(_summary(results))
+            waiter.audit(audit_summary(results))
         if isinstance(results, BaseException):
             if not (self._replies.ended and isinstance(results, asyncio.CancelledError)):
                 self.has_redirected |= isinstance(results, NotLeader)
@@ -218,7 +210,7 @@ class _Waiter(Struct, eq=False):
     set_exception = set_result
 
 
-def _summary(outcome: Results | BaseException) -> str:
+def audit_summary(outcome: Results | BaseException) -> str:
     if isinstance(outcome, BaseException):
         return GIVEN_UP if isinstance(outcome, asyncio.CancelledError) else f"{type(outcome).__name__}: {outcome}"
     failed = [each.kind for each in outcome if isinstance(each, CommandError)]

@@ -9,11 +9,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Final, Literal
 
 from replog.config import is_loopback
+from replog.errors import PermissionDenied
 from replog.net.http1 import HttpRequest, Response, Upgrade
 from replog.net.http1.messages import FROM_WEB_PAGE
+from replog.node.attachment.roles import RequestRoles
 from replog.node.services.health import CHECK, WATCH
 from replog.node.services.reflection import REFLECTION
 from replog.rpc import methods
@@ -87,13 +90,17 @@ class Roles:
         audit: AuditLog | None = None,
         is_member: Callable[[NodeId], bool] = _is_no_member,
         needs: Mapping[str, Need] | None = None,
-        for_admins: Callable[[Sequence[bytes]], str] | None = None,
+        of_services: RequestRoles | None = None,
         missing_rights: Callable[[str, bool], str] | None = None,
     ) -> None:
-        """The last three arguments extend `NEEDS`. `MoreServices` describes them."""
+        """The last three arguments extend `NEEDS`. `MoreServices` describes two of them."""
         self._missing_rights = missing_rights
-        self.for_admins = for_admins
-        self._needs: Mapping[str, Need] = {**NEEDS, **(needs or {})}
+        self._of_services = of_services
+        self.for_admins = of_services.for_admins if of_services is not None else None
+        self._for_queries = of_services.for_queries if of_services and of_services.restricts_queries else None
+        self._needs: dict[str, Need] = {**NEEDS, **(needs or {})}
+        if self._for_queries is not None:
+            self._needs[in_session("follow")] = ClientRole.ADMIN  # commands reveal what queries hide
         self.audit = audit if audit is not None else AuditLog()
         self._is_member = is_member
         self._served: set[NodeId] = set()
@@ -121,21 +128,45 @@ class Roles:
         """
         is_reader = caller.identity is not None and caller.identity.role is ClientRole.READER
         if is_reader and self.for_admins is not None and (names := self.for_admins(list(commands))):
-            refusal = self.refusal(caller, address, in_session(names))  # not in the table, so it needs an admin
+            refusal = self._refusal_below(ClientRole.ADMIN, caller, address, in_session(names))
             return refusal and f"{names}: {refusal}"
         refusal = self.refusal(caller, address, in_session("propose"))
         return self.refusal_by_state(caller, address, "propose") if not refusal and self.is_bound(caller) else refusal
+
+    def authorize_admin(
+        self, caller: Principal, address: str, names: str, commands: Sequence[bytes], claim: str = ""
+    ) -> Callable[[str], None]:
+        """Return the function that audits the named commands. Raises `PermissionDenied`."""
+        assert self._of_services is not None
+        if refusal := self._refusal_below(ClientRole.ADMIN, caller, address, in_session(names)):
+            raise PermissionDenied(f"{names}: {refusal}")
+        target = self._of_services.targets(commands)
+        return partial(self.audit.called, address, caller, in_session(names), target=target, claim=claim)
+
+    def refusal_to_query(self, caller: Principal, address: str, requests: Iterable[bytes]) -> str:
+        """Like `refusal`, for queries."""
+        refusal = self.refusal(caller, address, in_session("query"))
+        if refusal or caller.is_trusted or self._for_queries is None:
+            return refusal
+        return self._refusal_below(self._for_queries(requests), caller, address, in_session("query"))
+
+    def _refusal_below(self, role: ClientRole, caller: Principal, address: str, action: str) -> str:
+        if reason := self._reason(caller, role, is_here=False):
+            self.audit.refused(address, caller, action, reason)
+        return reason
 
     def always_allowed(self, caller: Principal) -> Container[str]:
         """The request types that need no check per request for `caller`.
 
         A role never changes, but permissions in the state do, and a node may be removed.
         """
-        requests = _READS if self.is_bound(caller) else ("propose", *_READS)
+        requests: tuple[str, ...] = _READS if self.is_bound(caller) else ("propose", *_READS)
         if caller.is_trusted:
             return requests
         if caller.identity is None or caller.identity.role is None:
             return ()
+        if self._for_queries is not None and caller.identity.role is not ClientRole.ADMIN:
+            requests = tuple(each for each in requests if each != "query")
         return [each for each in requests if not self._reason(caller, self._needs[in_session(each)], is_here=False)]
 
     def is_bound(self, caller: Principal) -> bool:
@@ -175,9 +206,7 @@ class Roles:
         """As `refusal`, for a route of the HTTP API, which states its own `role`."""
         if (refusal := self._cross_site_refusal(request)) or request.caller.is_trusted:
             return refusal
-        if reason := self._reason(request.caller, role, is_here=False):
-            self.audit.refused(request.peer, request.caller, request.path, reason)
-        return reason
+        return self._refusal_below(role, request.caller, request.peer, request.path)
 
     def _cross_site_refusal(self, request: HttpRequest) -> str:
         # CSRF protection: any web page can make a browser send a POST, with the user's certificate

@@ -14,7 +14,7 @@ from itertools import islice
 from typing import Any, Final, TypeVar
 
 from replog.config import KIB, MIB
-from replog.errors import Busy, MalformedMessage, NodeStopped, PermissionDenied, QueryFailed, Unavailable
+from replog.errors import Busy, MalformedMessage, PermissionDenied, QueryFailed, Unavailable
 from replog.net.bursts import UNCHECKED_BYTES
 from replog.net.frames import FrameStream
 from replog.net.quotas import Quota, bytes_for
@@ -29,7 +29,6 @@ from replog.node.services.queries import GATE_SECONDS_MAX, SessionQueries
 from replog.node.services.replies import ReplyWriter
 from replog.node.services.request_metrics import RequestCounts
 from replog.node.services.roles import Roles, in_session
-from replog.query_deadline import QueryOverdue
 from replog.rpc import client_pb2 as pb
 from replog.rpc.methods import PROTOCOL_VERSION, describe_versions, is_understood
 from replog.statemachine import internal_hooks
@@ -322,6 +321,9 @@ class ServedStream:
             if content == "propose":
                 commands = islice(request.propose.commands, REQUEST_ITEMS_MAX)
                 refusal = self._shared.roles.refusal_to_propose(caller, self._stream.peer, commands)
+            elif content == "query":
+                queries = islice(request.query.requests, REQUEST_ITEMS_MAX)
+                refusal = self._shared.roles.refusal_to_query(caller, self._stream.peer, queries)
             else:
                 refusal = self._shared.roles.refusal(caller, self._stream.peer, in_session(content))
             if refusal:
@@ -407,26 +409,11 @@ class ServedStream:
         try:
             await self._confirm(query)
             async with self._group.gate.guard():
-                await self._until_true(query)
+                seconds = min(query.wait_ms / 1000, WAIT_SECONDS_MAX)
+                query.requests[0] = await self._group.reads.hold_query(query.requests[0], seconds)
         finally:
             self._end_long_poll()
         await self._answer(request_id, query, self._queries.deadline_of(query))
-
-    async def _until_true(self, query: pb.Query) -> None:
-        """Return when a long-polling query should be answered. This may rewrite the query."""
-        seconds, waiters = min(query.wait_ms / 1000, WAIT_SECONDS_MAX), self._group.reads.query_waiters
-        if waiters is not None:
-            await self._group.gate.enter()
-            query.requests[0] = await waiters.hold_back(query.requests[0], seconds)
-            return
-        try:
-            await self._group.reads.query_until_true(query.requests[0], seconds)
-        except NodeStopped:
-            raise
-        except QueryOverdue as overdue:  # a client repeats a poll that has merely timed out
-            raise QueryFailed(TimeoutError.__name__, str(overdue)) from None
-        except Exception:  # noqa: BLE001 - the query has failed, and will fail again when it is answered
-            return
 
     async def _query(self, request_id: int, query: pb.Query, size: int, deadline: float) -> None:
         try:

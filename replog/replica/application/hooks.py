@@ -37,11 +37,13 @@ from replog.replica.sessions.format import Table, read_table
 from replog.replica.sessions.ranges import Ranges
 from replog.replica.sessions.table import Sessions, add_snapshot_digest
 from replog.statemachine import (
+    AppliesInSteps,
     CommandError,
     Digest,
     DiskStateMachine,
     HasMetrics,
     HasStateFiles,
+    ScreensCommands,
     StateFile,
     StateMachine,
     UsesWallClock,
@@ -114,6 +116,8 @@ class Application:
         """The cluster version in effect at the applied index."""
         self.disk_machine = state_machine if isinstance(state_machine, DiskStateMachine) else None
         self.versioned = state_machine if isinstance(state_machine, VersionedStateMachine) else None
+        self._stepping = state_machine if isinstance(state_machine, AppliesInSteps) else None
+        self.screens = isinstance(state_machine, ScreensCommands)
         self.hooks = internal_hooks(state_machine)
         self.is_built_in = self.hooks is state_machine
         self.may_change = not self.hooks._replog_has_fixed_rules
@@ -225,14 +229,15 @@ class Application:
         machine, count = self.state_machine, len(payloads)
         began = self.now()
         results: Any
-        if type(machine).apply_batch is StateMachine.apply_batch:
+        stepping = self._stepping if may_pause else None
+        if stepping is None and type(machine).apply_batch is StateMachine.apply_batch:
             results = apply_each(machine.apply, first, term, time, payloads, seconds=self.now, until=self._turn_ends)
             count = len(results)
         else:
             try:
-                if may_pause and self.hooks._can_pause:
-                    results = self.hooks._apply_some(first, term, time, payloads[:], lambda: self.is_turn_over)
-                    if not (count := len(results)):
+                if stepping is not None:
+                    results = stepping.apply_in_steps(first, term, time, payloads[:], lambda: self.is_turn_over)
+                    if type(results) in (list, tuple) and (done := len(results)) < count and not (count := done):
                         self.paused_seconds += self.now() - began
                         return [], True
                 else:
@@ -323,6 +328,16 @@ class Application:
         if seconds > count * _FULL_BATCH_SECONDS or self.batch_size < APPLY_BATCH_MAX:
             fitting = int(count * _CALL_SECONDS / seconds) if seconds > 0 else APPLY_BATCH_MAX
             self.batch_size = max(1, min(fitting, 2 * self.batch_size, APPLY_BATCH_MAX))
+
+    def screen(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
+        """Call an application's `screen`. Each command must keep its place in its session."""
+        machine = cast("ScreensCommands", self.state_machine)
+        found: list[bytes] | None = self._try("screen", None, lambda: [*machine.screen([*payloads])])
+        if found is not None:
+            if len(found) == len(payloads) and all(isinstance(each, bytes) for each in found):
+                return found
+            self.failures.add("screen", None, "it must return one bytes object for each command")
+        return payloads if len(payloads) <= 1 else [self.screen([each])[0] for each in payloads]
 
     def announce(self, versions: bytes) -> bool:
         """See `VersionedStateMachine.announce`."""

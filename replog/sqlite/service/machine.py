@@ -29,6 +29,7 @@ from prometheus_client.metrics_core import Metric
 from replog.cluster_version import VERSION_8, VERSION_11, VERSION_14, VERSION_15
 from replog.config import check_range
 from replog.errors import DiskFull, LocalFailure, QueryFailed
+from replog.service import HasServices, Service, ServiceContext
 from replog.sqlite import protocol, unsupported
 from replog.sqlite.database import Database
 from replog.sqlite.failures import Aborted, free_bytes_in, temporary_directory
@@ -41,6 +42,7 @@ from replog.sqlite.service.activity import Activity, Origin
 from replog.sqlite.service.gate import WriteGate
 from replog.sqlite.service.handover import Handover
 from replog.sqlite.service.lock import WriteLock
+from replog.sqlite.service.on_node import SQLOnNode
 from replog.sqlite.service.read_limits import NO_LIMIT, ReadLimit, limit_for
 from replog.sqlite.service.readers import IsolatedRead, ReaderPool
 from replog.sqlite.service.reads import WAL_BYTES_MAX, SlowRead
@@ -217,6 +219,7 @@ def _encoded(work: Callable[..., SQLReply | None], *arguments: Any) -> bytes | N
 
 
 @final
+@HasServices.register
 @HasMetrics.register  # as a base, it would conflict with a subclass that lists the mixin first
 class SQLService(SQLiteStateMachine):
     """A SQL database for `replog.sqlite.dbapi`, SQLAlchemy and `replog sql`.
@@ -252,8 +255,10 @@ class SQLService(SQLiteStateMachine):
         check_range("read_seconds_max", read_seconds_max, 0, math.inf)
         self._read_seconds_max = read_seconds_max
 
-    def _replog_follow_role(self, role: Callable[[], tuple[Term, bool]]) -> None:
-        self._role = self._handover.role = role
+    def node_services(self, context: ServiceContext) -> Sequence[Service]:
+        """Create the service that has the database's roles, warnings and drain."""
+        self._role = lambda: (context.term, context.is_leader)
+        return [SQLOnNode(context, self)]
 
     # -- commands --
 
@@ -366,7 +371,7 @@ class SQLService(SQLiteStateMachine):
         """Apply the commands, and wait for them."""
         return self._on_applied(term, payloads, super().apply_batch(first_index, term, time, payloads))
 
-    def _apply_some(
+    def apply_in_steps(
         self, first_index: Index, term: Term, time: Time, payloads: Sequence[bytes], is_over: Callable[[], bool]
     ) -> list[bytes | CommandError]:
         assert self._speculation is not None
@@ -378,7 +383,7 @@ class SQLService(SQLiteStateMachine):
             if not self._pin_snapshots():
                 return []  # the node calls again in its next turn
             self._batch_began_at = clock.monotonic() - (self._speculation.seconds if rehearsal else 0)
-        outcomes = super()._apply_some(first_index, term, time, payloads, is_over)
+        outcomes = super().apply_in_steps(first_index, term, time, payloads, is_over)
         is_long = self._lock.is_contended and clock.monotonic() - self._batch_began_at > _LONG_COMMIT_SECONDS
         outcomes = self._on_applied(term, payloads, outcomes)
         if outcomes and is_long:
@@ -827,15 +832,8 @@ class SQLService(SQLiteStateMachine):
             elif job.reader and job.origin.id == activity_id:
                 job.reader.cancel("an operator has ended it")
 
-    def _replog_for_admins(self, payloads: Sequence[bytes]) -> str:
-        return "Kill" if any(map(protocol.killed_by, payloads)) else ""
-
-    def _replog_audit_target(self, payloads: Sequence[bytes]) -> str:
-        return " ".join(filter(None, map(protocol.killed_by, payloads)))[:100]
-
-    def _replog_warnings(self) -> dict[str, str]:
-        warning = self._thread and activity.lock_warning(self._lock.activities(()))
-        return {"sql_lock_held": warning} if warning else {}
+    def _lock_warning(self) -> str:
+        return activity.lock_warning(self._lock.activities(())) if self._thread else ""
 
     def state_metrics(self) -> Iterator[Metric]:
         """The age of the write lock, and the number of writers that wait for it."""
@@ -843,7 +841,8 @@ class SQLService(SQLiteStateMachine):
 
     # -- planned stops --
 
-    def _replog_drain_readers(self, idle_seconds: float) -> bool:
+    def _drain_readers(self, idle_seconds: float) -> bool:
+        """Prepare reads for a stop. Returns whether one runs, or was continued this recently."""
         self._is_stopping = True
         # A client that knows the digest of its whole result can fetch the rest from another node.
         for stream in self._streams.copy().values():
@@ -852,7 +851,7 @@ class SQLService(SQLiteStateMachine):
         is_reading = any(job.is_reading for job in self._jobs.values())
         return is_reading or self._spools.was_used_since(since) or self._snapshots.was_used_since(since)
 
-    def _replog_continues_read(self, request: bytes) -> bool:
+    def _continues_read(self, request: bytes) -> bool:
         connection = protocol.public_name(connection_of(request))
         with suppress(sqlite3.Error):
             match protocol.unpack(protocol.QUERIES, request):

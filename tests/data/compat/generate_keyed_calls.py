@@ -9,10 +9,10 @@ import shutil
 from contextlib import suppress
 from pathlib import Path
 
+from replog.events.routes import _command_of
 from replog.net.http1 import HttpRequest
-from replog.node.http_api.events import _command_of
-from replog.node.http_api.idempotency import propose_once
-from replog.node.http_api.rules import HttpError
+from replog.node.http_api.idempotency import numbers_for, propose_once
+from replog.service import HttpError
 from replog.testing import virtual_time
 from replog.testing.shell import VirtualCluster
 from tests.data.compat.generate import Journal, save_disks
@@ -28,7 +28,8 @@ def single_node():
 async def call(node, key, data="é"):
     """Propose `key` with the session and the number that an append over HTTP would have."""
     body = f'{{"stream": "orders", "data": [1.50, "{data}"]}}'.encode()
-    _, _, numbers = _command_of(HttpRequest(method="POST", path="/", headers={"idempotency-key": key}, body=body))
+    request = HttpRequest(method="POST", path="/", headers={"idempotency-key": key}, body=body)
+    numbers = numbers_for(request, _command_of(request)[2])
     return await propose_once(node._group, key.encode(), numbers)
 
 

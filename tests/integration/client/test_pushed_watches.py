@@ -12,6 +12,7 @@ from replog.kv.client import KeyValueClient
 from replog.kv.commands import Delete, encode_put, end_of
 from replog.kv.etcd.api import EtcdApi
 from replog.kv.lock import KeyValueLock
+from replog.kv.service import StoreService
 from replog.kv.store import KeyValueStore
 from replog.testing import virtual_time
 from replog.testing.shell import VirtualCluster
@@ -109,7 +110,7 @@ async def test_a_write_that_arrives_in_a_snapshot_wakes_a_waiting_watch():
 @virtual_time
 async def test_a_watch_that_cannot_wait_at_the_node_polls_with_backoff(reason, monkeypatch):
     if reason == "an older node":
-        monkeypatch.setattr(CountingStore, "_query_waiters", lambda *_: None)
+        monkeypatch.setattr(StoreService, "_hold_watch", None)
     else:
         monkeypatch.setattr(follow, "LONG_POLLS_MAX", 0)
     async with VirtualCluster(CountingStore) as cluster, KeyValueClient(cluster.client()) as client:

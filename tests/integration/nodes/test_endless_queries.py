@@ -16,8 +16,8 @@ import pytest
 import replog
 from replog import ClusterConfig, Node, NodeConfig, ReplogClient, query_deadline
 from replog.errors import DeadlineExceeded
-from replog.node import objects
 from replog.node.driver import watchdog
+from replog.objects import waiters
 from replog.query_deadline import SIGNAL, QueryOverdue, run_query
 from replog.server.local_files import free_ports
 from replog.sqlite import SQLiteStateMachine
@@ -125,7 +125,7 @@ async def test_a_long_query_is_answered_for_as_long_as_its_caller_waits(tmp_path
 
 
 async def test_a_wait_for_an_endless_query_fails(tmp_path, monkeypatch):
-    monkeypatch.setattr(objects, "_CONDITION_SECONDS_MAX", 0.0)
+    monkeypatch.setattr(waiters, "_CONDITION_SECONDS_MAX", 0.0)
     async with serving(tmp_path, Shop) as (_, client):
         with pytest.raises(TimeoutError, match=IN_SPIN):
             await client.wait_for(60, Shop().report)

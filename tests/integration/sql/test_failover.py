@@ -212,7 +212,7 @@ def test_a_slow_cursor_outlasts_a_planned_stop_although_other_rows_change(cluste
     rows = cluster.connect().execute("SELECT id, zeroblob(100000) FROM t WHERE id <= 150")
     writer.execute(INSERT, ["later"])
     with ThreadPoolExecutor(1) as pool, ExitStack() as stack:
-        stack.callback(monkeypatch.setattr, SQLService, "_replog_drain_readers", lambda *_: False)
+        stack.callback(monkeypatch.setattr, SQLService, "_drain_readers", lambda *_: False)
         pool.submit(cluster.nodes.pop(old).stop)
         wait_until(lambda: not opened[0]._is_partial)
     assert [row[0] for row in rows] == [*range(1, 151)]

@@ -2,7 +2,7 @@
 
 from cluster.chaos.run import _ALARMS
 from replog.errors import StorageFailed
-from replog.node.event_log import log_failure
+from replog.node.observations import log_failure
 
 
 def test_a_node_may_stop_for_its_disk_but_not_for_a_bug(caplog):

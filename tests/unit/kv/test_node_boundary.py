@@ -1,10 +1,10 @@
-"""The key-value store uses a node only through its public methods and `ServiceContext`."""
+"""The key-value store uses a node only through its public methods and `FrontEndContext`."""
 
 import ast
 
 from replog import ClusterConfig, Node, NodeConfig
 from replog.kv import KeyValueStore
-from replog.node.service_context import ServiceContext
+from replog.node.front_end_context import FrontEndContext
 from tests import ROOT
 
 
@@ -18,7 +18,7 @@ def foreign_attributes(source):
 def test_the_store_uses_no_private_attribute_of_a_node(tmp_path):
     config = NodeConfig(node_id="n1", data_dir=str(tmp_path), bind_address="127.0.0.1:0")
     node = Node(ClusterConfig(cluster_id="test"), config, KeyValueStore())
-    names = {*dir(node), *dir(ServiceContext(node))}
+    names = {*dir(node), *dir(FrontEndContext(node))}
     private = {name for name in names if name.startswith("_") and not name.startswith("__")}
     assert {*foreign_attributes("self.node._group, context._replica, self._stop")} & private == {
         "_group",

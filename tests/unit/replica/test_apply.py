@@ -5,7 +5,7 @@ from itertools import count
 from replog.replica.application import Application, Failures
 from replog.replica.apply import Applier
 from replog.replica.log.entries import EntrySource
-from replog.statemachine import BuiltInStateMachine
+from replog.statemachine import AppliesInSteps
 from replog.storage.batches import join
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.types import EntryKind, Membership
@@ -41,16 +41,15 @@ def test_a_turn_does_not_scan_what_earlier_turns_have_applied():
     assert calls_to_replay(200) < 2.5 * calls_to_replay(100)
 
 
-class Waiting(Register, BuiltInStateMachine):
+class Waiting(Register, AppliesInSteps):
     """Its commands wait for something outside, as an SQL write waits for a reader."""
 
-    _can_pause = True
     attempts = 0
 
     def apply_batch(self, first_index, term, time, payloads):
         return [b""] * len(payloads)
 
-    def _apply_some(self, first_index, term, time, payloads, is_over):
+    def apply_in_steps(self, first_index, term, time, payloads, is_over):
         self.attempts += 1
         return self.apply_batch(first_index, term, time, payloads) if self.attempts > 3 else []
 

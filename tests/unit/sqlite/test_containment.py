@@ -400,7 +400,7 @@ def test_a_close_is_no_result_of_a_command(machine):
         return b"refused"
 
     machine.execute, started = execute, Event()
-    assert machine._apply_some(1, 1, 0, [b""], started.is_set) == []
+    assert machine.apply_in_steps(1, 1, 0, [b""], started.is_set) == []
     machine.close()
     with pytest.raises(LocalFailure, match="closed"):
         machine.apply_batch(1, 1, 0, [b""])

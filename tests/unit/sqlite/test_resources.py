@@ -68,13 +68,13 @@ def test_a_batch_waits_for_disk_space_and_is_applied_once(machine, monkeypatch, 
     machine.disk = lambda: fail_next_statement(machine, sqlite3.SQLITE_FULL)
     batch = [b"UPDATE t SET x = x + 1", b"python:self.disk(); db.execute('UPDATE t SET x = 10 * x')"]
     for base in ("new", "checkpoint"):
-        assert machine._apply_some(2, 1, 0, batch, bool) == []
+        assert machine.apply_in_steps(2, 1, 0, batch, bool) == []
         assert machine.checkpoint_space_needed() > 100 * MIB
         BASES[base](machine)
         assert rows(machine) == "[(1,)]"
 
     machine.disk = bool
-    assert machine._apply_some(2, 1, 0, batch, bool) == [b"ok", b"ok"]
+    assert machine.apply_in_steps(2, 1, 0, batch, bool) == [b"ok", b"ok"]
     assert rows(machine) == "[(20,)]"
     assert machine.checkpoint_space_needed() < MIB
 
@@ -84,9 +84,9 @@ def test_a_command_that_retries_on_a_full_disk_waits_instead_of_exceeding_its_st
     monkeypatch.setattr(failures, "free_bytes_in", lambda _: 0)
     machine.disk = lambda: fail_next_statement(machine, sqlite3.SQLITE_FULL)
     retry = b"python:self.disk()\nwhile True:\n with suppress(Exception): db.execute('INSERT INTO t VALUES (1)'); break"
-    assert machine._apply_some(2, 1, 0, [retry], bool) == []
+    assert machine.apply_in_steps(2, 1, 0, [retry], bool) == []
     machine.disk = bool
-    assert machine._apply_some(2, 1, 0, [retry], bool) == [b"ok"]
+    assert machine.apply_in_steps(2, 1, 0, [retry], bool) == [b"ok"]
 
 
 def test_a_large_batch_in_flight_is_restarted_by_at_most_one_checkpoint(machine, monkeypatch):

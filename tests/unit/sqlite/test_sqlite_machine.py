@@ -201,11 +201,11 @@ def test_an_endless_query_is_interrupted_and_loses_no_command(machine):
 def test_a_slow_command_pauses_and_stays_out_of_a_checkpoint(machine, tmp_path):
     run(machine, "INSERT INTO t VALUES (1)")
     machine.gate = threading.Event()
-    assert machine._apply_some(2, 1, 0, [b"INSERT INTO t VALUES (2)"], lambda: True) == []
+    assert machine.apply_in_steps(2, 1, 0, [b"INSERT INTO t VALUES (2)"], lambda: True) == []
     flush = checkpoint(machine)
     machine.gate.set()
     flush()
-    assert machine._apply_some(2, 1, 0, [b"INSERT INTO t VALUES (2)"], lambda: False) == [b"ok"]
+    assert machine.apply_in_steps(2, 1, 0, [b"INSERT INTO t VALUES (2)"], lambda: False) == [b"ok"]
     assert rows(machine) == "[(1,), (2,)]"
     machine.close()
     assert machine.open(str(tmp_path)) == b"record"
@@ -447,7 +447,7 @@ def test_a_rolled_back_setting_stays_as_in_earlier_releases_until_cluster_versio
 def test_the_space_needed_includes_commands_that_are_not_measured_yet(machine):
     machine.gate = threading.Event()
     batch = [b"INSERT INTO stamped VALUES ('%s', 0)" % (b"x" * 100_000)]
-    machine._apply_some(1, 1, 0, batch, lambda: True)
+    machine.apply_in_steps(1, 1, 0, batch, lambda: True)
     in_flight = machine.checkpoint_space_needed()
     machine.gate.set()
     machine.apply_batch(1, 1, 0, batch)

@@ -1,4 +1,4 @@
-"""The routes for replicated objects. Only a node that hosts objects loads this module.
+"""The routes for replicated objects.
 
 GET  /v1/objects              the objects and their methods
 POST /v1/objects/NAME/METHOD  call a command or a query
@@ -11,25 +11,21 @@ deployment, in the same way.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final, cast, get_args
 
 from replog.bridge.caller import Caller
 from replog.bridge.requests import Requests
 from replog.errors import CommandFailed, QueryFailed, ReplogError, Unavailable, UnknownCall
-from replog.net.http1 import HttpRequest
-from replog.node.group import Group
-from replog.node.http_api.idempotency import numbers_for, propose_once
-from replog.node.http_api.rules import HttpError, Route, converted, seconds_in, wrong_argument
-from replog.node.services.session import Shared
+from replog.node.service_context import NodeContext
 from replog.objects.encoding.json_values import NotJson, canonical, parse, render, to_json
 from replog.objects.json_calls import JsonMethod, describe_objects, lineage_of, state_of, untyped_result
 from replog.objects.machine import BUGS, ObjectMachine
 from replog.security.audit import describe_target
-from replog.security.identity import ClientRole
+from replog.service import ClientRole, HttpError, Request, Route
+from replog.service.http import converted, seconds_in, wrong_argument
 from replog.text.escaping import readable
-from replog.types import Consistency, Index, Numbers
+from replog.types import Consistency, Index
 
 _DUMP: Final = ":dump"
 _STATUSES: Final[tuple[tuple[Any, int], ...]] = (
@@ -42,18 +38,18 @@ _STATUSES: Final[tuple[tuple[Any, int], ...]] = (
 
 
 class ObjectRoutes:
-    def __init__(self, node: Requests, shared: Shared, machine: ObjectMachine) -> None:
-        self._node = node
-        self._shared = shared
-        self._group = shared.group
+    def __init__(self, context: NodeContext, machine: ObjectMachine) -> None:
+        self._context = context
         self._machine = machine
         self._dumping = asyncio.Lock()
         """A dump holds several copies of the state."""
 
-    def __call__(self, request: HttpRequest, segments: list[str]) -> Route:
-        match segments:
+    def __call__(self, request: Request) -> Route:
+        match request.segments:
             case []:
-                return Route(operation="list", role=ClientRole.READER, run=self._list, method="GET")
+                return Route(
+                    operation="list", role=ClientRole.READER, run=self._list, methods=("GET",), reveals_state=False
+                )
             case [name] if name.endswith(_DUMP):
                 # It shows what no query may reveal, as a backup does.
                 name = name.removesuffix(_DUMP)
@@ -61,42 +57,37 @@ class ObjectRoutes:
                 return Route(operation="dump", role=ClientRole.ADMIN, run=dump, target=target)
             case [name, method_name]:
                 method = JsonMethod(lineage_of(self._machine, name), method_name)
-                call = partial(self._call, request, method)
+                call = partial(self._call, method)
                 if method.is_command:
                     return Route(operation="command", role=ClientRole.WRITER, run=call)
                 return Route(operation="query", role=ClientRole.READER, run=call, parameters=("consistency", "max_age"))
         raise UnknownCall("no such path; use /v1/objects, /v1/objects/NAME/METHOD or /v1/objects/NAME:dump")
 
-    async def _list(self, _parameters: Mapping[str, str], _seconds: float) -> bytes:
+    async def _list(self, _request: Request) -> bytes:
         return render({"objects": describe_objects(self._machine)})
 
-    async def _dump(self, name: str, _parameters: Mapping[str, str], _seconds: float) -> bytes:
-        lineage, group = lineage_of(self._machine, name), self._group
+    async def _dump(self, name: str, _request: Request) -> bytes:
+        lineage, context = lineage_of(self._machine, name), self._context
         async with self._dumping:
-            group.gate.admit()
-            await group.reads.confirm_state()
-            if group.forwarded_reads.are_needed():
-                raise Unavailable(f"the code of {group.config.node_id} is not in force yet; use another node")
+            context.gate.admit()
+            index = await context.read_barrier()
+            if context.forwards_reads:
+                raise Unavailable(f"the code of {context.node_id} is not in force yet; use another node")
             try:
-                content = {"index": group.applied_index, "state": state_of(lineage)}
+                content = {"index": index, "state": state_of(lineage)}
             except TypeError as error:
                 raise HttpError(500, "TypeError", readable(error)) from None
             return await asyncio.to_thread(render, content)
 
-    async def _call(
-        self, request: HttpRequest, method: JsonMethod, parameters: Mapping[str, str], seconds: float
-    ) -> bytes:
+    async def _call(self, method: JsonMethod, request: Request) -> bytes:
+        parameters = request.parameters
         consistency = cast("Consistency", parameters.get("consistency", "linearizable"))
         if consistency not in get_args(Consistency):
             raise wrong_argument("consistency", f"expected one of {', '.join(get_args(Consistency))}")
         max_age = seconds_in(parameters, "max_age")
-        args, kwargs, numbers = await converted(len(request.body), partial(_read, request, method))
-        sender = _Sender(self._node, self._group, numbers)
-        caller = Caller(sender, timeout=seconds, consistency=consistency, max_age=max_age)
-        if not method.is_command:
-            if not self._group.forwarded_reads.are_needed():
-                self._group.gate.admit()  # the client would rather try another node than wait
-            await self._shared.query_time.wait()
+        args, kwargs, content = await converted(len(request.body), partial(_read, request, method))
+        sender = _Sender(cast("Requests", self._context.node), request, content)
+        caller = Caller(sender, timeout=request.timeout, consistency=consistency, max_age=max_age)
         try:
             result = await (caller.call if method.is_command else caller.read)(method.bound, *args, **kwargs)
         except (CommandFailed, QueryFailed) as failure:
@@ -113,8 +104,8 @@ class ObjectRoutes:
         return await converted(len(sender.result or b""), partial(render, {"result": result}))
 
 
-def _read(request: HttpRequest, method: JsonMethod) -> tuple[list[Any], dict[str, Any], Numbers | None]:
-    """The arguments of the call, and its place in a session if it has a key. Raises `HttpError`."""
+def _read(request: Request, method: JsonMethod) -> tuple[list[Any], dict[str, Any], bytes]:
+    """The arguments of the call, and its canonical form. Raises `HttpError`."""
     try:
         given = parse(request.body) if request.body.strip() else {}
         args, kwargs = method.arguments(given)
@@ -122,7 +113,7 @@ def _read(request: HttpRequest, method: JsonMethod) -> tuple[list[Any], dict[str
         content = request.path.rstrip("/").encode() + canonical(given)
     except NotJson as error:
         raise wrong_argument(error.path.lstrip(".") or "body", error.problem) from None
-    return args, kwargs, numbers_for(request, content) if method.is_command else None
+    return args, kwargs, content
 
 
 def _of_application(error: Exception, omitted: tuple[str, ...] = ()) -> HttpError:
@@ -134,21 +125,18 @@ def _of_application(error: Exception, omitted: tuple[str, ...] = ()) -> HttpErro
 
 
 class _Sender(Requests):
-    """Sends one call through the node, under the `numbers` of its key if it has one."""
+    """Sends one call through its `Request`, in the encoding that the node would use."""
 
-    def __init__(self, node: Requests, group: Group, numbers: Numbers | None) -> None:
+    def __init__(self, node: Requests, request: Request, content: bytes) -> None:
         self.result: bytes | None = None
         """The encoded result, once the method has returned."""
         self._node = node
-        self._group = group
-        self._numbers = numbers
+        self._request = request
+        self._content = content
         self._objects_ready = node._objects_ready
 
     async def propose(self, command: bytes, *, timeout: float | None = None) -> bytes:  # noqa: ARG002 - see `HttpApi`
-        if self._numbers is None:
-            self.result = await self._node.propose(command)
-        else:
-            self.result = await propose_once(self._group, command, self._numbers)
+        self.result = await self._request.propose(command, content=self._content)
         return self.result
 
     async def query(
@@ -158,7 +146,7 @@ class _Sender(Requests):
         max_age: float | None = None,
         timeout: float | None = None,
     ) -> bytes:
-        self.result = await self._node.query(request, consistency, max_age, timeout)
+        self.result = await self._request.query(request, consistency, max_age, timeout)
         return self.result
 
     async def query_with_index(self, request: bytes, *, timeout: float | None = None) -> tuple[bytes, Index]:

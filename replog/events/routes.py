@@ -1,4 +1,4 @@
-"""The routes for the event log. Only a node that hosts it loads this module.
+"""The routes for the event log.
 
 POST         /v1/events/append     one record, or an atomic batch
 GET or POST  /v1/events/read       one page
@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import json
 from codecs import BOM_UTF8
-from collections.abc import AsyncGenerator, Iterator, Mapping
+from collections.abc import AsyncGenerator, Iterator
 from contextlib import contextmanager
 from datetime import datetime
 from functools import partial
@@ -27,15 +27,11 @@ from replog import errors
 from replog.events import protocol
 from replog.events.json_form import as_json
 from replog.events.reader import Reader, Subscriber, first_read
-from replog.events.requests import PAUSE_SECONDS_MIN, Access, checked_append, outcome_of
+from replog.events.requests import PAUSE_SECONDS_MIN, checked_append, outcome_of
 from replog.events.values import NewRecord, Record
-from replog.net.http1 import HttpRequest
-from replog.node.deadlines import within
-from replog.node.http_api.idempotency import numbers_for, propose_once
-from replog.node.http_api.rules import HttpError, Route, converted, wrong_argument
-from replog.node.services.session import Shared
-from replog.security.identity import ClientRole
-from replog.types import Consistency, Numbers
+from replog.service import ClientRole, HttpError, Request, Route
+from replog.service.http import converted, wrong_argument
+from replog.types import Consistency
 
 _PAGE_RECORDS: Final = 1000
 """The event loop converts a page to JSON, which takes a few milliseconds at this size."""
@@ -49,6 +45,7 @@ _STATUSES: Final = {
     errors.PositionUnknown: 409,
     errors.RecordsRemoved: 410,
     errors.IdConflict: 422,
+    errors.CommandFailed: 500,
 }
 
 
@@ -80,93 +77,79 @@ class _Read(_Subscribe):
     consistency: Consistency = "linearizable"
 
 
-class EventRoutes:
-    def __init__(self, node: Access, shared: Shared) -> None:
-        self._node, self._shared, self._group = node, shared, shared.group
+def route_of(request: Request) -> Route:
+    reading = partial(Route, role=ClientRole.READER, methods=("POST", "GET"))
+    match request.segments:
+        case ["append"]:
+            return Route(operation="append", role=ClientRole.WRITER, run=_append)
+        case ["read"]:
+            return reading(operation="read", run=_read, parameters=_Read.__struct_fields__)
+        case ["subscribe"]:
+            return reading(operation="subscribe", run=_subscribe, parameters=_Subscribe.__struct_fields__)
+    raise errors.UnknownCall("no such path; use /v1/events/append, /v1/events/read or /v1/events/subscribe")
 
-    def __call__(self, request: HttpRequest, segments: list[str]) -> Route:
-        reading = partial(Route, role=ClientRole.READER, allows_get=True)
-        match segments:
-            case ["append"]:
-                return Route(operation="append", role=ClientRole.WRITER, run=partial(self._append, request))
-            case ["read"]:
-                return reading(operation="read", run=partial(self._read, request), parameters=_Read.__struct_fields__)
-            case ["subscribe"]:
-                run = partial(self._subscribe, request)
-                return reading(operation="subscribe", run=run, parameters=_Subscribe.__struct_fields__)
-        raise errors.UnknownCall("no such path; use /v1/events/append, /v1/events/read or /v1/events/subscribe")
 
-    async def _append(self, request: HttpRequest, _parameters: Mapping[str, str], _seconds: float) -> bytes:
-        with _as_http_errors():
-            command, count, numbers = await converted(len(request.body), partial(_command_of, request))
-            sent = self._node.propose(command) if numbers is None else propose_once(self._group, command, numbers)
-            result = await outcome_of(sent)
-        return msgspec.json.encode(
-            {"positions": result if isinstance(result, list) else [*range(result, result + count)]}
-        )
+async def _append(request: Request) -> bytes:
+    with _as_http_errors():
+        command, count, content = await converted(len(request.body), partial(_command_of, request))
+        result = await outcome_of(request.propose(command, content=content))
+    return msgspec.json.encode({"positions": result if isinstance(result, list) else [*range(result, result + count)]})
 
-    async def _read(self, request: HttpRequest, parameters: Mapping[str, str], _seconds: float) -> bytes:
-        clock = asyncio.get_running_loop().time
-        ends = clock() + _SEARCH_SECONDS
-        with _as_http_errors():
-            given: _Read = _arguments(_Read, request, parameters)
-            limit = min(given.limit, _PAGE_RECORDS)
-            begin = partial(first_read, given.stream, backwards=given.backwards, limit=limit, prefix=given.prefix)
-            scan = begin(given.start, None, given.since)
-            if given.after is not None:  # a client gets the next page by adding it to its first request
-                scan = replace(begin(None, given.after, None), since_ms=scan.since_ms)
-            reader = Reader(self._node, scan, given.consistency)
-            while True:
-                await self._before_reading()
-                if (records := await reader.search_page()) or reader.has_caught_up or clock() >= ends:
-                    break
-        cursor = _cursor(reader, scan, records) or given.after
-        return msgspec.json.encode(
-            {"records": [*map(as_json, records)], "cursor": cursor, "has_more": not reader.has_caught_up}
-        )
 
-    async def _subscribe(
-        self, request: HttpRequest, parameters: Mapping[str, str], _seconds: float
-    ) -> AsyncGenerator[bytes, None]:
-        with _as_http_errors():
-            given: _Subscribe = _arguments(_Subscribe, request, parameters)
-            if after := request.headers.get("last-event-id", "").strip():  # a reconnect repeats the first URL
-                given.start, given.after, given.since = None, after, None
-            scan = first_read(
-                given.stream, given.start, given.after, given.since, limit=_PAGE_RECORDS, prefix=given.prefix
-            )
-            subscriber = Subscriber(self._node, scan, None)
-            await self._before_reading()
-            # The first page precedes the headers, so that a refusal has its status.
-            return self._events(subscriber, scan, await subscriber.fetch(waits=False))
-
-    async def _events(
-        self, subscriber: Subscriber, scan: protocol.Scan, records: list[Record]
-    ) -> AsyncGenerator[bytes, None]:
-        clock, keepalive_at = asyncio.get_running_loop().time, 0.0
-        yield b"retry: 1000\n\n"
+async def _read(request: Request) -> bytes:
+    clock = asyncio.get_running_loop().time
+    ends = clock() + _SEARCH_SECONDS
+    with _as_http_errors():
+        given: _Read = _arguments(_Read, request)
+        limit = min(given.limit, _PAGE_RECORDS)
+        begin = partial(first_read, given.stream, backwards=given.backwards, limit=limit, prefix=given.prefix)
+        scan = begin(given.start, None, given.since)
+        if given.after is not None:  # a client gets the next page by adding it to its first request
+            scan = replace(begin(None, given.after, None), since_ms=scan.since_ms)
+        reader = Reader(request, scan, given.consistency)
         while True:
-            if records:
-                yield b"".join(
-                    [
-                        b"id: %s\ndata: %s\n\n" % (each.cursor.encode(), msgspec.json.encode(as_json(each)))
-                        for each in records
-                    ]
-                )
-            elif clock() >= keepalive_at:
-                # An id without data is no event, but moves the client past the other streams.
-                cursor, keepalive_at = _cursor(subscriber, scan, []), clock() + _KEEPALIVE_SECONDS
-                yield b"id: %s\n\n" % cursor.encode() if cursor else b":\n\n"
-            elif subscriber.has_caught_up:
-                await asyncio.sleep(PAUSE_SECONDS_MIN)  # a node that forwards its reads does not wait
-            with _as_http_errors():
-                await self._before_reading()
-                records = await within(_POLL_SECONDS_MAX, subscriber.fetch(waits=subscriber.has_caught_up), reads=True)
+            if (records := await reader.search_page()) or reader.has_caught_up or clock() >= ends:
+                break
+    cursor = _cursor(reader, scan, records) or given.after
+    return msgspec.json.encode(
+        {"records": [*map(as_json, records)], "cursor": cursor, "has_more": not reader.has_caught_up}
+    )
 
-    async def _before_reading(self) -> None:
-        if not self._group.forwarded_reads.are_needed():
-            self._group.gate.admit()  # the client would rather try another node than wait
-        await self._shared.query_time.wait()
+
+async def _subscribe(request: Request) -> AsyncGenerator[bytes, None]:
+    with _as_http_errors():
+        given: _Subscribe = _arguments(_Subscribe, request)
+        if after := request.headers.get("last-event-id", "").strip():  # a reconnect repeats the first URL
+            given.start, given.after, given.since = None, after, None
+        scan = first_read(given.stream, given.start, given.after, given.since, limit=_PAGE_RECORDS, prefix=given.prefix)
+        subscriber = Subscriber(request, scan, None)
+        # The first page precedes the headers, so that a refusal has its status.
+        return _events(subscriber, scan, await subscriber.fetch(waits=False))
+
+
+async def _events(subscriber: Subscriber, scan: protocol.Scan, records: list[Record]) -> AsyncGenerator[bytes, None]:
+    clock, keepalive_at = asyncio.get_running_loop().time, 0.0
+    yield b"retry: 1000\n\n"
+    while True:
+        if records:
+            yield b"".join(
+                [
+                    b"id: %s\ndata: %s\n\n" % (each.cursor.encode(), msgspec.json.encode(as_json(each)))
+                    for each in records
+                ]
+            )
+        elif clock() >= keepalive_at:
+            # An id without data is no event, but moves the client past the other streams.
+            cursor, keepalive_at = _cursor(subscriber, scan, []), clock() + _KEEPALIVE_SECONDS
+            yield b"id: %s\n\n" % cursor.encode() if cursor else b":\n\n"
+        elif subscriber.has_caught_up:
+            await asyncio.sleep(PAUSE_SECONDS_MIN)  # a node that forwards its reads does not wait
+        try:
+            with _as_http_errors():
+                async with asyncio.timeout(_POLL_SECONDS_MAX):
+                    records = await subscriber.fetch(waits=subscriber.has_caught_up)
+        except TimeoutError:
+            raise errors.DeadlineExceeded(f"no answer within {_POLL_SECONDS_MAX:.3f} s") from None
 
 
 def _cursor(reader: Reader, scan: protocol.Scan, records: list[Record]) -> str | None:
@@ -177,8 +160,9 @@ def _cursor(reader: Reader, scan: protocol.Scan, records: list[Record]) -> str |
     return Record(anchor.position, "", 0, 0, anchor.history, b"").cursor if anchor and not scan.stream else None
 
 
-def _arguments(kind: type[_Subscribe], request: HttpRequest, parameters: Mapping[str, str]) -> Any:
+def _arguments(kind: type[_Subscribe], request: Request) -> Any:
     """The arguments may be in the URL or in a JSON body."""
+    parameters = request.parameters
     given = msgspec.json.decode(request.body, type=dict[str, Any]) if request.body.strip() else {}
     for name in ("stream", "prefix"):  # the URL may override the others, as with the next page's cursor
         if given.get(name) and given[name] != parameters.get(name, given[name]):
@@ -191,8 +175,8 @@ def _arguments(kind: type[_Subscribe], request: HttpRequest, parameters: Mapping
     return msgspec.convert(given, kind, strict=False)
 
 
-def _command_of(request: HttpRequest) -> tuple[bytes, int, Numbers | None]:
-    """Return the append, the number of its records, and its place in a session if it has a key."""
+def _command_of(request: Request) -> tuple[bytes, int, bytes]:
+    """Return the append, the number of its records, and its canonical form if it has a key."""
     body = request.body.removeprefix(BOM_UTF8)
     given = msgspec.json.decode(body, type=_Append)
     if given.records is None:
@@ -208,7 +192,7 @@ def _command_of(request: HttpRequest) -> tuple[bytes, int, Numbers | None]:
     command = protocol.pack(checked_append(records, given.expected_versions))
     has_key = "idempotency-key" in request.headers
     content = json.dumps(json.loads(body, parse_float=str), sort_keys=True).encode() if has_key else b""
-    return command, len(records), numbers_for(request, content)
+    return command, len(records), content
 
 
 def _record_of(given: _Record, path: str, default_stream: str | None) -> NewRecord:

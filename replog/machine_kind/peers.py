@@ -9,10 +9,17 @@ from __future__ import annotations
 
 from typing import Final
 
-from replog.node.status import machine_name
-from replog.statemachine import OBJECTS, MachineKind, StateMachine
+from replog.statemachine import OBJECTS, MachineKind, StateMachine, VersionedStateMachine
 
 _BUILT_IN: Final = {"KeyValueStore": MachineKind.KEY_VALUE, "SQLService": MachineKind.SQL_SERVICE}
+
+
+def machine_name(state_machine: StateMachine) -> str:
+    """A readable name, also used to compare nodes (`evolution.versions.are_alike`)."""
+    if isinstance(state_machine, VersionedStateMachine):
+        return state_machine.description
+    kind = type(state_machine)
+    return str(vars(kind).get("_counts_as", kind).__name__)  # engines of one state machine may be mixed
 
 
 def other_kind(own: StateMachine, name: str) -> str:

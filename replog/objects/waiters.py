@@ -1,9 +1,4 @@
-"""Wakes callers that wait for a query of a replicated object to become true.
-
-It also tracks whether this node's commands are announced (`replog.objects.evolution.versions`),
-which calls must wait for. In the node, only this module and `http_api.objects` import
-`replog.objects`, and they are loaded only by a node that hosts objects.
-"""
+"""Wakes callers that wait for a query of a replicated object to become true."""
 
 from __future__ import annotations
 
@@ -14,22 +9,14 @@ from typing import Any, Final
 
 from replog.errors import NodeStopped
 from replog.net.scheduling import BackgroundBudget
-from replog.node.driver.owner import Owner
 from replog.node.gate import Gate
-from replog.objects.constructors import local_values
-from replog.objects.machine import ObjectMachine, Objects
+from replog.node.service_context import NodeContext
+from replog.objects.machine import ObjectMachine
 from replog.objects.recipes.queue import Queue
 from replog.objects.recipes.wakeups import WaitKey, key_of
-from replog.objects.replicated import Replicated
 from replog.query_deadline import run_query
 from replog.replica.application.queries import as_exception
-from replog.replica.audit.trust import Use
-from replog.statemachine import StateMachine
 from replog.system.interrupts import reraise_if_interrupt
-from replog.text.loggers import named_logger
-from replog.types import NodeId
-
-__all__ = ["NodeObjects", "ObjectMachine", "Objects", "Replicated"]
 
 _POLL_SECONDS: Final = 1.0
 """All waiters are re-evaluated at this interval, since a snapshot notifies none of them."""
@@ -42,20 +29,13 @@ _CONDITION_SECONDS_MAX: Final = 15.0
 OFFER_SECONDS: Final = 0.1
 """The time that woken workers have to take a job before it is offered to others."""
 
-logger = named_logger("replog")
 
-
-class NodeObjects:
+class ObjectWaiters:
     """The waiters on one node's replicated objects."""
 
-    def __init__(self, node_id: NodeId, machine: StateMachine) -> None:
-        assert isinstance(machine, ObjectMachine)
+    def __init__(self, node: NodeContext, machine: ObjectMachine) -> None:
         self.machine = machine
-        self.is_announced = False
-        """The cluster knows which commands this node supports."""
-        self.may_call = asyncio.Event()
-        """Set once that is so, and while the node would refuse a call anyway."""
-        self._node_id = node_id
+        self._node = node
         self._waiting: dict[asyncio.Future[object], Callable[[], object]] = {}
         self._by_key: dict[WaitKey | None, dict[asyncio.Future[object], None]] = {}
         """The waiters other than idle workers, by key. Those under None depend on any change."""
@@ -80,34 +60,6 @@ class NodeObjects:
             assert each.instance._replog is not None
             each.instance._replog.on_notify = self._notify
         machine.changed = self._poll
-        for name, lineage in machine.code.lineages.items():
-            for message in {message for _, message in local_values(name, lineage.newest.hosted.instance)}:
-                logger.error("%s: %s", node_id, message)
-
-    def start(self, owner: Owner) -> None:
-        self._owner = owner
-        owner.gate.on_poll = self._check_announced  # a snapshot can bring the announcement too
-        self.machine.announced = self._check_after_turn
-        self._check_announced()
-
-    def stop(self) -> None:
-        self._end_waiting(NodeStopped(f"{self._node_id} is stopping"))
-
-    def _check_after_turn(self) -> None:
-        """A replay may pass an outdated announcement."""
-        if not self.may_call.is_set():
-            asyncio.get_running_loop().call_soon(self._check_announced)
-
-    def _check_announced(self) -> None:
-        self.is_announced = self.is_announced or self.machine.is_announced(self._node_id)
-        state = self._owner.replica.state
-        is_blocked = bool(state.quarantine.blocked or state.trust.suspension)
-        if self.is_announced or is_blocked or isinstance(self._owner.gate.refusal(), NodeStopped):
-            self.may_call.set()
-        else:
-            self.may_call.clear()
-
-    # -- waiting ----------------------------------------------------------------------------------
 
     async def wait_for(self, seconds: float, request: bytes) -> object:
         """Wait until a local query returns a true value, and return it; None after `seconds`.
@@ -130,8 +82,8 @@ class NodeObjects:
         peers = self._workers[hosted.name].waiting if is_worker else self._by_key.setdefault(key, {})
         peers[future] = None
         try:
-            with self._owner.commit_waiters:
-                if not _may_read(self._owner.gate):
+            with self._node.commit_waiters:
+                if not _may_read(self._node.gate):
                     self._notify(key)
                     self._poll()
                 elif is_worker:
@@ -142,7 +94,7 @@ class NodeObjects:
                     if self._poll_timer is None:
                         self._poll_anyway()
                     await asyncio.wait([future], timeout=seconds)
-                    if not future.done() and _may_read(self._owner.gate):
+                    if not future.done() and _may_read(self._node.gate):
                         self._poll_for(future)
                 return future.result() if future.done() else None
         finally:
@@ -191,14 +143,13 @@ class NodeObjects:
     def _poll_now(self) -> None:
         self._next_poll = None
         try:
-            may_read = _may_read(self._owner.gate)
+            may_read = _may_read(self._node.gate)
         except NodeStopped as error:
-            self._end_waiting(error)
+            self.end_waiting(error)
             return
         clock = asyncio.get_running_loop().time
         began = clock()
-        replica = self._owner.replica
-        if not may_read and replica.rollout.reader is not None and not replica.state.trust.allows(Use.READ_LOCALLY):
+        if not may_read and self._node.forwards_stale_reads:
             for future in self._waiting:  # their callers ask that peer
                 if not future.done():
                     future.set_result(None)
@@ -206,7 +157,7 @@ class NodeObjects:
             self._notified = dict.fromkeys(self._by_key)  # a snapshot notifies no waiter
             if not self._waiting:
                 return
-            self._polls_at = began + self._owner.replica.config.cluster.tick_ms / 1000
+            self._polls_at = began + self._node.cluster.tick_ms / 1000
             self._poll_later()
             return
         if not self._left:
@@ -224,7 +175,7 @@ class NodeObjects:
         if self._notified or self._left or self._has_changed:
             self._poll_later()
 
-    def _end_waiting(self, error: NodeStopped) -> None:
+    def end_waiting(self, error: NodeStopped) -> None:
         for future in self._waiting:
             if not future.done():
                 future.set_exception(error)

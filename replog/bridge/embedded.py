@@ -1,0 +1,73 @@
+"""`EmbeddedAccess`: the methods for replicated objects on a node that may host them itself."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from replog.bridge.access import ObjectAccess
+from replog.cluster_version import VERSION_4
+from replog.service import Service
+from replog.statemachine import StateMachine
+
+if TYPE_CHECKING:
+    from replog.objects.machine import ObjectMachine
+    from replog.objects.machine import Objects as Objects
+    from replog.objects.replicated import Replicated as Replicated
+
+
+def as_state_machine(hosted: StateMachine | Objects) -> StateMachine:
+    if isinstance(hosted, StateMachine):
+        return hosted
+    from replog.objects.machine import ObjectMachine  # a plain state machine does not load them
+
+    return ObjectMachine(hosted)
+
+
+class HostedObjects(ABC):
+    """What a node's own calls need of `replog.objects.service.ObjectService`."""
+
+    machine: ObjectMachine
+
+    @abstractmethod
+    async def until_announced(self, timeout: float | None, *, waits: bool) -> bool:
+        """Return whether the cluster knows this node's commands, after waiting if `waits`."""
+
+    @abstractmethod
+    async def wait_for(self, seconds: float, request: bytes) -> object:
+        """Wait until a local query returns a true value, and return it; None after `seconds`."""
+
+
+class EmbeddedAccess(ObjectAccess):
+    _objects_ready = False
+    _resends_after_timeout = True
+
+    @abstractmethod
+    def _replog_service(self) -> Service: ...
+
+    @abstractmethod
+    def _replog_check_running(self) -> None: ...
+
+    @cached_property
+    def _replog_objects(self) -> HostedObjects | None:
+        return service if isinstance(service := self._replog_service(), HostedObjects) else None
+
+    def _replog_running_objects(self) -> HostedObjects:
+        self._replog_check_running()
+        if self._replog_objects is None:
+            raise TypeError("this node runs a StateMachine and has no replicated objects; use propose and query")
+        return self._replog_objects
+
+    def _makes_exact_calls(self) -> bool:
+        return (objects := self._replog_objects) is not None and objects.machine.cluster_version >= VERSION_4
+
+    def _in_older_words(self, call: bytes) -> bytes | None:
+        return self._replog_objects.machine.in_older_words(call) if self._replog_objects is not None else None
+
+    async def _before_objects(self, timeout: float | None = None, *, reads: bool = False) -> None:
+        self._objects_ready = await self._replog_running_objects().until_announced(timeout, waits=not reads)
+
+    def _own_objects(self) -> Sequence[Replicated] | None:
+        return self._replog_objects.machine.own_objects if self._replog_objects is not None else None

@@ -1,0 +1,1 @@
+"""Attaches a state machine's services (`replog.service`) to its node."""

@@ -1,0 +1,135 @@
+"""`ServedRequest`: the implementation of `replog.service.Request`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from functools import cached_property, partial
+from typing import Final
+from urllib.parse import parse_qsl
+
+from replog.errors import DiskFull, NodeStopped, OutcomeUnknown, PermissionDenied, TryElsewhere, TryLater, Unavailable
+from replog.net.http1 import ANSWER_SECONDS_MAX, HttpRequest
+from replog.node.deadlines import within
+from replog.node.http_api.idempotency import numbers_for, propose_once
+from replog.node.service_context import NodeCalls
+from replog.node.services.proposals import audit_summary
+from replog.node.services.session import Shared
+from replog.node.staleness import has_caught_up
+from replog.service.http import Request, converted, seconds_in, wrong_argument
+from replog.types import Consistency, Numbers
+from replog.validation.arguments import check_bytes
+
+SECONDS_MAX: Final = ANSWER_SECONDS_MAX - 5
+"""The default and the longest timeout. The listener gives up shortly afterwards."""
+
+
+class ServedRequest(Request):
+    """Applies the checks of the native protocol, so a route cannot exceed its client's rights."""
+
+    def __init__(self, node: NodeCalls, shared: Shared, http: HttpRequest, segments: Sequence[str]) -> None:
+        self.http = http
+        self.method = http.method.replace("HEAD", "GET")
+        self.path, self.segments, self.headers, self.body = http.path, segments, http.headers, http.body
+        self.user = http.caller.identity.name if http.caller.identity is not None else ""
+        self.proposals = 0
+        """How many commands the route has begun to propose."""
+        self._has_committed = False
+        self._node, self._shared, self._roles = node, shared, shared.roles
+
+    @cached_property
+    def parameters(self) -> dict[str, str]:
+        """Raises `HttpError` instead of dropping a value or replacing a character."""
+        parameters: dict[str, str] = {}
+        for name, value in parse_qsl(self.http.query, keep_blank_values=True, errors="surrogateescape"):
+            try:
+                value.encode()
+            except UnicodeEncodeError:
+                raise wrong_argument(name, "its percent-encoded bytes are not UTF-8") from None
+            if parameters.setdefault(name, value) != value:
+                raise wrong_argument(name, "the URL has it twice, with different values")
+        return parameters
+
+    @property
+    def timeout(self) -> float:
+        return min(seconds_in(self.parameters, "timeout") or SECONDS_MAX, SECONDS_MAX)
+
+    async def propose(self, command: bytes, *, timeout: float | None = None, content: bytes | None = None) -> bytes:
+        check_bytes("command", command)
+        if self.method == "GET":
+            raise RuntimeError("a GET must not propose, since any web page can make a browser send one; use POST")
+        roles, caller, peer = self._roles, self.http.caller, self.http.peer
+        if roles.is_bound(caller) and not has_caught_up(self._shared.group):
+            raise Unavailable("this node is catching up, and cannot check permissions yet")
+        if refusal := roles.refusal_to_propose(caller, peer, [command]):
+            raise PermissionDenied(refusal)
+        if caller.is_trusted or roles.for_admins is None or not (names := roles.for_admins([command])):
+            return await self._commit(command, timeout, content)
+        audit = roles.authorize_admin(caller, peer, names, [command])
+        try:
+            with roles.audit.serving(peer, caller):
+                result = await self._commit(command, timeout, content)
+        except BaseException as error:
+            audit(audit_summary(error))
+            raise
+        audit(audit_summary([result]))
+        return result
+
+    async def _commit(self, command: bytes, timeout: float | None, content: bytes | None) -> bytes:
+        position, self.proposals = self.proposals, self.proposals + 1
+        numbers = None
+        if "idempotency-key" in self.headers:
+            numbers = await converted(len(self.body), partial(self._numbers, position, content))
+        with self._after_commits():
+            sent = (
+                self._node.propose(command) if numbers is None else propose_once(self._shared.group, command, numbers)
+            )
+            result = await within(timeout, sent)
+        self._has_committed = True
+        return result
+
+    def _numbers(self, position: int, content: bytes | None) -> Numbers | None:
+        if content is not None:
+            return numbers_for(self.http, content)
+        parameters = sorted(each for each in self.parameters.items() if each[0] != "timeout")
+        return numbers_for(self.http, ascii((self.method, self.path, parameters)).encode() + self.body, position)
+
+    async def query(
+        self,
+        request: bytes,
+        consistency: Consistency = "linearizable",
+        max_age: float | None = None,
+        timeout: float | None = None,
+    ) -> bytes:
+        with self._after_commits():
+            await self._before_reading(request)
+            return self._if_permitted(await self._node.query(request, consistency, max_age, timeout))
+
+    async def long_poll(self, request: bytes) -> bytes:
+        with self._after_commits():
+            await self._before_reading(request)
+            return self._if_permitted(await self._node.long_poll(request))
+
+    async def _before_reading(self, request: bytes) -> None:
+        if refusal := self._roles.refusal_to_query(self.http.caller, self.http.peer, [request]):
+            raise PermissionDenied(refusal)
+        if not self._shared.group.forwarded_reads.are_needed():
+            self._shared.group.gate.admit()  # the client would rather try another node than wait
+        await self._shared.query_time.wait()
+
+    def _if_permitted(self, response: bytes) -> bytes:
+        """Check the permissions in the state that has produced `response`."""
+        caller = self.http.caller
+        if self._roles.is_bound(caller) and (refusal := self._roles.refusal_by_state(caller, self.http.peer, "query")):
+            raise PermissionDenied(refusal)
+        return response
+
+    @contextmanager
+    def _after_commits(self) -> Iterator[None]:
+        """Once a command is committed, no status may tell the client that a retry is safe."""
+        try:
+            yield
+        except (TryLater, TryElsewhere, DiskFull, NodeStopped) as error:
+            if self._has_committed:
+                raise OutcomeUnknown(f"the request has committed a command, and then failed: {error}") from error
+            raise

@@ -1,1 +1,0 @@
-"""Tells a user who starts a data directory with the wrong kind of state machine."""

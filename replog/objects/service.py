@@ -1,0 +1,86 @@
+"""`ObjectService`: the routes and waiting queries of replicated objects on a node.
+
+It also tracks whether this node's commands are announced (`replog.objects.evolution.versions`),
+which calls must wait for.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import cast
+
+from replog.bridge.embedded import HostedObjects
+from replog.errors import NodeStopped, QueryFailed
+from replog.node.deadlines import within
+from replog.node.service_context import NodeContext
+from replog.objects.constructors import local_values
+from replog.objects.machine import ObjectMachine
+from replog.objects.routes import ObjectRoutes
+from replog.objects.waiters import ObjectWaiters
+from replog.query_deadline import QueryOverdue
+from replog.service import Request, Route, ServiceContext
+from replog.service.built_in import BuiltInService
+from replog.text.loggers import named_logger
+
+logger = named_logger("replog")
+
+
+class ObjectService(BuiltInService, HostedObjects):
+    def __init__(self, context: ServiceContext, machine: ObjectMachine) -> None:
+        super().__init__(context)
+        self.machine = machine
+        self._node = cast("NodeContext", context)
+        self._is_announced = False
+        self._may_call = asyncio.Event()
+        """Set once the commands are announced, and while the node would refuse a call anyway."""
+        self.waiters = ObjectWaiters(self._node, machine)
+        self.hold_query = self._hold_until_true
+        for name, lineage in machine.code.lineages.items():
+            for message in {message for _, message in local_values(name, lineage.newest.hosted.instance)}:
+                logger.error("%s: %s", context.node_id, message)
+
+    def routes(self) -> dict[str, Callable[[Request], Route]]:
+        return {"objects": ObjectRoutes(self._node, self.machine)}
+
+    def connect(self) -> None:
+        self._node.gate.on_poll = self._follow_node  # a snapshot can bring the announcement too
+        self.machine.announced = self._check_after_turn
+        self._follow_node()
+
+    def feed_names(self) -> set[str] | None:
+        versions = self.machine.versions
+        return self.machine.hosted.keys() | versions.objects() if versions.admitted else None
+
+    async def until_announced(self, timeout: float | None, *, waits: bool) -> bool:
+        if waits and not self._is_announced:
+            await within(timeout, self._may_call.wait(), reads=True)
+        return self._is_announced
+
+    async def wait_for(self, seconds: float, request: bytes) -> object:
+        return await self.waiters.wait_for(seconds, request)
+
+    async def _hold_until_true(self, request: bytes, seconds: float) -> bytes:
+        try:
+            await self.waiters.wait_for(seconds, request)
+        except NodeStopped:
+            raise
+        except QueryOverdue as overdue:  # a client repeats a poll that has merely timed out
+            raise QueryFailed(TimeoutError.__name__, str(overdue)) from None
+        except Exception:  # noqa: BLE001 - the query has failed, and will fail again when it is answered
+            return request
+        return request
+
+    def _check_after_turn(self) -> None:
+        """A replay may pass an outdated announcement."""
+        if not self._may_call.is_set():
+            asyncio.get_running_loop().call_soon(self._follow_node)
+
+    def _follow_node(self) -> None:
+        self._is_announced = self._is_announced or self.machine.is_announced(self._node.node_id)
+        if isinstance(refusal := self._node.gate.refusal(), NodeStopped):
+            self.waiters.end_waiting(refusal)
+        if self._is_announced or self._node.is_blocked or isinstance(refusal, NodeStopped):
+            self._may_call.set()
+        else:
+            self._may_call.clear()

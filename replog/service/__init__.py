@@ -1,0 +1,21 @@
+"""Services: what a state machine needs of its node beyond commands and queries.
+
+A `Service` adds HTTP routes, roles, warnings, background work and a drain. A state machine with the
+mixin `HasServices` gets its services on every node that hosts it, embedded or served::
+
+    class Store(replog.StateMachine, HasServices):
+        def node_services(self, context):
+            return [StoreService(context)]
+
+    class StoreService(Service):
+        def command_role(self, command):
+            return ClientRole.WRITER if command.startswith(b"put ") else ClientRole.ADMIN
+
+The key-value store, SQL, the event log and replicated objects attach in the same way.
+"""
+
+from replog.security.identity import ClientRole
+from replog.service.http import HttpError, Request, Route
+from replog.service.interface import HasServices, Service, ServiceContext
+
+__all__ = ["ClientRole", "HasServices", "HttpError", "Request", "Route", "Service", "ServiceContext"]

@@ -1,0 +1,49 @@
+"""What only replog's own services implement. Internal.
+
+Each member serves a released protocol that is specific to one service, or spares a call for each
+command. Whatever another service could use belongs in `Service`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Protocol
+
+from replog.service.interface import Service
+from replog.statemachine import ActiveAlarm
+from replog.types import Index
+
+
+class Eraser(Protocol):
+    """The service's part of the admin call that erases deleted data (`replog.node.erasure`)."""
+
+    async def begin(self, names: Sequence[str]) -> int:
+        """Delete `names`, commit the command that erases the files, and return its number."""
+        ...
+
+    def progress(self, number: int) -> tuple[Index, str]:
+        """Return the index at which this node completed that erasure, or 0 and any obstacle."""
+        ...
+
+    async def advance_log(self) -> None:
+        """Commit a command without an effect."""
+        ...
+
+
+class BuiltInService(Service):
+    eraser: Eraser | None = None
+    for_admins: Callable[[Sequence[bytes]], str] | None = None
+    """Does the work of `command_role` for a batch: it returns the names of the admin commands."""
+    hold_query: Callable[[bytes, float], Awaitable[bytes]] | None = None
+    """Replaces `LongPolling` for clients: it waits up to some seconds, and returns what to run."""
+
+    def connect(self) -> None:
+        """The node has opened its state, and has not yet taken a turn or a request."""
+
+    def alarms(self) -> tuple[ActiveAlarm, ...]:
+        """The conditions in the state that make it refuse writes until an operator acts."""
+        return ()
+
+    def feed_names(self) -> set[str] | None:
+        """The names by which a reader may filter the change feed; None if any may exist."""
+        return set()

@@ -1,0 +1,128 @@
+"""The requests, routes and errors of a service's HTTP API."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, Protocol, TypeVar
+
+from replog.security.identity import ClientRole
+from replog.types import Consistency
+
+_T = TypeVar("_T")
+JSON: Final = "application/json"
+_INLINE_BYTES_MAX: Final = 32 * 1024
+"""Larger values are converted in a thread, so that they do not delay heartbeats."""
+
+
+class HttpError(Exception):
+    """Raise it to fail a request. `kind`, `message` and `details` form the JSON error body."""
+
+    def __init__(self, status: int, kind: str, message: str, **details: Any) -> None:
+        super().__init__(message)
+        self.status, self.kind, self.details = status, kind, details
+
+
+class Request(Protocol):
+    """An HTTP request, and access to the cluster with the rights of its client."""
+
+    method: str
+    """The HTTP method, with `GET` in place of `HEAD`."""
+    path: str
+    """The URL's path as it was sent."""
+    segments: Sequence[str]
+    """The decoded segments of the path after `/v1/NAME`."""
+    headers: Mapping[str, str]
+    """The headers, with names in lower case."""
+    body: bytes
+    """The whole body."""
+    user: str
+    """The name in the client's certificate; empty without TLS."""
+
+    @property
+    def parameters(self) -> Mapping[str, str]:
+        """The decoded parameters of the URL."""
+        ...
+
+    @property
+    def timeout(self) -> float:
+        """The seconds after which the node cancels the route. A stream has no timeout."""
+        ...
+
+    async def propose(self, command: bytes, *, timeout: float | None = None, content: bytes | None = None) -> bytes:
+        """Commit a command, if the client has its `command_role`. A `GET` may not propose.
+
+        If the client repeats a request with its `Idempotency-Key`, each of the route's commands
+        returns its first result. The method, URL and body must then be the same. A route with one
+        command may pass their canonical form as `content` instead.
+        """
+        ...
+
+    async def query(
+        self,
+        request: bytes,
+        consistency: Consistency = "linearizable",
+        max_age: float | None = None,
+        timeout: float | None = None,
+    ) -> bytes:
+        """Run `Node.query`, if the client has the `query_role`."""
+        ...
+
+    async def long_poll(self, request: bytes) -> bytes:
+        """Run `Node.long_poll`, if the client has the `query_role`."""
+        ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Route:
+    """What one request asks for. The node authorizes, limits, times and counts it."""
+
+    operation: str
+    """The label in the request metrics. Never take it from the request."""
+    role: ClientRole
+    """The role that the client needs. A route for admins is recorded in the audit log."""
+    run: Callable[[Request], Awaitable[Any] | AsyncGenerator[Any, None]]
+    """Returns the body of the response: bytes as they are, and any other value as JSON.
+
+    If it is or returns an async generator, the response is a stream of server-sent events. Bytes
+    are sent as they are, and any other value is the JSON data of one event.
+    """
+    methods: tuple[str, ...] = ("POST",)
+    """The allowed HTTP methods. Any other gets the status 405."""
+    parameters: tuple[str, ...] = ()
+    """The parameters that the URL may have besides `timeout`. Any other gets the status 400."""
+    content_type: str = JSON
+    """The media type of a response that is not a stream."""
+    target: str = ""
+    """What the route acts on, for the audit log."""
+    reveals_state: bool = True
+    """If true, the node refuses a `GET` that a web page may have sent, as by DNS rebinding."""
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "role", ClientRole(self.role))
+        for name in ("methods", "parameters"):
+            if isinstance(only := getattr(self, name), str):  # a tuple without its comma
+                object.__setattr__(self, name, (only,))
+
+
+def wrong_argument(name: str, problem: str) -> HttpError:
+    return HttpError(400, "WrongArgument", f"{name}: {problem}", argument=name)
+
+
+async def converted(size_bytes: int, convert: Callable[[], _T]) -> _T:
+    return convert() if size_bytes <= _INLINE_BYTES_MAX else await asyncio.to_thread(convert)
+
+
+def seconds_in(parameters: Mapping[str, str], name: str) -> float | None:
+    """The duration that the URL gives as `name`, or None if it has none. Raises `HttpError`."""
+    if name not in parameters:
+        return None
+    try:
+        seconds = float(parameters[name].removesuffix("s"))
+    except ValueError:
+        seconds = math.nan
+    if not 0 < seconds <= 86_400:
+        raise wrong_argument(name, f"expected seconds above 0 and up to a day, got {parameters[name]!r:.40}")
+    return seconds

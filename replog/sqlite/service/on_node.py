@@ -1,0 +1,55 @@
+"""`SQLOnNode`: the SQL service's roles, warnings and drain on a node."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final, Protocol, cast
+
+from replog.service import ClientRole, ServiceContext
+from replog.service.built_in import BuiltInService
+from replog.sqlite import protocol
+
+if TYPE_CHECKING:
+    from replog.node.service_context import NodeContext
+
+_IDLE_SECONDS: Final = 8.0
+"""A drain does not wait for a cursor that has been idle for this long."""
+
+
+class ServedDatabase(Protocol):
+    """What this module needs of `replog.sqlite.service.machine.SQLService`."""
+
+    def _lock_warning(self) -> str: ...
+
+    def _drain_readers(self, idle_seconds: float) -> bool: ...
+
+    def _continues_read(self, request: bytes) -> bool: ...
+
+
+class SQLOnNode(BuiltInService):
+    def __init__(self, context: ServiceContext, database: ServedDatabase) -> None:
+        super().__init__(context)
+        self._database = database
+
+    def command_role(self, command: bytes) -> ClientRole:
+        return ClientRole.ADMIN if protocol.killed_by(command) else ClientRole.WRITER
+
+    def describe_command(self, command: bytes) -> tuple[str, str]:
+        return "Kill", protocol.killed_by(command)
+
+    def conditions(self) -> dict[str, str]:
+        return {"sql_lock_held": self._database._lock_warning()}
+
+    async def drain(self) -> None:
+        """Keep serving the reads that began here, while another node serves everything else."""
+        node, clock = cast("NodeContext", self.context), asyncio.get_running_loop().time
+        tick_seconds, leader_seen_at = node.cluster.tick_ms / 1000, clock()
+        while self._database._drain_readers(_IDLE_SECONDS):
+            if node.has_leader:
+                leader_seen_at = clock()
+            if node.is_leader or clock() - leader_seen_at > node.cluster.election_timeout_ticks_max * tick_seconds:
+                return  # waiting would prolong an outage
+            await asyncio.sleep(tick_seconds)
+
+    def continues_read(self, request: bytes) -> bool:
+        return self._database._continues_read(request)
