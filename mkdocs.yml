@@ -37,6 +37,7 @@ nav:
       - Django: django.md
       - SQLite and state on disk: state-on-disk.md
       - State machines: state-machines.md
+      - Build a key-value store: own-store.md
       - Testing: testing.md
       - Write-ahead log: wal.md
   - Operate:
@@ -69,6 +70,7 @@ nav:
           - replog.client: reference/api/replog.client.md
           - replog.backup: reference/api/replog.backup.md
           - replog.restore: reference/api/replog.restore.md
+          - replog.service: reference/api/replog.service.md
           - replog.tracing: reference/api/replog.tracing.md
           - replog.testing: reference/api/replog.testing.md
           - replog.sqlite: reference/api/replog.sqlite.md

@@ -1,0 +1,36 @@
+"""The store of the tutorial passes its own tests, and is what the page shows."""
+
+import re
+import subprocess
+import sys
+
+import pytest
+
+from tests import ROOT
+from tests.compat import surface
+from tests.test_doc_samples import samples
+
+DIRECTORY = ROOT / "examples" / "lmdb_store"
+SOURCE = "".join(path.read_text(encoding="utf-8") for path in DIRECTORY.glob("*.py"))
+
+
+@pytest.mark.long
+def test_its_own_tests_pass():
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "."]
+    done = subprocess.run(command, cwd=DIRECTORY, capture_output=True, text=True, timeout=280)
+
+    assert "2 passed" in done.stdout, done.stdout
+
+
+def test_the_page_quotes_it():
+    quoted = samples("docs/own-store.md", "py")
+
+    assert quoted
+    assert [each for each in quoted if " ".join(each.split()) not in " ".join(SOURCE.split())] == []
+
+
+def test_it_imports_only_public_names():
+    imports = re.findall(r"from (replog\S*) import (.*)", SOURCE)
+    used = {f"python {module}.{name}" for module, names in imports for name in names.split(", ")}
+
+    assert used - surface.listed() <= {"python replog.statemachine.beyond_loss"}  # the manual gives this path
