@@ -1,0 +1,203 @@
+"""A user's service is held to its client's rights, and its mistakes do not harm the node."""
+
+import asyncio
+import json
+from contextlib import AsyncExitStack, asynccontextmanager
+
+import pytest
+
+from replog import AppliesInSteps, BytesSnapshot, ClusterConfig, Node, NodeConfig, ScreensCommands, StateMachine
+from replog.errors import CommandFailed, NodeStopped, PermissionDenied
+from replog.kv import KeyValueStore
+from replog.service import ClientRole, HasServices, Route, Service
+from replog.testing import virtual_time
+from replog.testing.shell import VirtualCluster
+from tests.certificates import Authority
+from tests.integration.cluster_of_nodes import nodes
+from tests.integration.contract.test_contract import Caller
+
+
+class Lines(StateMachine, HasServices):
+    def __init__(self, service=Service):
+        self.lines, self.service = [], service
+
+    def node_services(self, context):
+        self.context = context
+        return [self.service(context)]
+
+    def apply(self, entry):
+        if entry.payload == b"refused":
+            raise ValueError("no")
+        self.lines.append(entry.payload)
+        return b"%d" % len(self.lines)
+
+    def query(self, request):
+        return b"%d" % len(self.lines)
+
+    def snapshot(self):
+        return BytesSnapshot(b" ".join(self.lines))
+
+    def restore(self, source):
+        self.lines = source.read().split()
+
+
+class Careless(Service):
+    """Every route claims to be for readers."""
+
+    def routes(self):
+        return {
+            "x": lambda it: Route(operation="x", role="reader", run=getattr(self, it.segments[0]), methods=it.method)
+        }
+
+    def command_role(self, command):
+        return {b"a": ClientRole.WRITER, b"refused": "writer", b"wipe": "admin", b"forgotten": None}[command]
+
+    def describe_command(self, command):
+        return "propose", ""  # a writer's action has this name too
+
+    def query_role(self, request):
+        return ClientRole.ADMIN if request == b"secret" else ClientRole.READER
+
+    async def propose(self, request):
+        return [int(await request.propose(each)) for each in request.body.split()]
+
+    async def get(self, request):
+        return await request.propose(b"a")
+
+    async def query(self, request):
+        return await request.query(request.body)
+
+    async def half(self, request):
+        await request.propose(b"a")
+        return await request.query(b"", "stale", 1e-9)
+
+    async def stream(self, request):
+        yield {"user": request.user}
+        raise KeyError("a password")
+
+
+@asynccontextmanager
+async def careless(directory):
+    authority = Authority(directory)
+    async with (
+        nodes(1, authority=authority, make_machine=lambda: Lines(Careless)) as cluster,
+        AsyncExitStack() as stack,
+    ):
+        node = cluster.nodes["n1"]
+        callers = [Caller(node.bound_address, authority.client(role.value, role)) for role in ClientRole]
+        for caller in callers:
+            await stack.enter_async_context(caller.client)
+        yield node, *callers
+
+
+async def test_no_route_or_batch_exceeds_the_rights_of_its_client(tmp_path):
+    async with careless(tmp_path) as (node, reader, writer, admin):
+        assert (await reader.http("POST", "/v1/x/propose", b"a"))[0] == 403
+        for command in (b"wipe", b"forgotten", b"unknown"):
+            assert (await writer.http("POST", "/v1/x/propose", command))[0] == 403
+            with pytest.raises(PermissionDenied):
+                await writer.client.propose_many([b"a"] * 20 + [command])
+        assert (await admin.http("GET", "/v1/x/get"))[0] == 500
+        assert node.state_machine.lines == []
+
+        assert await admin.http("POST", "/v1/x/propose", b"wipe") == (200, b"[1]\n")
+        assert (await writer.http("POST", "/v1/x/query", b"secret"))[0] == 403
+        for read in (writer.client.query, writer.client.long_poll, lambda _: writer.client.follow(0)):
+            with pytest.raises(PermissionDenied):
+                await read(b"secret")
+        assert await admin.client.query(b"secret") == await reader.client.query(b"open") == b"1"
+
+
+async def test_each_command_of_a_repeated_request_is_applied_once(tmp_path):
+    async with careless(tmp_path) as (_, _, writer, _):
+        key = [("idempotency-key", "k")]
+        for path in ("/v1/x/propose", "/v1/x/propose?timeout=20"):
+            assert await writer.http("POST", path, b"a a", key) == (200, b"[1,2]\n")
+        assert (await writer.http("POST", "/v1/x/propose", b"a", key))[0] == 422
+
+
+async def test_a_failing_route_has_a_truthful_status(tmp_path, monkeypatch):
+    async with careless(tmp_path) as (node, _, writer, _):
+        status, body = await writer.http("POST", "/v1/x/propose", b"refused")
+        assert (status, json.loads(body)["error"]["type"]) == (409, "ValueError")
+        assert (await writer.http("POST", "/v1/x/missing"))[0] == 500
+        assert (await writer.http("POST", "/v1/x/query/%ff"))[0] == 404
+        monkeypatch.setattr(node._group.reads, "staleness_seconds", lambda: 9.0)
+        assert (await writer.http("POST", "/v1/x/half"))[0] == 504
+
+        _, body = await writer.http("GET", "/v1/x/stream")
+        assert b'data: {"user":"writer"}\n\n' in body
+        assert b"event: error" in body
+        assert b"password" not in body
+        assert {each.hook: each.count for each in node.status().application_failures}["route"] == 2
+
+
+@virtual_time
+async def test_background_work_is_restarted_and_a_drain_can_still_propose():
+    class Flaky(Service):
+        attempts = 0
+
+        def conditions(self):
+            raise RuntimeError
+
+        async def run(self):
+            self.attempts += 1
+            assert self.attempts > 2
+            await self.context.propose(b"ran")
+
+        async def drain(self):
+            await self.context.propose(b"drained")
+            await asyncio.Event().wait()
+
+    async with VirtualCluster(lambda: Lines(Flaky)) as cluster:
+        leader = cluster.nodes[await cluster.leader()]
+        other = next(each for each in cluster.nodes.values() if each is not leader).state_machine
+        assert await other.context.wait_until(lambda: len(other.lines) == 3)
+        assert not await other.context.wait_until(bool, timeout=3)
+        waiting = asyncio.create_task(leader.state_machine.context.wait_until(bool))
+
+        await asyncio.wait_for(leader.stop(), 12)
+
+        assert other.lines == [b"ran"] * 3 + [b"drained"]
+        assert isinstance(waiting.exception(), NodeStopped)
+        assert {each.hook for each in leader.status().application_failures} == {"run", "conditions"}
+
+
+@pytest.mark.parametrize(("base", "remedy"), [(KeyValueStore, "super"), (StateMachine, "HasServices")])
+def test_a_mistake_that_would_drop_the_roles_is_refused(base, remedy, tmp_path):
+    methods = dict.fromkeys(["apply", "snapshot", "restore"]) | {"node_services": lambda _, it: [Service(it)]}
+    config = NodeConfig(node_id="n1", data_dir=str(tmp_path), bind_address="127.0.0.1:0")
+
+    with pytest.raises(TypeError, match=remedy):
+        Node(ClusterConfig(cluster_id="test"), config, type("Own", (base,), {**methods, "__module__": "app"})())
+
+
+@virtual_time
+async def test_screening_replaces_commands_and_survives_its_own_faults():
+    class Screened(Lines, ScreensCommands):
+        def screen(self, payloads):
+            table = {b"a": b"A", b"long": b"refused", b"text": "text", b"huge": bytes(9 << 20)}
+            return [table[each] for each in payloads if each != b"dropped"]
+
+    async with VirtualCluster(Screened) as cluster, cluster.client() as client:
+        with pytest.raises(CommandFailed):
+            await client.propose(b"long")
+        await client.propose_many([b"a", b"raises", b"dropped", b"text", b"huge", b"a"])
+        for node in cluster.nodes.values():
+            await node.read_barrier()
+            assert node.state_machine.lines == [b"A", b"raises", b"dropped", b"text", b"huge", b"A"]
+
+
+@virtual_time
+async def test_a_command_in_steps_is_applied_once():
+    class Stepping(Lines, AppliesInSteps):
+        steps = 0
+
+        def apply_in_steps(self, first_index, term, time, payloads, is_over):
+            self.steps += 1
+            return [] if self.steps % 3 else self.apply_batch(first_index, term, time, payloads[:1])
+
+    async with VirtualCluster(Stepping) as cluster:
+        node = cluster.nodes[await cluster.leader()]
+        assert await node.propose_many([b"a", b"b"]) == [b"1", b"2"]
+        assert node.state_machine.steps == 6
