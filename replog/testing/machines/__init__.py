@@ -2,5 +2,5 @@
 
 `checks` runs in this process, `determinism` compares several processes, and `workload` runs the
 state machine in simulated clusters. `loading` creates it, and `hooks` guards the calls of its
-methods.
+methods. `crashes`, `flushes` and `files` check its own storage, with the help of `storage`.
 """

@@ -26,12 +26,15 @@ CUTS_MAX: Final = 200
 """Snapshots that are taken and restored. With more commands they are spread over them."""
 _AFTER_CUT_MAX: Final = 300
 """Commands that a machine applies after it was restored."""
+_FROZEN_MAX: Final = 4
+"""Snapshots that wait to be written. Each may hold a scarce resource, such as a reader of LMDB."""
 _PARTITIONS: Final = 4
 _BATCH_MAX: Final = 40
 _ANY_BYTES: Final = (
     ". (If equal states may have different snapshots, give the machine a state_digest and pass"
     " compare_snapshots=False.)"
 )
+_DISTURBANCES: Final = {"snapshot": "snapshot", "durability": "crash", "flush": "checkpoint", "files": "transfer"}
 MALFORMED: Final = (b"", b"\x00", b"\xff\xfe\xfd", b"no such command " * 8)
 """Malformed commands. Any client may send them, so the state machine must tolerate them."""
 
@@ -62,28 +65,50 @@ class Checks:
     """
 
     def __init__(
-        self, make: Made, commands: Sequence[bytes], queries: Sequence[bytes], *, compare_snapshots: bool
+        self,
+        make: Made,
+        commands: Sequence[bytes],
+        queries: Sequence[bytes],
+        *,
+        compare_snapshots: bool,
+        cluster_version: int | None = None,
     ) -> None:
+        self._cluster_version = cluster_version
         self.make = make
         self.commands = commands
         self.queries = queries
         self.compare_snapshots = compare_snapshots
         self.cuts = cuts(len(commands), CUTS_MAX)
-        self.reference = self._measure()
+        frozen: dict[int, SnapshotWriter] = {}
+        try:
+            self.reference = self._measure(frozen)
+        finally:
+            for writer in frozen.values():
+                hooks.release(writer)
+
+    def new_machine(self) -> StateMachine:
+        machine = new(self.make)
+        self.set_version(machine)
+        return machine
+
+    def set_version(self, machine: StateMachine) -> None:
+        if self._cluster_version is not None:
+            hooks.notify(machine, "set_cluster_version", self._cluster_version)
 
     # --- The reference
 
-    def _measure(self) -> ReferenceRun:
+    def _measure(self, frozen: dict[int, SnapshotWriter]) -> ReferenceRun:
         """Apply the commands one by one, and note what the machine shows.
 
-        The snapshot of each cut is written immediately and again at the end. Both must be equal,
-        because a snapshot may not change with the state machine.
+        Of two snapshots at each cut, one is written immediately, and the other waits in `frozen`
+        for later commands. Both must be equal, because a snapshot may not change with the machine.
         """
-        machine = new(self.make)
+        machine = self.new_machine()
         seen = ReferenceRun([], [hooks.state_digest(machine)], {}, {})
-        frozen: dict[int, SnapshotWriter] = {}
         for applied in range(len(self.commands) + 1):
             if applied in self.cuts:
+                if len(frozen) == _FROZEN_MAX:
+                    _check_oldest(frozen, seen)
                 when = f"after {applied} commands"
                 seen.cuts[applied] = hooks.snapshot_bytes(machine, when)
                 frozen[applied] = hooks.snapshot(machine, when)
@@ -96,15 +121,8 @@ class Checks:
                 break
             seen.results.append(hooks.apply(machine, applied + 1, self.commands[applied]))
             seen.digests.append(hooks.state_digest(machine))
-        for applied, writer in frozen.items():
-            sink = io.BytesIO()
-            hooks.write(writer, sink, f"after {applied} commands, when later ones are applied,")
-            if sink.getvalue() != seen.cuts[applied]:
-                raise StateMachineFault(
-                    "snapshot",
-                    f"the snapshot taken after {applied} commands changed when later commands were applied. It is"
-                    " written in another thread while the state machine continues: copy what it needs in snapshot()",
-                )
+        while frozen:
+            _check_oldest(frozen, seen)
         return seen
 
     def _blame_query_or_snapshot(self, machine: StateMachine, when: str) -> NoReturn:
@@ -131,7 +149,7 @@ class Checks:
     def check_errors(self) -> None:
         """A command that raises must leave the state as it was."""
         seen = self.reference
-        machine = new(self.make)
+        machine = self.new_machine()
         for position, command in enumerate(self.commands):
             result = seen.results[position]
             compares = isinstance(result, CommandError) and self.compare_snapshots
@@ -147,7 +165,7 @@ class Checks:
     def check_batches(self, random: Random) -> None:
         """`apply_batch` must do what `apply` does, however the commands are cut into batches."""
         for _ in range(_PARTITIONS):
-            machine, position = new(self.make), 0
+            machine, position = self.new_machine(), 0
             while position < len(self.commands):
                 size = min(random.randint(1, _BATCH_MAX), len(self.commands) - position)
                 batch = self.commands[position : position + size]
@@ -170,12 +188,15 @@ class Checks:
 
         Nothing of its previous state may remain.
         """
-        used = new(self.make)
+        used = self.new_machine()
         for position, command in enumerate(self.commands[: _AFTER_CUT_MAX // 2]):
             hooks.apply(used, position + 1, command)
         for applied in self.cuts:
             with scratch_scope():
-                for machine, what in ((new(self.make), "a new machine"), (used, "a machine that held another state")):
+                for machine, what in (
+                    (self.new_machine(), "a new machine"),
+                    (used, "a machine that held another state"),
+                ):
                     source = io.BytesIO(self.reference.cuts[applied])
                     snapshot = f"the snapshot after {applied} commands"
                     hooks.restore(machine, source, f"{snapshot} cannot be restored in {what}")
@@ -185,6 +206,11 @@ class Checks:
         """`machine` must be in the state after `applied` commands, and continue from there."""
         self._check_state(machine, applied, rule, where)
         end = min(applied + _AFTER_CUT_MAX, len(self.commands))
+        self.check_results(machine, applied, end, rule, where)
+        self._check_state(machine, end, rule, f"{where}, then commands {applied + 1} to {end}")
+
+    def check_results(self, machine: StateMachine, applied: int, end: int, rule: str, where: str) -> None:
+        """Apply the commands from `applied` to `end`, and compare their results."""
         for position in range(applied, end):
             result = hooks.apply(machine, position + 1, self.commands[position])
             if not same(result, self.reference.results[position]):
@@ -192,11 +218,16 @@ class Checks:
                     rule,
                     f"{where}: command {position + 1}, {describe(self.commands[position])}, then has the"
                     f" result {describe(result)}, and {describe(self.reference.results[position])} without the"
-                    f" {'snapshot' if rule == 'snapshot' else 'crash'}",
+                    f" {_DISTURBANCES[rule]}",
                 )
-        self._check_state(machine, end, rule, f"{where}, then commands {applied + 1} to {end}")
 
-    def _check_state(self, machine: StateMachine, applied: int, rule: str, where: str) -> None:
+    def check_reads(self, machine: StateMachine, applied: int, rule: str, where: str) -> None:
+        """Compare the digest and the queries, which a node may ask for during a flush."""
+        self._check_state(machine, applied, rule, where, may_snapshot=False)
+
+    def _check_state(
+        self, machine: StateMachine, applied: int, rule: str, where: str, *, may_snapshot: bool = True
+    ) -> None:
         """Check that the machine is in the state of the reference after `applied` commands."""
         seen = self.reference
 
@@ -209,8 +240,20 @@ class Checks:
         if applied in seen.cuts:
             for query, found, expected in zip(self.queries, self._query(machine), seen.responses[applied], strict=True):
                 require(f"query {describe(query)} returns", found, expected)
-            if self.compare_snapshots:
+            if self.compare_snapshots and may_snapshot:
                 require("its own snapshot is", hooks.snapshot_bytes(machine, where), seen.cuts[applied], _ANY_BYTES)
+
+
+def _check_oldest(frozen: dict[int, SnapshotWriter], seen: ReferenceRun) -> None:
+    """Write and remove the oldest waiting snapshot."""
+    applied, sink = min(frozen), io.BytesIO()
+    hooks.write(frozen.pop(applied), sink, f"after {applied} commands, when later ones are applied,")
+    if sink.getvalue() != seen.cuts[applied]:
+        raise StateMachineFault(
+            "snapshot",
+            f"the snapshot taken after {applied} commands changed when later commands were applied. It is"
+            " written in another thread while the state machine continues: copy what it needs in snapshot()",
+        )
 
 
 def same(one: object, other: object) -> bool:

@@ -9,22 +9,24 @@ from __future__ import annotations
 import io
 import os
 import re
-from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
-from functools import cache
-from typing import BinaryIO, Final, Literal
+from functools import cache, partial
+from typing import BinaryIO, Final, Literal, TypeVar
 
 from replog.errors import StorageError, WrongClass
 from replog.objects.encoding import tags
 from replog.objects.evolution.compatibility import decode_call
 from replog.objects.evolution.versions import name_of
-from replog.statemachine import CommandError, SnapshotWriter, StateMachine
+from replog.statemachine import CommandError, DiskStateMachine, SnapshotWriter, StateMachine
 from replog.types import Entry, EntryKind, Index, Term, Time
 
 __tracebackhide__ = True  # as in `suite`
 
+_T = TypeVar("_T")
 Result = bytes | CommandError
+_QUERY_SECONDS_MAX: Final = 60
 _SHOWN_BYTES: Final = 80
 _TAG: Final = re.compile(r"\w+\.\w+(:[0-9a-f]{6})?")
 _EXITS: Final = "raised SystemExit, which would terminate the process. Raise an Exception"
@@ -38,12 +40,12 @@ class StateMachineFault(AssertionError):
 
     def __init__(self, rule: str, text: str) -> None:
         self.rule = rule
-        """results, query, determinism, error, batch, snapshot, durability or cluster."""
+        """The name of the rule, as in the list of `check_state_machine`."""
         super().__init__(f"{rule}: {text}")
 
 
 @contextmanager
-def _must_not_raise(rule: str, what: str, advice: str = "", *, but: tuple[type[Exception], ...] = ()) -> Iterator[None]:
+def must_not_raise(rule: str, what: str, advice: str = "", *, but: tuple[type[Exception], ...] = ()) -> Iterator[None]:
     try:
         yield
     except but:
@@ -52,7 +54,7 @@ def _must_not_raise(rule: str, what: str, advice: str = "", *, but: tuple[type[E
         raise StateMachineFault(rule, f"{what} {describe_error(error)}{advice}") from error
 
 
-def _wrong_type(rule: str, what: str, value: object, expected: str) -> StateMachineFault:
+def wrong_type(rule: str, what: str, value: object, expected: str) -> StateMachineFault:
     return StateMachineFault(rule, f"{what} returned a {type(value).__name__}, {describe(value)}; {expected}")
 
 
@@ -64,7 +66,7 @@ def apply(machine: StateMachine, index: Index, command: bytes) -> Result:
     except Exception as error:  # noqa: BLE001 - whatever a command raises is its result
         return error_result(error)
     if not isinstance(result, bytes):
-        raise _wrong_type("results", describe_command(index, command), result, "apply returns bytes")
+        raise wrong_type("results", describe_command(index, command), result, "apply returns bytes")
     return result
 
 
@@ -73,15 +75,15 @@ def apply_batch(
 ) -> list[Result]:
     """`where` names the batch in the message."""
     advice = ". An exception must become the result of its command"
-    with _must_not_raise("batch", f"apply_batch raised on {where}:", advice):
+    with must_not_raise("batch", f"apply_batch raised on {where}:", advice):
         results = machine.apply_batch(first_index, term, time, commands)
     if not isinstance(results, (list, tuple)):
-        raise _wrong_type("batch", "apply_batch", results, f"it returns a list for {where}")
+        raise wrong_type("batch", "apply_batch", results, f"it returns a list for {where}")
     if len(results) != len(commands):
         raise StateMachineFault("batch", f"apply_batch returned {len(results)} results for {where}")
     for index, (command, result) in enumerate(zip(commands, results, strict=True), first_index):
         if not isinstance(result, (bytes, CommandError)):
-            raise _wrong_type(
+            raise wrong_type(
                 "results", describe_command(index, command), result, f"in {where}, a result is bytes or a CommandError"
             )
     return list(results)
@@ -97,36 +99,53 @@ def query(machine: StateMachine, request: bytes) -> Result:
     except Exception as error:  # noqa: BLE001 - an exception is a valid response
         return error_result(error)
     if not isinstance(response, bytes):
-        raise _wrong_type("query", describe(request), response, "query returns bytes")
+        raise wrong_type("query", describe(request), response, "query returns bytes")
     return response
 
 
+def start_query(machine: DiskStateMachine, request: bytes) -> Callable[[], Result]:
+    """Begin a query, and return a function that waits for its response."""
+    started: Result | Future[bytes]
+    try:
+        started = machine.start_query(request)
+    except Exception as error:  # noqa: BLE001 - an exception is a valid response
+        started = error_result(error)
+
+    def finish() -> Result:
+        try:
+            return started.result(_QUERY_SECONDS_MAX) if isinstance(started, Future) else started
+        except Exception as error:  # noqa: BLE001 - as above
+            return error_result(error)
+
+    return finish
+
+
 def query_batch(machine: StateMachine, requests: Sequence[bytes]) -> list[object]:
-    with _must_not_raise("query", "query_batch raised:", ". An exception must become the response to its query"):
+    with must_not_raise("query", "query_batch raised:", ". An exception must become the response to its query"):
         responses = machine.query_batch(requests)
     if not isinstance(responses, (list, tuple)):
-        raise _wrong_type("query", "query_batch", responses, "it returns a list")
+        raise wrong_type("query", "query_batch", responses, "it returns a list")
     if len(responses) != len(requests):
         raise StateMachineFault("query", f"query_batch returned {len(responses)} responses for {len(requests)} queries")
     return [error_result(each) if isinstance(each, Exception) else each for each in responses]
 
 
 def notify(machine: StateMachine, method: Literal["advance", "begin_term", "set_cluster_version"], value: int) -> None:
-    with _must_not_raise("results", f"{method} raised"):
+    with must_not_raise("results", f"{method} raised"):
         getattr(machine, method)(value)
 
 
 def state_digest(machine: StateMachine) -> bytes:
-    with _must_not_raise("results", "state_digest raised", "; it returns bytes"):
+    with must_not_raise("results", "state_digest raised", "; it returns bytes"):
         digest = machine.state_digest()
     if not isinstance(digest, bytes):
-        raise _wrong_type("results", "state_digest", digest, "it returns bytes")
+        raise wrong_type("results", "state_digest", digest, "it returns bytes")
     return digest
 
 
 def snapshot(machine: StateMachine, where: str) -> SnapshotWriter:
     """`where` says in the message when the snapshot was taken, such as "after 3 commands"."""
-    with _must_not_raise("snapshot", f"{where} no snapshot can be written:"):
+    with must_not_raise("snapshot", f"{where} no snapshot can be written:"):
         writer = machine.snapshot()
     if not callable(getattr(writer, "write", None)):
         wrap = ": wrap them in a replog.BytesSnapshot" if isinstance(writer, bytes) else ""
@@ -138,8 +157,8 @@ def snapshot(machine: StateMachine, where: str) -> SnapshotWriter:
 
 def write(writer: SnapshotWriter, sink: BinaryIO, where: str) -> None:
     # A `StorageError` is the simulated disk's, which a state machine does not know.
-    with _must_not_raise("snapshot", f"{where} no snapshot can be written:", but=(StorageError,)):
-        _other_thread(os.getpid()).submit(writer.write, sink).result()
+    with must_not_raise("snapshot", f"{where} no snapshot can be written:", but=(StorageError,)):
+        in_worker(partial(writer.write, sink)).result()
 
 
 def snapshot_bytes(machine: StateMachine, where: str) -> bytes:
@@ -150,8 +169,17 @@ def snapshot_bytes(machine: StateMachine, where: str) -> bytes:
 
 def restore(machine: StateMachine, source: BinaryIO, what: str) -> None:
     """`what` says in the message which snapshot goes into which machine."""
-    with _must_not_raise("snapshot", f"{what}:"):
-        _other_thread(os.getpid()).submit(machine.restore, source).result()
+    with must_not_raise("snapshot", f"{what}:"):
+        in_worker(partial(machine.restore, source)).result()
+
+
+def release(writer: SnapshotWriter) -> None:
+    """Let a snapshot that is no longer needed free its resources, which it does in `write`."""
+    in_worker(partial(writer.write, io.BytesIO())).exception()
+
+
+def in_worker(call: Callable[[], _T]) -> Future[_T]:
+    return _other_thread(os.getpid()).submit(call)
 
 
 @cache

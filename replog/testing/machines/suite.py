@@ -19,12 +19,14 @@ from typing import Final, NoReturn
 
 from replog.deprecated import testing as old_names
 from replog.sqlite import SQLiteStateMachine
-from replog.statemachine import DiskStateMachine, StateMachine
+from replog.statemachine import DiskStateMachine, HasStateFiles, StateMachine
 from replog.testing.histories.history import Operation
 from replog.testing.machines.checks import MALFORMED, Checks
 from replog.testing.machines.crashes import CrashChecks, Reopen
 from replog.testing.machines.determinism import ZONES, compare_processes
-from replog.testing.machines.hooks import StateMachineFault
+from replog.testing.machines.files import FileChecks
+from replog.testing.machines.flushes import FlushChecks
+from replog.testing.machines.hooks import StateMachineFault, release
 from replog.testing.machines.loading import CheckedObjects, Made, NotAStateMachine, load, name_of, new, scratch_scope
 from replog.testing.machines.workload import CommandsWorkload
 from replog.testing.properties.ledger import PropertyBroken
@@ -80,6 +82,8 @@ class MachineReport:
     """The number of snapshots that were restored, each into two machines."""
     crashes: int = 0
     """The number of restarts from the state machine's own storage."""
+    flushes: int = 0
+    """The number of flushes that were interleaved with commands and queries."""
     processes: int = 0
     seeds: int = 0
     coverage: Coverage = field(default_factory=Coverage)
@@ -98,6 +102,8 @@ class MachineReport:
         ]
         if self.crashes:
             lines.append(f"  {self.crashes} crashes between writes to its own storage")
+        if self.flushes:
+            lines.append(f"  {self.flushes} flushes interleaved with commands and queries")
         if self.seeds:
             lines.append(
                 f"  {self.seeds} simulated clusters, {met['virtual seconds']} virtual seconds:"
@@ -136,8 +142,12 @@ def check_state_machine(
        state.
     7. **durability**: after a crash between two writes, a state machine with its own storage holds
        exactly the index or checkpoint that it reports.
-    8. **cluster**: in simulated clusters with crashes, partitions and full disks, all replicas
-       agree, and clients get the results of a single machine.
+    8. **flush**: commands, queries and snapshots of a `DiskStateMachine` see the same state at
+       every point of a flush, and a flush that fails or is never called loses nothing.
+    9. **files**: the files of `HasStateFiles` match their listing, never change, are the same on
+       every node, and restore the state.
+    10. **cluster**: in simulated clusters with crashes, partitions and full disks, all replicas
+        agree, and clients get the results of a single machine.
 
     Arguments:
 
@@ -192,6 +202,9 @@ def check_state_machine(
     checks.check_snapshots()
     if isinstance(first, DiskStateMachine):
         report.crashes = CrashChecks(checks).check_checkpoints()
+        report.flushes = FlushChecks(checks).check()
+        if isinstance(first, HasStateFiles) and not FileChecks(checks).check():
+            report.notes.append("no snapshot listed a state file: transfers of files were not checked")
     elif reopen is not None:
         report.crashes = CrashChecks(checks).check_durable_index(reopen)
     elif type(first).durable_index is not StateMachine.durable_index:
@@ -241,6 +254,9 @@ def _simulate(report: MachineReport, seed: int, commands: Commands, checks: Chec
         if workload.fault is not None:
             raise StateMachineFault("cluster", f"{workload.fault} {again}") from error
         raise ReplogFault(f"{_REPORT}: {type(error).__name__}: {error} {again}") from error
+    finally:
+        while workload.unwritten:
+            release(workload.unwritten.popitem()[1])
     broken: PropertyBroken | None = result.broken
     wrong = ""
     try:

@@ -157,8 +157,10 @@ class NumberedMachine(StateMachine):
 class _NumberedSnapshot:
     def __init__(self, reached: tuple[Index, Time, Term], inner: SnapshotWriter, workload: CommandsWorkload) -> None:
         self._reached, self._inner, self._workload = reached, inner, workload
+        workload.unwritten[self] = inner
 
     def write(self, sink: BinaryIO) -> None:
+        self._workload.unwritten.pop(self, None)
         body = BytesIO(_REACHED.pack(*self._reached))
         body.seek(0, SEEK_END)
         with self._workload.noting_faults():
@@ -190,6 +192,8 @@ class CommandsWorkload:
         """
         self.snapshots: set[int] = set()
         """Checksums of all snapshots that were written."""
+        self.unwritten: dict[object, SnapshotWriter] = {}
+        """The snapshots that nodes have taken and not written, as when they crashed first."""
         self.machines: list[NumberedMachine] = []
         self.fault: StateMachineFault | None = None
         """The first rule that a state machine violated.

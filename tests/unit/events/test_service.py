@@ -14,7 +14,7 @@ from replog.errors import DiskFull, FormatUnknown, LocalFailure, RecordsRemoved,
 from replog.events import EventLogService, ledger, protocol, segments
 from replog.events.protocol import pack
 from replog.testing import check_state_machine
-from replog.testing.machines import crashes
+from replog.testing.machines import crashes, storage
 
 STREAMS = ["a", "b", "rare", "ü\0😀"]
 
@@ -152,9 +152,10 @@ def test_it_passes_check_state_machine():
 
 @pytest.mark.long
 def test_a_crash_before_any_line_of_a_flush_leaves_one_of_the_two_checkpoints(monkeypatch):
-    monkeypatch.setattr(crashes, "_UNTRACED", crashes._UNTRACED - {"replog"})  # the checker skips replog's own code
-    monkeypatch.setattr(crashes, "_LINES_MAX", 1000)
-    monkeypatch.setattr(crashes, "_CRASH_POINTS", 1)
+    monkeypatch.setattr(storage, "_UNTRACED", storage._UNTRACED - {"replog"})  # the checker skips replog's own code
+    monkeypatch.setattr(crashes, "LINES_MAX", 1000)
+    monkeypatch.setattr(storage, "POINTS", 1)
+    monkeypatch.setattr(storage, "_VISITS_MAX", 1000)
     monkeypatch.setattr(segments, "SEGMENT_BYTES", 1)
     append = pack(protocol.Append([("a", bytes(5000))], {}, None))
     commands = [append, pack(protocol.SetRetention(None, 1)), append, append]

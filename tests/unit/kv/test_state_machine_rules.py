@@ -18,6 +18,7 @@ from replog.kv.commands import (
     Revoke,
     Transaction,
 )
+from replog.kv.disk.store import DiskKeyValueStore
 from replog.kv.store import KeyValueStore
 from replog.testing import check_state_machine
 
@@ -57,6 +58,15 @@ def test_the_key_value_store_keeps_the_rules() -> None:
 
     assert report.notes == []
     assert report.coverage.counts["states restored"] > 5
+
+
+@pytest.mark.long
+def test_the_disk_engine_keeps_the_rules() -> None:
+    report = check_state_machine(
+        DiskKeyValueStore, COMMANDS, queries=QUERIES, seeds=0, compare_snapshots=False, processes=False
+    )
+
+    assert report.flushes
 
 
 def test_the_counter_keeps_the_rules() -> None:
