@@ -91,7 +91,7 @@ class EventLog(Proxy[events.EventLog]):
     ) -> Iterator[Record]:
         """Iterate over the records of `stream` or of the log. See `replog.events.EventLog.read`."""
         read = first_read(stream, start, after, since, backwards=backwards, limit=limit, prefix=prefix)
-        return self._records(Reader(self._inner._access, read, consistency))
+        return self._records(Reader(self._inner._replog_gate.access, read, consistency))
 
     def subscribe(
         self,
@@ -105,7 +105,9 @@ class EventLog(Proxy[events.EventLog]):
     ) -> Iterator[Record]:
         """Like `read`, but block for new records. See `replog.events.EventLog.subscribe`."""
         return self._records(
-            Subscriber(self._inner._access, first_read(stream, start, after, since, prefix=prefix), idle_timeout)
+            Subscriber(
+                self._inner._replog_gate.access, first_read(stream, start, after, since, prefix=prefix), idle_timeout
+            )
         )
 
     def _records(self, reader: Reader) -> Iterator[Record]:

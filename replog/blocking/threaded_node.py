@@ -110,6 +110,9 @@ class ThreadedNode(NodeInThread, ObjectAccess):
     def _replog_stalls(self) -> Stalls | None:
         return self._inner._replog_stalls()
 
+    def _replog_machine_kinds(self) -> Sequence[str]:
+        return self._inner._replog_machine_kinds()
+
     def _newest_index(self) -> Index:
         return self.applied_index
 

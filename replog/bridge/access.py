@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 from replog.bridge.requests import Requests
 from replog.deprecated import attributes
 from replog.leases.stalls import Stalls
+from replog.service_check import ExpectedService
 from replog.types import Consistency, Index, Page
 
 if TYPE_CHECKING:
@@ -55,6 +56,12 @@ class ObjectAccess(Requests):
         from replog.bridge.caller import query_of
 
         return query_of(method)
+
+    @staticmethod
+    def _replog_objects_service() -> ExpectedService:
+        from replog.bridge.caller import SERVICE
+
+        return SERVICE
 
     @cached_property
     def _caller(self) -> Caller:

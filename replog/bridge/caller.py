@@ -8,15 +8,20 @@ from functools import partial
 from math import inf
 from typing import Any, Final, NoReturn, ParamSpec, TypeVar, get_args
 
+from msgspec.msgpack import decode
+
 from replog.bridge.requests import Requests
 from replog.config import check_choice
 from replog.errors import CommandFailed, QueryFailed, UnknownCall, UpgradePending
 from replog.objects.binding import method_of
 from replog.objects.calls import EXACT, ObjectMethod
+from replog.objects.evolution.versions import VERSIONS_QUERY, Versions
 from replog.objects.exceptions import exception_of, understood_exact
 from replog.objects.machine import NOT_ANNOUNCED, UPGRADE_PENDING
 from replog.objects.moments import NEEDS_CLOCK
 from replog.objects.validation_errors import for_both_handlers
+from replog.service_check import ExpectedService
+from replog.statemachine import MachineKind
 from replog.types import Consistency, Index
 from replog.validation.arguments import WrongArgument, check_seconds, check_timeout
 
@@ -29,6 +34,10 @@ _PLAIN_SECONDS: Final = 1.0
 _VERSION_ATTEMPTS: Final = 10
 _VERSION_PAUSE_SECONDS: Final = 0.2
 """A call that needs a later cluster version waits a little: a new cluster is about to reach it."""
+
+SERVICE: Final = ExpectedService(
+    kind=MachineKind.OBJECTS, probe=VERSIONS_QUERY, is_answer=lambda response: decode(response, type=Versions).admitted
+)
 
 
 class Caller:
@@ -54,15 +63,15 @@ class Caller:
     async def call(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
         """See `ObjectAccess.call`."""
         known = _method(method, "command", "read")
-        if not self._access._objects_ready:
-            await self._access._before_objects(self._timeout)
-        access, payload = self._access, known.encode_exact(*args, **kwargs)
+        access, payload, timeout = self._access, known.encode_exact(*args, **kwargs), self._timeout
+        if not access._objects_ready:
+            timeout = await access._replog_prepare_call(timeout)
         is_exact, is_new, attempts = True, True, 0
         if not access._makes_exact_calls() and known.has_plain_form(payload):
             payload, is_exact = known.encode(*args, **kwargs), False
         while True:
             try:
-                result: _R = known.decode_result(await access.propose(payload, timeout=self._timeout))
+                result: _R = known.decode_result(await access.propose(payload, timeout=timeout))
             except CommandFailed as failure:
                 if failure.kind == NOT_ANNOUNCED:
                     await asyncio.sleep(_ANNOUNCE_PAUSE_SECONDS)
@@ -93,7 +102,7 @@ class Caller:
     async def read(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
         """See `ObjectAccess.read`."""
         known = query_of(method)
-        send = partial(self._access.query, consistency=self._consistency, max_age=self._max_age, timeout=self._timeout)
+        send = partial(self._access.query, consistency=self._consistency, max_age=self._max_age)
         result: _R = known.decode_result(await self._query(send, known, args, kwargs))
         return result
 
@@ -102,23 +111,22 @@ class Caller:
     ) -> tuple[_R, Index]:
         """See `ObjectAccess.read_with_index`."""
         known = query_of(method)
-        send = partial(self._access.query_with_index, timeout=self._timeout)
-        data, index = await self._query(send, known, args, kwargs)
+        data, index = await self._query(self._access.query_with_index, known, args, kwargs)
         return known.decode_result(data), index
 
     async def _query(
         self,
-        send: Callable[[bytes], Awaitable[_R]],
+        send: Callable[..., Awaitable[_R]],
         method: ObjectMethod,
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
     ) -> _R:
         """Send an exact query. If the node runs an earlier release, send a plain one."""
+        request, timeout = method.encode_exact(*args, **kwargs), self._timeout
         if not self._access._objects_ready:
-            await self._access._before_objects(self._timeout, reads=True)
-        request = method.encode_exact(*args, **kwargs)
+            timeout = await self._access._replog_prepare_call(timeout, reads=True)
         try:
-            return await send(request)
+            return await send(request, timeout=timeout)
         except QueryFailed as failure:
             # Only an earlier release quotes the name with its suffix.
             if failure.kind != UnknownCall.__name__ or f"{method.tag}{EXACT}" not in failure.detail:
@@ -126,7 +134,7 @@ class Caller:
             if not method.has_plain_form(request):
                 raise _needs_version_4(method) from failure
         try:
-            return await send(method.encode(*args, **kwargs))
+            return await send(method.encode(*args, **kwargs), timeout=timeout)
         except QueryFailed as failure:
             _raise(failure, method, is_exact=False)
 

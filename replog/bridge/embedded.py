@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING
 from replog.bridge.access import ObjectAccess
 from replog.cluster_version import VERSION_4
 from replog.service import Service
-from replog.statemachine import StateMachine
+from replog.service_check import wrong_service
+from replog.statemachine import MachineKind, StateMachine
 
 if TYPE_CHECKING:
     from replog.objects.machine import ObjectMachine
@@ -57,7 +58,7 @@ class EmbeddedAccess(ObjectAccess):
     def _replog_running_objects(self) -> HostedObjects:
         self._replog_check_running()
         if self._replog_objects is None:
-            raise TypeError("this node runs a StateMachine and has no replicated objects; use propose and query")
+            raise wrong_service(MachineKind.OBJECTS, self._replog_machine_kinds())
         return self._replog_objects
 
     def _makes_exact_calls(self) -> bool:

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from threading import get_ident
 
+from replog.service_check import ExpectedService, ServiceCheck
 from replog.types import Consistency, Index
 
 
@@ -27,8 +30,34 @@ class Requests(ABC):
     async def query_with_index(self, request: bytes, *, timeout: float | None = None) -> tuple[bytes, Index]:
         """Run a linearizable `query`; return its result and the log index of the state it read."""
 
+    def _replog_machine_kinds(self) -> Sequence[str] | None:
+        """See `Welcome.machine_kinds`. Empty if they cannot be known; None before a connection."""
+        return ()
+
+    async def _replog_connect(self, timeout: float | None) -> None:  # noqa: B027 - a node has nothing to do
+        """Wait until `_replog_machine_kinds` is not None."""
+
+    _replog_checks: dict[tuple[ExpectedService, int], ServiceCheck] | None = None
+
+    async def _replog_expect(self, service: ExpectedService, timeout: float | None) -> tuple[bool, float | None]:
+        """Raise `WrongService` unless the cluster hosts `service`.
+
+        Returns whether later requests may skip this call, and the timeout for the present one.
+        """
+        if self._replog_checks is None:
+            self._replog_checks = {}
+        # The event loops of several threads may share a `ThreadedNode`.
+        check = self._replog_checks.setdefault((service, get_ident()), ServiceCheck(service))
+        timeout = await check.wait(self, timeout)
+        return check.is_over, timeout
+
+    async def _replog_prepare_call(self, timeout: float | None, *, reads: bool = False) -> float | None:
+        """Prepare for the use of objects, and return the timeout for the request that follows."""
+        await self._before_objects(timeout, reads=reads)
+        return timeout
+
     _objects_ready = True
-    """If False, `_before_objects` must be awaited before objects are used."""
+    """If False, `_replog_prepare_call` must be awaited before objects are used."""
 
     async def _before_objects(  # noqa: B027 - a client has nothing to do
         self, timeout: float | None = None, *, reads: bool = False

@@ -19,7 +19,7 @@ from replog.cli.exit_codes import NegativeAnswer
 from replog.cli.groups import Commands
 from replog.cli.options import Request
 from replog.cli.output import Form, emit, format_size, print_result, say, write_data
-from replog.errors import CommandFailed, QueryFailed, RecordsRemoved
+from replog.errors import CommandFailed, QueryFailed, RecordsRemoved, WrongService
 
 if TYPE_CHECKING:
     from replog.blocking import EventLog
@@ -54,7 +54,9 @@ def _connected(request: Request) -> Iterator[EventLog]:
     with ReplogClient(addresses, cluster_id=cluster_id, timeout=request.timeout, tls=tls) as client:
         try:
             yield EventLog(client)
-        except (CommandFailed, QueryFailed) as error:
+        except WrongService as error:
+            raise NegativeAnswer(f"{error} (`replog up events` starts one)") from None
+        except (CommandFailed, QueryFailed) as error:  # a node before 0.17 does not name its service
             raise NegativeAnswer(
                 f"the cluster does not host the event log; `replog up events` does ({error})"
             ) from None

@@ -30,6 +30,7 @@ from replog.client.requests import (
     CONSISTENCIES,
     Affinity,
     BarrierCall,
+    ConnectCall,
     Consistency,
     ProposeCall,
     QueryCall,
@@ -39,11 +40,12 @@ from replog.client.requests import (
 from replog.client.sessions import NumberedBatch, SessionSource
 from replog.config import check_address, check_choice
 from replog.deprecated import attributes
-from replog.errors import ConfigError, OutcomeUnknown, ReplogError, Unavailable
+from replog.errors import ClientClosed, ConfigError, OutcomeUnknown, ReplogError, TryLater, Unavailable
 from replog.leases.stalls import Stalls
 from replog.net.certificates import Certificates
 from replog.security.audit import on_behalf_of
 from replog.security.discovery import Tls, chosen
+from replog.service_check import ExpectedService
 from replog.types import INDEX_MAX, Index, Numbers, OrderedCommand, Page
 from replog.validation.arguments import (
     check_bytes,
@@ -61,7 +63,7 @@ _QueryKey = tuple[float | None, Consistency, float | None]
 _PLAIN: _QueryKey = (None, "linearizable", None)
 _P = ParamSpec("_P")
 _Key = TypeVar("_Key", float | None, _QueryKey)
-_BatchCall = TypeVar("_BatchCall", ProposeCall, QueryCall)
+_BatchCall = TypeVar("_BatchCall", ProposeCall, QueryCall, ConnectCall)
 
 
 class ReplogClient(ObjectAccess):
@@ -127,6 +129,8 @@ class ReplogClient(ObjectAccess):
         )
         self._long_polls = LongPolls(self._attempts, self._timeout, self._enter)
         self._open_proposals: dict[float | None, ProposeCall] = {}
+        self._replog_open_connects: dict[float | None, ConnectCall] = {}
+        self._objects_ready = False
         self._spare_futures: list[asyncio.Future[bytes]] = []
         self._replog_ordered: OrderedProposals[OrderedCall] | None = None
         self._open_queries: dict[_QueryKey, QueryCall] = {}
@@ -336,7 +340,16 @@ class ReplogClient(ObjectAccess):
     ) -> bool:
         """Wait up to `seconds` for the query `method` to be true, and return whether it is."""
         self._enter()
-        return await wait_for(self._attempts, seconds, self._replog_query_of(method), *args, **kwargs)
+        query = self._replog_query_of(method)
+        if not self._objects_ready:
+            check_seconds("seconds", seconds)
+            try:
+                seconds = await self._replog_prepare_call(seconds) or 0.0
+            except ClientClosed:
+                raise
+            except TryLater:
+                return False
+        return await wait_for(self._attempts, seconds, query, *args, **kwargs)
 
     async def follow(self, since: Index, objects: Sequence[str] = ()) -> Page:
         """Return the next page of commands applied after index `since`. See also `changes`."""
@@ -421,6 +434,33 @@ class ReplogClient(ObjectAccess):
     ) -> None:
         await self.close()
 
+    def _replog_machine_kinds(self) -> Sequence[str] | None:
+        own = (getattr(self.propose, "__func__", None), getattr(self.query, "__func__", None))
+        if own != _UNCHANGED_METHODS:
+            return ()  # the application may translate the requests, or send them elsewhere
+        return self._connections.machine_kinds
+
+    async def _replog_connect(self, timeout: float | None) -> None:
+        call = self._replog_open_connects.get(timeout)
+        if call is not None and call.open:
+            await call.add(b"")
+            return
+        call = ConnectCall(timeout=self._seconds(timeout), on_failure=self._attempts.on_failure)
+        _keep_open(self._replog_open_connects, timeout, call)
+        future = call.add(b"")
+        self._attempts.begin(call)
+        await future
+
+    async def _replog_expect(self, service: ExpectedService, timeout: float | None) -> tuple[bool, float | None]:
+        self._enter()
+        seconds = self._seconds(timeout)
+        is_over, left = await super()._replog_expect(service, seconds)
+        return is_over, timeout if left == seconds else left
+
+    async def _replog_prepare_call(self, timeout: float | None, *, reads: bool = False) -> float | None:  # noqa: ARG002 - the interface
+        self._objects_ready, timeout = await self._replog_expect(self._replog_objects_service(), timeout)
+        return timeout
+
     def _replog_stalls(self) -> Stalls | None:
         return self._connections.stalls()
 
@@ -441,6 +481,9 @@ class ReplogClient(ObjectAccess):
                 )
             self._loop = loop
         return loop
+
+
+_UNCHANGED_METHODS: Final = (ReplogClient.propose, ReplogClient.query)
 
 
 def _keep_open(calls: dict[_Key, _BatchCall], key: _Key, call: _BatchCall) -> None:

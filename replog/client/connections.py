@@ -56,6 +56,8 @@ class Connections:
         """As in `NodeConnection`."""
         self.objection: Callable[[str], str] = lambda _node: ""
         """Why no request may go to a node that has answered; empty if it may."""
+        self.machine_kinds: tuple[str, ...] | None = None
+        """What the node of the latest connection hosts."""
         self.own_welcome: Callable[[], pb.Welcome] | None = None
         """A node that forwards asks itself about a silent node, and needs no other."""
         self.is_wanted: Callable[[], object] = lambda: True
@@ -200,6 +202,7 @@ class Connections:
         self._refusing.discard(address)
         self._silent = [other for other in self._silent if other != address]
         self._tracker.met(connection.welcome.node, address)
+        self.machine_kinds = tuple(connection.welcome.machine_kinds)
         self._open[address] = connection
 
     def _on_late(self, address: str) -> None:

@@ -252,6 +252,19 @@ class QueryCall(BatchCall):
         query.wanted_ms = _left_ms(self.deadline)
 
 
+class ConnectCall(BatchCall):
+    """Waits for a connection, with the retries and errors of any request, and sends nothing."""
+
+    what = "connect"
+    is_read = True
+    is_traced = False
+
+    def fits(self, welcome: pb.Welcome) -> bool:  # noqa: ARG002 - the interface
+        set_results(self.futures, self.items)
+        self._finish()
+        return False
+
+
 class BarrierCall(Call):
     what = "read barrier"
     is_read = True

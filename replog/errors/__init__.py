@@ -71,6 +71,7 @@ from replog.errors.requests import (
     UpgradePending,
     WalEntryTooLarge,
     WrongClass,
+    WrongService,
 )
 from replog.errors.root import ReplogError
 from replog.errors.wal import (
@@ -191,4 +192,5 @@ __all__ = [
     "WalSequenceUnknown",
     "WalTrailingBytes",
     "WrongClass",
+    "WrongService",
 ]

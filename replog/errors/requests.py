@@ -241,6 +241,18 @@ class UnknownCall(CallerError):
     """The cluster has no such object, command or query. Fix the call, or upgrade the nodes."""
 
 
+class WrongService(CommandFailed, QueryFailed, UnknownCall, TypeError):
+    """The cluster hosts another service than this client speaks to. No command was sent.
+
+    The message names the client to use. The base classes are the errors that the same mistake
+    caused before release 0.17.
+    """
+
+    def __init__(self, message: str) -> None:
+        self.kind, self.detail = type(self).__name__, message
+        CallerError.__init__(self, message)
+
+
 class WrongClass(CallerError, TypeError):
     """A `Replicated` class has an invalid definition, such as a type that cannot be encoded."""
 

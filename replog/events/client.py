@@ -13,6 +13,7 @@ from msgspec.msgpack import Decoder
 from replog.errors import ConfigError, PositionUnknown, UpgradePending
 from replog.events import protocol
 from replog.events.consumer import Consumer
+from replog.events.gate import Gate
 from replog.events.protocol import NAME_LENGTH_MAX, pack, result_of
 from replog.events.reader import Reader, Subscriber, first_read
 from replog.events.requests import (
@@ -52,6 +53,7 @@ class EventLog:
         if not inspect.iscoroutinefunction(getattr(access, "long_poll", None)):
             raise WrongArgument("access", access, "an asyncio client or node; threads use replog.blocking.EventLog")
         self._access = access
+        self._replog_gate = Gate(access)
 
     # -- appending --------------------------------------------------------------------------------
 
@@ -90,10 +92,12 @@ class EventLog:
             expected[stream] = expected_version
         if id is not None or headers:
             command = pack(protocol.AppendFull([checked_record(stream, data, id, headers)], expected, None, unix_ms()))
-            positions: list[int] = await outcome_of(self._access.propose(_OrderedAppend(command), timeout=timeout))
+            positions: list[int] = await outcome_of(
+                self._replog_gate.access.propose(_OrderedAppend(command), timeout=timeout)
+            )
             return positions[0]
         command = pack(protocol.Append([(stream, data)], expected, None, unix_ms()))
-        position: int = result_of(await self._access.propose(_OrderedAppend(command), timeout=timeout))
+        position: int = result_of(await self._replog_gate.access.propose(_OrderedAppend(command), timeout=timeout))
         return position
 
     async def append_batch(
@@ -112,7 +116,7 @@ class EventLog:
         may name streams to which the batch appends nothing. Order and errors are as in `append`.
         """
         command = checked_append(records, expected_versions)
-        result = await outcome_of(self._access.propose(_OrderedAppend(pack(command)), timeout=timeout))
+        result = await outcome_of(self._replog_gate.access.propose(_OrderedAppend(pack(command)), timeout=timeout))
         return result if isinstance(result, list) else range(result, result + len(command.records))
 
     async def delete_stream(
@@ -128,7 +132,7 @@ class EventLog:
         check_optional("before_version", before_version)
         check_optional("expected_version", expected_version)
         command = pack(protocol.DeleteStream(stream, before_version, expected_version))
-        return bool(await outcome_of(self._access.propose(_OrderedAppend(command))))
+        return bool(await outcome_of(self._replog_gate.access.propose(_OrderedAppend(command))))
 
     # -- reading ----------------------------------------------------------------------------------
 
@@ -159,7 +163,7 @@ class EventLog:
         a cursor of another history or a `start` beyond the next record.
         """
         read = first_read(stream, start, after, since, backwards=backwards, limit=limit, prefix=prefix)
-        return Reader(self._access, read, consistency).records()
+        return Reader(self._replog_gate.access, read, consistency).records()
 
     def subscribe(
         self,
@@ -176,7 +180,9 @@ class EventLog:
         The iteration waits through outages of any length. It ends only with `idle_timeout`, once it
         has caught up and has then received no record for that many seconds.
         """
-        return Subscriber(self._access, first_read(stream, start, after, since, prefix=prefix), idle_timeout).records()
+        return Subscriber(
+            self._replog_gate.access, first_read(stream, start, after, since, prefix=prefix), idle_timeout
+        ).records()
 
     async def record_at(self, position: int) -> Record:
         """Return the record at `position`, such as to get the version or the cursor of an append.
@@ -184,7 +190,7 @@ class EventLog:
         Raises `RecordsRemoved`, or `PositionUnknown` if it is deleted or the log ends before it.
         """
         check_number("position", position, 1, protocol.NUMBER_MAX)
-        reader = Reader(self._access, first_read(None, position, None, None, limit=1))
+        reader = Reader(self._replog_gate.access, first_read(None, position, None, None, limit=1))
         if not (page := await reader.search_page()) or page[0].position != position:
             reason = f"the newest is {position - 1}" if reader.anchor is None else "it was deleted"
             raise PositionUnknown(f"there is no record at position {position}, since {reason}")
@@ -217,7 +223,7 @@ class EventLog:
         return info
 
     async def _ask(self, query: protocol.Query, decoder: Decoder[Any] | None = None) -> Any:
-        return await answer_of(self._access.query(pack(query)), decoder)
+        return await answer_of(self._replog_gate.access.query(pack(query)), decoder)
 
     # -- named consumers --------------------------------------------------------------------------
 
@@ -250,10 +256,10 @@ class EventLog:
             stream = None
         if shared:
             read = first_read(stream, start, None, None, prefix=prefix)
-            return Worker(self._access, name, read, ttl, idle_timeout, max_attempts, dead_letter_stream)
+            return Worker(self._replog_gate.access, name, read, ttl, idle_timeout, max_attempts, dead_letter_stream)
         if max_attempts != ATTEMPTS_DEFAULT or dead_letter_stream is not None:
             raise ConfigError("shared", shared, "True, since max_attempts or dead_letter_stream is given")
-        return Consumer(self._access, name, stream, start, ttl, idle_timeout, prefix)
+        return Consumer(self._replog_gate.access, name, stream, start, ttl, idle_timeout, prefix)
 
     async def consumers(self) -> list[ConsumerInfo]:
         """Return the progress of all named consumers, by name."""
@@ -271,12 +277,12 @@ class EventLog:
         """
         check_name("name", name)
         check_optional("start", start)
-        return bool(result_of(await self._access.propose(pack(protocol.ResetConsumer(name, start)))))
+        return bool(result_of(await self._replog_gate.access.propose(pack(protocol.ResetConsumer(name, start)))))
 
     async def delete_consumer(self, name: str) -> bool:
         """Forget a consumer and its position, and return whether it existed. A holder loses it."""
         check_name("name", name)
-        return bool(result_of(await self._access.propose(pack(protocol.DeleteConsumer(name)))))
+        return bool(result_of(await self._replog_gate.access.propose(pack(protocol.DeleteConsumer(name)))))
 
     # -- retention --------------------------------------------------------------------------------
 
@@ -306,6 +312,6 @@ class EventLog:
             check_optional("max_bytes", max_bytes, 1)
         if max_expired_streams is not ...:
             check_optional("max_expired_streams", max_expired_streams, 1)
-            await outcome_of(self._access.propose(pack(protocol.LimitExpiredStreams(max_expired_streams))))
+            await outcome_of(self._replog_gate.access.propose(pack(protocol.LimitExpiredStreams(max_expired_streams))))
         command = protocol.SetRetention(max_age_ms, protocol.UNCHANGED if max_bytes is ... else max_bytes)
-        result_of(await self._access.propose(pack(command)))
+        result_of(await self._replog_gate.access.propose(pack(command)))

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from contextlib import aclosing
 from types import TracebackType
 from typing import Final, Self, TypeVar
 
 from replog.client.client import ReplogClient
-from replog.client.requests import Consistency
+from replog.client.requests import CONSISTENCIES, Consistency
+from replog.config import check_choice
 from replog.errors import ClientClosed, CommandFailed, QueryFailed, TryElsewhere, TryLater
 from replog.kv import commands
 from replog.kv.commands import (
@@ -40,6 +42,8 @@ from replog.kv.commands import (
     Revoke,
     Transaction,
 )
+from replog.service_check import ExpectedService
+from replog.statemachine import MachineKind
 from replog.types import CommandError
 from replog.validation.arguments import NUMBER_MAX, WrongArgument, check_bytes, check_number, check_sequence, check_type
 
@@ -49,6 +53,11 @@ _PAUSE_SECONDS_MAX: Final = 0.2
 """Backoff limit for a watch that has to poll, as it does against a node of an older release."""
 _AGE_SECONDS_MAX: Final = 2.0
 """A watch leaves a node whose state is older than this, because it may be partitioned."""
+_SERVICE: Final = ExpectedService(
+    kind=MachineKind.KEY_VALUE,
+    probe=commands.encode_query(Range(key=b"\0", count_only=True)),
+    is_answer=lambda response: isinstance(commands.decode_answer(response).result, Found),
+)
 
 
 class KeyValueClient:
@@ -61,9 +70,20 @@ class KeyValueClient:
 
     def __init__(self, client: ReplogClient) -> None:
         """Take ownership of `client`: `close` closes it too."""
-        check_type("client", client, ReplogClient)
+        if not isinstance(client, ReplogClient):
+            raise WrongArgument(
+                "client", client, "ReplogClient for asyncio; threads use replog.blocking.KeyValueClient"
+            )
         self.client = client
         self._long_polls = client._long_polls
+        self._replog_is_checked = False
+
+    async def _replog_check(self, timeout: float | None, consistency: Consistency = "linearizable") -> float | None:
+        """Raise `WrongService` unless the cluster hosts the store. Returns the time left."""
+        check_type("consistency", consistency, str)  # a wrong argument must not wait for a connection
+        check_choice("consistency", consistency, CONSISTENCIES)
+        self._replog_is_checked, timeout = await self.client._replog_expect(_SERVICE, timeout)
+        return timeout
 
     # -- writing ----------------------------------------------------------------------------------
 
@@ -74,7 +94,10 @@ class KeyValueClient:
         if lease:
             _check_lease(lease)
             return (await self.ask(Put(commands.check_key(key), value, lease), timeout=timeout)).revision
-        return commands.decode_revision(await self.client.propose(commands.encode_put(key, value), timeout=timeout))
+        payload = commands.encode_put(key, value)
+        if not self._replog_is_checked:
+            timeout = await self._replog_check(timeout)
+        return commands.decode_revision(await self.client.propose(payload, timeout=timeout))
 
     async def put_many(self, items: Sequence[tuple[bytes, bytes]], *, timeout: float | None = None) -> list[int]:
         """Put all items in one batch and return their revisions in order."""
@@ -85,9 +108,10 @@ class KeyValueClient:
                 raise WrongArgument(f"items[{position}]", item, "a key and a value")
             check_bytes(f"items[{position}] key", item[0])
             check_bytes(f"items[{position}] value", item[1])
-        results = await self.client.propose_many(
-            [commands.encode_put(key, value) for key, value in items], timeout=timeout
-        )
+        payloads = [commands.encode_put(key, value) for key, value in items]
+        if not self._replog_is_checked:
+            timeout = await self._replog_check(timeout)
+        results = await self.client.propose_many(payloads, timeout=timeout)
         return [commands.decode_revision(_succeeded(result)) for result in results]
 
     async def delete(self, key: bytes, *, timeout: float | None = None) -> int:
@@ -131,6 +155,8 @@ class KeyValueClient:
         """
         transaction = Transaction(list(compare), list(success), list(failure))
         payload = commands.encode_checked(transaction)
+        if not self._replog_is_checked:
+            timeout = await self._replog_check(timeout)
         if commands.only_reads(transaction):
             try:
                 return commands.decode_answer(await self.client.query(payload, timeout=timeout))
@@ -145,7 +171,10 @@ class KeyValueClient:
 
     async def ask(self, command: Command, *, timeout: float | None = None) -> Answer:
         """The same as `execute`. Other methods call this one, which subclasses may override."""
-        return commands.decode_answer(await self.client.propose(commands.encode_checked(command), timeout=timeout))
+        payload = commands.encode_checked(command)
+        if not self._replog_is_checked:
+            timeout = await self._replog_check(timeout)
+        return commands.decode_answer(await self.client.propose(payload, timeout=timeout))
 
     # -- leases -----------------------------------------------------------------------------------
 
@@ -173,7 +202,10 @@ class KeyValueClient:
 
     async def _execute_as_admin(self, command: Alarm | Compact | Keep, timeout: float | None) -> None:
         """Send `command` in its own batch, because a permission error fails the whole batch."""
-        (result,) = await self.client.propose_many([commands.encode_checked(command)], timeout=timeout)
+        payload = commands.encode_checked(command)
+        if not self._replog_is_checked:
+            timeout = await self._replog_check(timeout)
+        (result,) = await self.client.propose_many([payload], timeout=timeout)
         commands.decode_answer(_succeeded(result))
 
     async def keep_history(
@@ -203,7 +235,10 @@ class KeyValueClient:
     ) -> bytes | None:
         """Return only the value of `key`, or None if the key is absent. Faster than `get`."""
         check_bytes("key", key)
-        answer = await self.client.query(commands.encode_get(key), consistency=consistency, timeout=timeout)
+        request = commands.encode_get(key)
+        if not self._replog_is_checked:
+            timeout = await self._replog_check(timeout, consistency)
+        answer = await self.client.query(request, consistency=consistency, timeout=timeout)
         found = commands.decode_found(answer)
         return found[1] if found is not None else None
 
@@ -212,7 +247,10 @@ class KeyValueClient:
     ) -> Answer:
         """Read one page of a key range. The answer's `result` is a `Found`."""
         check_type("wanted", wanted, Range)
-        answer = await self.client.query(commands.encode_query(wanted), consistency=consistency, timeout=timeout)
+        request = commands.encode_query(wanted)
+        if not self._replog_is_checked:
+            timeout = await self._replog_check(timeout, consistency)
+        answer = await self.client.query(request, consistency=consistency, timeout=timeout)
         return commands.decode_answer(answer)
 
     async def scan(
@@ -223,14 +261,21 @@ class KeyValueClient:
         Keys are fetched in pages, all at one revision unless `consistency` is `"stale"`. `timeout`
         applies to each page.
         """
+        async with aclosing(self._replog_scan_pages(prefix, consistency, timeout)) as pages:
+            async for page in pages:
+                for item in page:
+                    yield item
+
+    async def _replog_scan_pages(
+        self, prefix: bytes, consistency: Consistency, timeout: float | None
+    ) -> AsyncGenerator[Sequence[Item], None]:
         check_bytes("prefix", prefix)
         begin, end, revision = prefix or b"\0", commands.end_of(prefix), 0
         while True:
             wanted = Range(key=begin, end=end, revision=revision, limit=PAGE_ITEMS_MAX)
             answer = await self.range(wanted, consistency=consistency, timeout=timeout)
             found = _result(answer, Found)
-            for item in found.items:
-                yield item
+            yield found.items
             if not found.more:
                 return
             begin = found.items[-1].key + b"\0"
@@ -249,6 +294,12 @@ class KeyValueClient:
         recover, read the keys and watch from the revision of that answer. Raises `ClientClosed`
         after `close`.
         """
+        async with aclosing(self._replog_watch_pages(key, end, since)) as pages:
+            async for page in pages:
+                for item in page:
+                    yield item
+
+    async def _replog_watch_pages(self, key: bytes, end: bytes, since: int) -> AsyncGenerator[Sequence[Item], None]:
         check_bytes("key", key)
         check_bytes("end", end)
         check_number("since", since)
@@ -261,6 +312,8 @@ class KeyValueClient:
             wanted = commands.encode_query(Changes(commands.check_key(key), end, since, skipped, resumes))
             sent_at = clock()
             try:
+                if not self._replog_is_checked:
+                    await self._replog_check(None)
                 answer = commands.decode_answer(await self._long_polls.query(wanted, _AGE_SECONDS_MAX))
             except ClientClosed:
                 raise
@@ -273,8 +326,7 @@ class KeyValueClient:
             elif changed.following > answer.revision:  # no events, yet the node did not wait
                 await asyncio.sleep(pause)
                 pause = min(2 * pause, _PAUSE_SECONDS_MAX)
-            for item in changed.items:
-                yield item
+            yield changed.items
             since, skipped, resumes = changed.following, changed.skipped, True
 
     async def close(self) -> None:

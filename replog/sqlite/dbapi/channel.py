@@ -21,11 +21,13 @@ from msgspec import DecodeError, structs
 from replog import errors
 from replog.blocking.client import ReplogClient
 from replog.client.requests import Affinity, Consistency
+from replog.service_check import is_machine_error, wrong_service
 from replog.sqlite import protocol
 from replog.sqlite.dbapi.parsing import needs_dry_run
 from replog.sqlite.dbapi.renewal import LockRenewal
 from replog.sqlite.dbapi.results import PagedReply, RemoteResult
 from replog.sqlite.protocol import PART_BYTES, SQLReply, SQLStep, Statement, Status, StepKind, encode, error_of
+from replog.statemachine import MachineKind
 
 if TYPE_CHECKING:
     from replog.blocking.node import Node
@@ -40,7 +42,8 @@ _OUT_OF_STEPS: Final = "look for an endless recursion"
 _SHOWN_SQL_MAX: Final = 1000
 _SEED_KEY: Final = os.urandom(32)
 _seeds: Final = count()
-_NOT_SQL: Final = "the cluster does not seem to run the SQL service (`replog up sql --dir NEW_DIR` starts one)"
+_HOW_TO_START: Final = "(`replog up sql --dir NEW_DIR` starts one)"
+_NOT_SQL: Final = f"the cluster does not seem to run the SQL service {_HOW_TO_START}"
 
 
 class CommitUnknown(sqlite3.DatabaseError):
@@ -138,12 +141,17 @@ class SQLChannel:
         return type(self)(self._get_client, self._timeout)
 
     def greet(self) -> None:
-        """Another state machine must never get a command of this one."""
+        """Send the probe of `replog.service_check`. It is never skipped, as it is also a ping."""
         try:
             self._query(protocol.Unlock(0), "linearizable", self._timeout)
-        except sqlite3.Error as error:
-            if isinstance(error.__cause__, errors.QueryFailed):
-                raise sqlite3.InterfaceError(f"{_NOT_SQL}: {error}") from error.__cause__
+        except Exception as error:
+            cause = (isinstance(error, sqlite3.Error) and error.__cause__) or error
+            kinds = self._client._inner._replog_machine_kinds()
+            if kinds and MachineKind.SQL_SERVICE.name not in kinds and is_machine_error(cause):
+                refusal = wrong_service(MachineKind.SQL_SERVICE, kinds)
+                raise sqlite3.InterfaceError(f"{refusal} {_HOW_TO_START}") from refusal
+            if isinstance(cause, errors.QueryFailed):
+                raise sqlite3.InterfaceError(f"{_NOT_SQL}: {error}") from cause
             raise
 
     def _coroutine(self, method: str, arguments: tuple[Any, ...], timeout: float) -> Callable[[], Any]:
