@@ -12,15 +12,19 @@ from replog.blocking.client import ReplogClient
 
 if TYPE_CHECKING:
     from replog.blocking.events import Consumer, EventLog
+    from replog.blocking.kv import KeyValueClient, KeyValueLock
+    from replog.blocking.lease import Lease
     from replog.blocking.node import Node
-    from replog.blocking.recipes import Barrier, Changes, DoubleBarrier, Election, Lease, Lock, ReadWriteLock
+    from replog.blocking.recipes import Barrier, Changes, DoubleBarrier, Election, Lock, ReadWriteLock
 else:  # a client does not need the server, nor a `StateMachine` the objects
     __getattr__, __dir__ = lazy(
         __name__,
         {
             "events": ["Consumer", "EventLog"],
+            "kv": ["KeyValueClient", "KeyValueLock"],
+            "lease": ["Lease"],
             "node": ["Node"],
-            "recipes": ["Barrier", "Changes", "DoubleBarrier", "Election", "Lease", "Lock", "ReadWriteLock"],
+            "recipes": ["Barrier", "Changes", "DoubleBarrier", "Election", "Lock", "ReadWriteLock"],
         },
     )
 
@@ -31,6 +35,8 @@ __all__ = [
     "DoubleBarrier",
     "Election",
     "EventLog",
+    "KeyValueClient",
+    "KeyValueLock",
     "Lease",
     "Lock",
     "Node",

@@ -7,9 +7,7 @@ regularly.
 
 from __future__ import annotations
 
-import asyncio
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from types import TracebackType
@@ -17,11 +15,10 @@ from typing import Literal, ParamSpec, Self, TypeVar, overload
 from weakref import WeakKeyDictionary
 
 from replog.blocking.calls import wait_in_slices
-from replog.blocking.loop_thread import LoopThread
+from replog.blocking.lease import Lease
 from replog.blocking.wrappers import Proxy, Wrapper, blocking
 from replog.deprecated import attributes
 from replog.errors import LeaseLost, ReplogError
-from replog.leases import keeper
 from replog.leases.blocks import Blocks
 from replog.objects import changes
 from replog.objects.recipes import barriers, lock, queue
@@ -31,46 +28,6 @@ from replog.types import Index
 _T = TypeVar("_T")
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
-
-
-class Lease:
-    """A held lock. It is true for as long as the lock is held: `while lease: ...`."""
-
-    def __init__(self, held: keeper.Lease, description: str = "") -> None:
-        """Must be called on the loop that renews `held`."""
-        self.name = held.name
-        self.token = held.token
-        """A fencing token, larger than all earlier holders'. Pass it to the protected resource."""
-        self.lost = threading.Event()
-        """Set when the lock is lost or released. `lease.lost.wait(5)` is an interruptible sleep."""
-        self._held = held
-        self._description = description or f"the lock {held.name!r}"
-        self._thread: LoopThread | None = None
-        self._loss_watcher: asyncio.Task[None] | None = None
-        self._ahead = time.monotonic() - asyncio.get_running_loop().time()
-        """The offset of `time.monotonic` from the loop's clock, which only the loop may read."""
-
-    @property
-    def remaining(self) -> float:
-        """Seconds for which the lock is certainly held, even if no further renewal succeeds."""
-        return 0.0 if self.lost.is_set() else self._held._remaining_at(time.monotonic() - self._ahead)
-
-    def release(self) -> None:
-        """End exactly this hold, from any thread. Further calls do nothing."""
-        if self._thread is not None:
-            with suppress(ReplogError):  # the node has stopped
-                self._thread.run_to_end(self._held.release)
-
-    def check(self) -> None:
-        """Raise `LeaseLost` unless the lock is still held. Call it between steps of long work."""
-        if not self:
-            raise LeaseLost(self._description)
-
-    def __bool__(self) -> bool:
-        return self.remaining > 0
-
-    def __repr__(self) -> str:
-        return f"<Lease {self.name} token={self.token} {f'{self.remaining:.1f} s left' if self else 'lost'}>"
 
 
 class Lock(Proxy[lock.Lock]):
@@ -121,9 +78,7 @@ class Lock(Proxy[lock.Lock]):
         held = await self._inner._acquire_for(Users(user, user), blocking, timeout)
         if held is None:
             return None
-        mine = Lease(held)
-        mine._loss_watcher = asyncio.get_running_loop().create_task(_propagate_loss(held, mine))
-        return mine
+        return Lease._following(held)
 
     def release(self) -> None:
         """Release this thread's hold. If no node is reachable, it expires after its TTL.
@@ -161,14 +116,6 @@ class Lock(Proxy[lock.Lock]):
 
     contenders = blocking(lock.Lock.contenders)
     lease_holders = blocking(lock.Lock.lease_holders)
-
-
-async def _propagate_loss(held: keeper.Lease, mine: Lease) -> None:
-    """Propagate the loss of the lock to the thread, including when the loop shuts down."""
-    try:
-        await held.lost.wait()
-    finally:
-        mine.lost.set()
 
 
 class ReadWriteLock(Proxy[lock.ReadWriteLock]):
@@ -271,8 +218,7 @@ class Working(Proxy[queue.Working[_T]]):
         async def enter() -> queue.Job[_T]:
             call.append(await self._inner._enter_for(user))
             claim = self._inner._claim_of(user)
-            mine = self._leases[claim] = Lease(claim.lease, claim.name)
-            mine._loss_watcher = asyncio.get_running_loop().create_task(_propagate_loss(claim.lease, mine))
+            self._leases[claim] = Lease._following(claim.lease, claim.name)
             return call[0]
 
         async def give_back() -> None:

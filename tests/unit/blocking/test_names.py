@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import replog
-from replog import blocking, events
+from replog import blocking, events, kv
 from replog.blocking.access import Caller
 from replog.blocking.recipes import Working
 from replog.bridge import access, caller
@@ -20,6 +20,8 @@ from replog.objects.recipes import barriers, election, lease, lock, queue
 
 OF_THE_NODE_ITSELF = {"propose_again", "connect_in"}
 """What only replog's own services and its event loop can use."""
+FOR_SUBCLASSES = {"ask"}
+"""A synonym of `execute`, which subclasses of the store's asyncio client override."""
 PAIRS = [
     (replog.Node, blocking.Node),
     (replog.Node, replog.ThreadedNode),
@@ -27,6 +29,8 @@ PAIRS = [
     (caller.Caller, Caller),
     (events.EventLog, blocking.EventLog),
     (events.Consumer, blocking.Consumer),
+    (kv.KeyValueClient, blocking.KeyValueClient),
+    (kv.KeyValueLock, blocking.KeyValueLock),
     (lock.Lock, blocking.Lock),
     (lock.ReadWriteLock, blocking.ReadWriteLock),
     (lease.Lease, blocking.Lease),
@@ -49,6 +53,7 @@ def parameters(function: Callable[..., Any]) -> list[str]:
     """Names, kinds, types and defaults, and the result as a thread gets it."""
     signature = inspect.signature(function)
     result = re.sub(r"^(?:Coroutine\[Any, Any, (.*)\]|Async(Iterator.*))$", r"\1\2", str(signature.return_annotation))
+    result = re.sub(r"^Async(Generator.*)\]$", r"\1, None]", result)
     given = [
         str(each).replace("Awaitable[_R]", "_R").replace("AsyncNode", "Node")
         for each in signature.parameters.values()
@@ -61,7 +66,7 @@ def parameters(function: Callable[..., Any]) -> list[str]:
 def test_what_threads_use_has_the_names_and_signatures_of_asyncio(own: type, other: type) -> None:
     to_thread = not issubclass(other, access.ObjectAccess)
     renamed = {name: ASYNC_NAMES.get(name, name) if to_thread else name for name in names(own)}
-    lacking = set(renamed.values()) - names(other) - OF_THE_NODE_ITSELF
+    lacking = set(renamed.values()) - names(other) - OF_THE_NODE_ITSELF - FOR_SUBCLASSES
     differing = {
         name: (parameters(getattr(own, name)), parameters(getattr(other, mine)))
         for name, mine in renamed.items()
