@@ -1,6 +1,7 @@
 """The file in which a data directory records its kind of state machine."""
 
 from replog.filesystem import OS_FILE_SYSTEM
+from replog.rpc import client_pb2
 from replog.statemachine import MachineKind
 from replog.storage.machine_kind import MachineKindFile
 
@@ -16,3 +17,8 @@ def test_the_record_counts_only_for_its_incarnation_and_a_known_version(tmp_path
     assert (own.load(), other.load()) == ("EVENT_LOG", "")
     (tmp_path / "machine_kind").write_bytes(RECORD.replace(b'"version": 1', b'"version": 2'))
     assert own.load() == ""
+
+
+def test_the_kinds_in_a_welcome_keep_their_encoding():
+    welcome = client_pb2.Welcome.FromString(b"\x92\x01\x06CUSTOM\x92\x01\x09KEY_VALUE")
+    assert welcome.machine_kinds == ["CUSTOM", "KEY_VALUE"]
