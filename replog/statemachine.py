@@ -335,16 +335,45 @@ class HasMetrics(ABC):
 class AppliesInSteps(ABC):
     """A mixin for a `StateMachine` whose long commands let the node work between their steps."""
 
+    _replog_unfinished: tuple[Index, Generator[None, None, bytes]] | None = None
+
     @abstractmethod
+    def command_steps(self, entry: Entry) -> Generator[None, None, bytes]:
+        """Like `apply`, as a generator that yields between short steps and returns the result.
+
+        At each `yield`, queries and snapshots may run, and a restore may abandon the generator. So
+        prepare the changes aside, and change the state only after the last `yield`.
+        """
+
     def apply_in_steps(
         self, first_index: Index, term: Term, time: Time, payloads: Sequence[bytes], is_over: Callable[[], bool]
     ) -> list[bytes | CommandError]:
-        """Like `apply_batch`, but it may stop once `is_over()`, with fewer results or none.
+        """Like `apply_batch`, but it stops once `is_over()`, with fewer results or none.
 
-        Each call must make progress. The next one resumes at the first command without a result.
-        Queries and snapshots may come between them, so prepare that command's changes aside, and
-        make them visible in its last step. `restore` must drop what was prepared.
+        The next call resumes at the first command without a result. Override this if batching is
+        cheaper. If it raises, it must leave the state unchanged.
         """
+        results: list[bytes | CommandError] = []
+        unfinished, self._replog_unfinished = self._replog_unfinished, None
+        for index, payload in enumerate(payloads, first_index):
+            try:
+                if unfinished is not None and unfinished[0] == index == first_index:
+                    steps = unfinished[1]
+                else:
+                    steps = self.command_steps(Entry(index, term, EntryKind.COMMAND, payload, time))
+                next(steps)
+                while not is_over():
+                    next(steps)
+                self._replog_unfinished = index, steps
+                break
+            except StopIteration as end:
+                results.append(end.value)
+            except BaseException as error:  # noqa: BLE001 - any exception is the command's result
+                reraise_if_interrupt(error)
+                results.append(CommandError.of(error))
+            if is_over():
+                break
+        return results
 
 
 class ScreensCommands(ABC):

@@ -22,6 +22,7 @@ from replog.replica.inputs import CommandGroup
 from replog.replica.log.clock_records import ClockRecords
 from replog.replica.sessions.format import VERSIONS, SessionChange, SessionOperation, encode_changes
 from replog.replica.state import ReplicatedState
+from replog.statemachine import ScreensCommands
 from replog.types import NO_NUMBERS, EntryId, EntryKind, Index, NodeId, Numbers
 
 _PAUSE_MS: Final = 1_000
@@ -54,10 +55,10 @@ class Proposals:
         # No timer may fire between a digest and its entry, or under code that is not in force.
         context.log.holds_time = lambda: self._is_waiting
         self.screen: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None
-        """`ScreensCommands.screen`. That of a built-in state machine needs cluster version 3."""
+        """`ScreensCommands.screen`. replog's own implementations need cluster version 3."""
         self._entry_bytes_max = context.cluster.entry_bytes_max
-        if state.application.screens and not state.application.is_built_in:
-            self.screen = self._screen_within_limit
+        if state.application.may_change and not _has_built_in_screen(state.application.state_machine):
+            self.begin_screening()
         self.address_of: Callable[[NodeId], str | None] = lambda _node: None
         """Where clients reach a member."""
         self.clock_records: ClockRecords | None = None
@@ -209,6 +210,10 @@ class Proposals:
         self._unrecorded_batches += kind is EntryKind.COMMAND
         return None
 
+    def begin_screening(self) -> None:
+        if isinstance(machine := self._application.state_machine, ScreensCommands):
+            self.screen = machine.screen if _has_built_in_screen(machine) else self._screen_within_limit
+
     def _screen_within_limit(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
         """Followers would refuse a replacement that exceeds the limit on entries."""
         screened, limit = self._application.screen(payloads), self._entry_bytes_max
@@ -314,3 +319,7 @@ def _follows(group: CommandGroup, following: CommandGroup) -> bool:
         before.opens,
         before.first + len(payloads),
     )
+
+
+def _has_built_in_screen(machine: object) -> bool:
+    return isinstance(machine, ScreensCommands) and str(getattr(machine.screen, "__module__", "")).startswith("replog.")

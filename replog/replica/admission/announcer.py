@@ -22,7 +22,6 @@ from replog.replica.context import ReplicaContext
 from replog.replica.proposals import Proposals
 from replog.replica.sessions.format import VERSIONS
 from replog.replica.state import ReplicatedState
-from replog.statemachine import ScreensCommands
 from replog.text.loggers import named_logger
 from replog.types import Index, NodeId, Term
 
@@ -106,8 +105,8 @@ class Announcer:
                 self._announce()
             except ReplogError:
                 self._is_due = True  # the log is refusing appends; retry on the next tick
-        if isinstance(built_in := self._application.hooks, ScreensCommands) and self.required_version() >= VERSION_3:
-            self._proposals.screen = built_in.screen
+        if self._application.is_built_in and self.required_version() >= VERSION_3:
+            self._proposals.begin_screening()
 
     def _announce(self) -> None:
         core = self._core

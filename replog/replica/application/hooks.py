@@ -117,7 +117,6 @@ class Application:
         self.disk_machine = state_machine if isinstance(state_machine, DiskStateMachine) else None
         self.versioned = state_machine if isinstance(state_machine, VersionedStateMachine) else None
         self._stepping = state_machine if isinstance(state_machine, AppliesInSteps) else None
-        self.screens = isinstance(state_machine, ScreensCommands)
         self.hooks = internal_hooks(state_machine)
         self.is_built_in = self.hooks is state_machine
         self.may_change = not self.hooks._replog_has_fixed_rules
@@ -591,6 +590,8 @@ class Application:
         if sessions_only:
             self.cluster_version = cluster_version
             return
+        if self._stepping is not None and not self.is_built_in:
+            self._stepping._replog_unfinished = None  # it was prepared on the state that is replaced
         self.set_cluster_version(cluster_version, index)
         restore = self._restore_hook(index, source)
         state = cast("BinaryIO", BufferedReader(_Remainder(source, self._note_restored), _READ_BUFFER_BYTES))

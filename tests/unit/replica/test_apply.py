@@ -45,6 +45,7 @@ class Waiting(Register, AppliesInSteps):
     """Its commands wait for something outside, as an SQL write waits for a reader."""
 
     attempts = 0
+    command_steps = None
 
     def apply_batch(self, first_index, term, time, payloads):
         return [b""] * len(payloads)
