@@ -30,6 +30,8 @@ class RequestRoles:
         self._for_commands = [each for each in services if overrides(each, "command_role")]
         self._for_queries = [each for each in services if overrides(each, "query_role")]
         self.restricts_queries = bool(self._for_queries)
+        self.are_custom = not all(isinstance(each, BuiltInService) for each in self._for_commands + self._for_queries)
+        """An application has set roles, which a front end such as etcd's API would not check."""
         self.for_admins: ForAdmins | None = None
         """None if every command is for writers."""
         for service in self._for_commands:

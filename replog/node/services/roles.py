@@ -99,6 +99,8 @@ class Roles:
         self.for_admins = of_services.for_admins if of_services is not None else None
         self._for_queries = of_services.for_queries if of_services and of_services.restricts_queries else None
         self._needs: dict[str, Need] = {**NEEDS, **(needs or {})}
+        if needs and of_services is not None and of_services.are_custom:
+            self._needs |= {name: ClientRole.ADMIN for name, need in needs.items() if isinstance(need, ClientRole)}
         if self._for_queries is not None:
             self._needs[in_session("follow")] = ClientRole.ADMIN  # commands reveal what queries hide
         self.audit = audit if audit is not None else AuditLog()
