@@ -46,6 +46,7 @@ _STATUSES: Final = {
     errors.RecordsRemoved: 410,
     errors.IdConflict: 422,
     errors.CommandFailed: 500,
+    errors.QueryFailed: 500,
 }
 
 

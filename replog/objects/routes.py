@@ -66,11 +66,11 @@ class ObjectRoutes:
     async def _list(self, _request: Request) -> bytes:
         return render({"objects": describe_objects(self._machine)})
 
-    async def _dump(self, name: str, _request: Request) -> bytes:
+    async def _dump(self, name: str, request: Request) -> bytes:
         lineage, context = lineage_of(self._machine, name), self._context
         async with self._dumping:
             context.gate.admit()
-            index = await context.read_barrier()
+            index = await context.read_barrier(timeout=0.9 * request.timeout)  # fail as a read
             if context.forwards_reads:
                 raise Unavailable(f"the code of {context.node_id} is not in force yet; use another node")
             try:

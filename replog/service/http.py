@@ -55,8 +55,8 @@ class Request(Protocol):
         """Commit a command, if the client has its `command_role`. A `GET` may not propose.
 
         If the client repeats a request with its `Idempotency-Key`, each of the route's commands
-        returns its first result. The method, URL and body must then be the same. A route with one
-        command may pass their canonical form as `content` instead.
+        returns its first result. The request and its commands must be the same, or the status is
+        422. If a command varies, as with a random id, pass what identifies it as `content`.
         """
         ...
 
@@ -94,7 +94,7 @@ class Route:
     parameters: tuple[str, ...] = ()
     """The parameters that the URL may have besides `timeout`. Any other gets the status 400."""
     content_type: str = JSON
-    """The media type of a response that is not a stream."""
+    """The media type, except for a stream. With another one than JSON, `run` may return text."""
     target: str = ""
     """What the route acts on, for the audit log."""
     reveals_state: bool = True

@@ -2,13 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import asyncio
+from collections.abc import Awaitable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import cached_property, partial
+from itertools import count
 from typing import Final
 from urllib.parse import parse_qsl
 
-from replog.errors import DiskFull, NodeStopped, OutcomeUnknown, PermissionDenied, TryElsewhere, TryLater, Unavailable
+from replog.errors import (
+    DiskFull,
+    NodeStopped,
+    OutcomeUnknown,
+    PermissionDenied,
+    ReplogError,
+    TryElsewhere,
+    TryLater,
+    Unavailable,
+)
 from replog.net.http1 import ANSWER_SECONDS_MAX, HttpRequest
 from replog.node.deadlines import within
 from replog.node.http_api.idempotency import numbers_for, propose_once
@@ -17,11 +28,12 @@ from replog.node.services.proposals import audit_summary
 from replog.node.services.session import Shared
 from replog.node.staleness import has_caught_up
 from replog.service.http import Request, converted, seconds_in, wrong_argument
-from replog.types import Consistency, Numbers
+from replog.types import Consistency
 from replog.validation.arguments import check_bytes
 
 SECONDS_MAX: Final = ANSWER_SECONDS_MAX - 5
 """The default and the longest timeout. The listener gives up shortly afterwards."""
+_POLL_SECONDS: Final = 0.05
 
 
 class ServedRequest(Request):
@@ -32,8 +44,11 @@ class ServedRequest(Request):
         self.method = http.method.replace("HEAD", "GET")
         self.path, self.segments, self.headers, self.body = http.path, segments, http.headers, http.body
         self.user = http.caller.identity.name if http.caller.identity is not None else ""
-        self.proposals = 0
-        """How many commands the route has begun to propose."""
+        self.has_proposed = False
+        self.query_error: Exception | None = None
+        """The last exception of the state machine's `query`, which is no fault of the route."""
+        self._positions = count()
+        self._unanswered: dict[bytes, list[int]] = {}
         self._has_committed = False
         self._node, self._shared, self._roles = node, shared, shared.roles
 
@@ -76,23 +91,29 @@ class ServedRequest(Request):
         return result
 
     async def _commit(self, command: bytes, timeout: float | None, content: bytes | None) -> bytes:
-        position, self.proposals = self.proposals, self.proposals + 1
-        numbers = None
-        if "idempotency-key" in self.headers:
-            numbers = await converted(len(self.body), partial(self._numbers, position, content))
+        self.has_proposed = True
         with self._after_commits():
-            sent = (
-                self._node.propose(command) if numbers is None else propose_once(self._shared.group, command, numbers)
-            )
-            result = await within(timeout, sent)
+            has_key = "idempotency-key" in self.headers
+            result = await within(timeout, self._once(command, content) if has_key else self._node.propose(command))
         self._has_committed = True
         return result
 
-    def _numbers(self, position: int, content: bytes | None) -> Numbers | None:
-        if content is not None:
-            return numbers_for(self.http, content)
-        parameters = sorted(each for each in self.parameters.items() if each[0] != "timeout")
-        return numbers_for(self.http, ascii((self.method, self.path, parameters)).encode() + self.body, position)
+    async def _once(self, command: bytes, content: bytes | None) -> bytes:
+        """Each command has a session for its position, which the route's own retry uses again."""
+        given = command if content is None else content
+        unanswered = self._unanswered.setdefault(given, [])
+        position = unanswered.pop() if unanswered else next(self._positions)
+        if content is None:
+            # With the command in it, a repeat that takes another branch cannot get a wrong result.
+            parameters = sorted(each for each in self.parameters.items() if each[0] != "timeout")
+            content = ascii((self.method, self.path, parameters, len(command))).encode() + command + self.body
+        try:
+            numbers = await converted(len(content), partial(numbers_for, self.http, content, position))
+            assert numbers is not None
+            return await propose_once(self._shared.group, command, numbers)
+        except BaseException:
+            unanswered.append(position)
+            raise
 
     async def query(
         self,
@@ -103,12 +124,14 @@ class ServedRequest(Request):
     ) -> bytes:
         with self._after_commits():
             await self._before_reading(request)
-            return self._if_permitted(await self._node.query(request, consistency, max_age, timeout))
+            return await self._answered(self._node.query(request, consistency, max_age, timeout))
 
     async def long_poll(self, request: bytes) -> bytes:
         with self._after_commits():
             await self._before_reading(request)
-            return self._if_permitted(await self._node.long_poll(request))
+            if self._shared.group.forwarded_reads.are_needed():
+                await asyncio.sleep(_POLL_SECONDS)  # a forwarded poll does not wait for a change
+            return await self._answered(self._node.long_poll(request))
 
     async def _before_reading(self, request: bytes) -> None:
         if refusal := self._roles.refusal_to_query(self.http.caller, self.http.peer, [request]):
@@ -117,8 +140,13 @@ class ServedRequest(Request):
             self._shared.group.gate.admit()  # the client would rather try another node than wait
         await self._shared.query_time.wait()
 
-    def _if_permitted(self, response: bytes) -> bytes:
-        """Check the permissions in the state that has produced `response`."""
+    async def _answered(self, reading: Awaitable[bytes]) -> bytes:
+        """Check the permissions in the state that has produced the response."""
+        try:
+            response = await reading
+        except Exception as error:
+            self.query_error = None if isinstance(error, ReplogError) else error
+            raise
         caller = self.http.caller
         if self._roles.is_bound(caller) and (refusal := self._roles.refusal_by_state(caller, self.http.peer, "query")):
             raise PermissionDenied(refusal)

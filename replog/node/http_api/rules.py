@@ -116,15 +116,20 @@ class HttpApi:
             async with limit:
                 await shared.reading_time.wait()
                 body = await started if isawaitable(started := route.run(request)) else started
-            outcome = "done"
-        except TimeoutError:
-            if not limit.expired():
-                raise
-            raise too_late(seconds, reads=not (writes or request.proposals)) from None
+            outcome = "begun" if isinstance(body, AsyncGenerator) else "done"
+        except Exception as error:
+            if limit.expired():
+                may_write = request.method != "GET" and route.role is not ClientRole.READER
+                raise too_late(seconds, reads=not (may_write or request.has_proposed)) from None
+            if error is request.query_error:
+                raise errors.QueryFailed(type(error).__name__, readable(error)) from None
+            raise
         finally:
             charge(client, -size_bytes)
             if route.role is ClientRole.ADMIN:
                 shared.roles.audit.called(http.peer, http.caller, http.path, outcome, route.target)
+        if isinstance(body, str) and route.content_type != JSON:
+            return body.encode()
         return body if isinstance(body, AsyncGenerator) else _encoded(body)
 
     async def _as_events(
@@ -151,7 +156,7 @@ class HttpApi:
     def _translated(self, error: Exception) -> HttpError:
         if isinstance(error, HttpError):
             return error
-        if isinstance(error, errors.CommandFailed):
+        if isinstance(error, errors.CommandFailed | errors.QueryFailed):
             return HttpError(409, error.kind, error.detail, source="application")
         if not isinstance(error, errors.ReplogError):
             self._services.failures.add("route", None, error)
