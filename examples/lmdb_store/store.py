@@ -21,6 +21,7 @@ from replog.statemachine import beyond_loss
 
 HISTORY = 10_000  # a watcher can resume after missing this many changes
 PAGE = 100
+VALUE_BYTES_MAX = 16 * 1024  # this bounds the size of the history, and of a page of it
 
 
 def checked(key: str) -> str:
@@ -48,6 +49,8 @@ class Store(replog.DiskStateMachine, replog.LongPolling, replog.HasMetrics, HasS
     def apply(self, entry: replog.Entry) -> bytes:
         match json.loads(entry.payload):
             case ["put", str(key), str(value), int(ttl_ms)] if 0 <= ttl_ms < 2**40:
+                if len(value.encode()) > VALUE_BYTES_MAX:
+                    raise ValueError(f"a value may have up to {VALUE_BYTES_MAX} bytes")
                 is_new = self.read(f"key/{checked(key)}") is None
                 if is_new and self.counters["keys"] >= self.counters["keys_max"]:
                     raise ValueError("the store is full")
