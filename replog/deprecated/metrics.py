@@ -9,3 +9,6 @@ OLD_METRICS: Final = {
     "replog_transport_connects": "replog_transport_direct_connects",  # every connection is direct now
 }
 """The former name of each counter that had one."""
+
+WARNINGS_OF_EVERY_NODE = ("sql_lock_held",)
+"""0.16.0 has these series of `replog_warnings` on the nodes of other services too."""

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable
-from typing import Final, Protocol
+from collections.abc import Awaitable, Callable
+from typing import Final, Protocol, TypeVar
 
 from replog.config import ClusterConfig, NodeConfig
-from replog.errors import NodeStopped
+from replog.errors import NodeStopped, ReplogError
 from replog.node.deadlines import within
 from replog.node.driver.commit_waiters import CommitWaiters
 from replog.node.gate import Gate
@@ -18,6 +18,8 @@ from replog.service import ServiceContext
 from replog.types import Consistency, Index, NodeId, Term
 from replog.validation.arguments import check_timeout
 
+_T = TypeVar("_T")
+_RETRY_SECONDS: Final = 0.01
 _RECHECK_SECONDS: Final = 1.0
 """A wait checks its condition at least this often, since it may depend on more than the state."""
 
@@ -60,7 +62,7 @@ class NodeContext(ServiceContext):
         return self._group.started().replica.space.room_bytes
 
     async def propose(self, command: bytes, *, timeout: float | None = None) -> bytes:
-        return await self.node.propose(command, timeout=timeout)
+        return await self._paced(self.node.propose(command, timeout=timeout))
 
     async def query(
         self,
@@ -69,10 +71,10 @@ class NodeContext(ServiceContext):
         max_age: float | None = None,
         timeout: float | None = None,
     ) -> bytes:
-        return await self.node.query(request, consistency, max_age, timeout)
+        return await self._paced(self.node.query(request, consistency, max_age, timeout))
 
     async def read_barrier(self, *, timeout: float | None = None) -> Index:
-        await within(timeout, self._group.reads.confirm_state(), reads=True)
+        await self._paced(within(timeout, self._group.reads.confirm_state(), reads=True))
         return self._group.applied_index
 
     async def wait_until(self, condition: Callable[[], object], *, timeout: float | None = None) -> bool:
@@ -92,6 +94,14 @@ class NodeContext(ServiceContext):
                 await self._group.reads.long_polls.until(condition, min(left, _RECHECK_SECONDS))
             else:
                 await asyncio.sleep(min(left, self.cluster.tick_ms / 1000))
+
+    async def _paced(self, call: Awaitable[_T]) -> _T:
+        """A refusal is immediate, so a service's retry loop would never yield to the node."""
+        try:
+            return await call
+        except ReplogError:
+            await asyncio.sleep(_RETRY_SECONDS)
+            raise
 
     # -- only for `replog.service.built_in` -------------------------------------------------------
 

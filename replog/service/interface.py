@@ -151,3 +151,5 @@ class HasServices(ABC):
 
         A subclass of a built-in state machine must include `super().node_services(context)`.
         """
+        inherited = getattr(super(), "node_services", None)  # a subclass may list this mixin first
+        return inherited(context) if inherited is not None else ()

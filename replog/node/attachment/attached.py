@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
+from inspect import ismethod, signature
 from threading import get_ident
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 from prometheus_client.metrics_core import Metric
+from prometheus_client.registry import Collector
 
 from replog.errors import DiskFull, NodeStopped, OutcomeUnknown, TryElsewhere, TryLater
 from replog.net.scheduling import Tasks
@@ -94,7 +96,8 @@ class AttachedServices:
         found: list[Metric] = []
         for service in self._all:
             try:
-                found += service.metrics()
+                for each in cast("Iterable[Metric | Collector]", service.metrics()):
+                    found += [each] if isinstance(each, Metric) else each.collect()  # such as a Counter
             except Exception as error:  # noqa: BLE001 - the other metrics must stay available
                 self.failures.add("metrics", None, error)
         return found
@@ -117,7 +120,9 @@ class AttachedServices:
     async def _succeeds(self, hook: str, work: Callable[[], Awaitable[None]]) -> bool:
         try:
             await work()
-        except Exception as error:  # noqa: BLE001 - a service must not stop its node
+        except (Exception, asyncio.CancelledError) as error:  # the latter may come from a child task
+            if (task := asyncio.current_task()) is not None and task.cancelling():
+                raise asyncio.CancelledError from error
             if not isinstance(error, _OUTAGES):
                 self.failures.add(hook, None, error)
             return False
@@ -128,9 +133,7 @@ def _services_of(machine: StateMachine, context: ServiceContext) -> Sequence[Ser
     """Raises `TypeError` for the mistakes that would leave admin commands unprotected."""
     name = f"{type(machine).__name__}.node_services"
     if not isinstance(machine, HasServices):
-        if callable(getattr(type(machine), "node_services", None)):
-            raise TypeError(f"{name} needs the base class replog.service.HasServices")
-        return ()
+        return _services_without_mixin(machine, context)
     found: object = machine.node_services(context)
     services: list[Any] = [*found] if isinstance(found, list | tuple) else [found]
     if not all(isinstance(each, Service) for each in services):
@@ -140,3 +143,18 @@ def _services_of(machine: StateMachine, context: ServiceContext) -> Sequence[Ser
     if extends_built_in and not any(isinstance(each, BuiltInService) for each in services):
         raise TypeError(f"{name} must include the services of super().node_services(context)")
     return services
+
+
+def _services_without_mixin(machine: StateMachine, context: ServiceContext) -> Sequence[Service]:
+    """A wrapper may forward the method with `__getattr__`, and any class may have a namesake."""
+    method = None
+    with suppress(Exception):  # a wrapper may have nothing to forward to until it is opened
+        method = getattr(machine, "node_services", None)
+    # The roles of a built-in machine would refuse the commands that a released wrapper has added.
+    if not ismethod(method) or method.__module__.startswith("replog."):
+        return ()
+    if isinstance(method.__self__, HasServices):
+        return _services_of(cast("StateMachine", method.__self__), context)
+    if [*signature(method).parameters] == ["context"]:
+        raise TypeError(f"{type(machine).__name__}.node_services needs the base class replog.service.HasServices")
+    return ()

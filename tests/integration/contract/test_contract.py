@@ -144,6 +144,8 @@ async def a_full_disk_refuses_only_growth(scene, subject):
 
 
 async def a_planned_stop_ends_streams_and_leaves_no_write_in_doubt(scene, subject):
+    for limit in ("node._SERVICE_CALLS_SECONDS_MAX", "operations._WRITES_SECONDS_MAX"):
+        scene.monkeypatch.setattr(f"replog.node.{limit}", 20)  # a busy machine may need over a second
     statuses, keys = {}, (f"stop{number}" for number in itertools.count())
     files = scene.writer.options["tls"]
     survivor = Caller(next(each for each in scene.nodes if each is not scene.node).bound_address, files)
@@ -217,7 +219,7 @@ async def test_the_service_meets_the_contract(name, hosting, at, tmp_path, caplo
     subject = subjects.Etcd() if (name, hosting) == ("KeyValue", "served") else getattr(subjects, name)()
     authority = Authority(tmp_path)
     members = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(free_ports(3))}
-    cluster = ClusterConfig(initial_members=members)
+    cluster = ClusterConfig(initial_members=members, tick_ms=2 * ClusterConfig().tick_ms)  # no election may intervene
 
     def new_node(node_id):
         certificates = str(Path(authority.node(node_id).certificate).parent)

@@ -8,12 +8,12 @@ import pytest
 
 from replog import AppliesInSteps, BytesSnapshot, ClusterConfig, Node, NodeConfig, ScreensCommands, StateMachine
 from replog.errors import CommandFailed, NodeStopped, PermissionDenied
-from replog.kv import KeyValueStore
+from replog.kv import EtcdApi, KeyValueStore
 from replog.service import ClientRole, HasServices, Route, Service
 from replog.testing import virtual_time
 from replog.testing.shell import VirtualCluster
 from tests.certificates import Authority
-from tests.integration.cluster_of_nodes import nodes
+from tests.integration.cluster_of_nodes import NodeCluster, nodes, running
 from tests.integration.contract.test_contract import Caller
 
 
@@ -32,6 +32,7 @@ class Lines(StateMachine, HasServices):
         return b"%d" % len(self.lines)
 
     def query(self, request):
+        assert request != b"wrong"
         return b"%d" % len(self.lines)
 
     def snapshot(self):
@@ -60,6 +61,12 @@ class Careless(Service):
 
     async def propose(self, request):
         return [int(await request.propose(each)) for each in request.body.split()]
+
+    async def branch(self, request):
+        return await request.propose(b"wipe" if await request.query(b"") == b"2" else b"a")
+
+    async def twice(self, request):
+        return [int(await request.propose(b"a", content=b"")) for _ in range(2)]
 
     async def get(self, request):
         return await request.propose(b"a")
@@ -109,17 +116,20 @@ async def test_no_route_or_batch_exceeds_the_rights_of_its_client(tmp_path):
 
 
 async def test_each_command_of_a_repeated_request_is_applied_once(tmp_path):
-    async with careless(tmp_path) as (_, _, writer, _):
+    async with careless(tmp_path) as (_, _, writer, admin):
         key = [("idempotency-key", "k")]
         for path in ("/v1/x/propose", "/v1/x/propose?timeout=20"):
             assert await writer.http("POST", path, b"a a", key) == (200, b"[1,2]\n")
         assert (await writer.http("POST", "/v1/x/propose", b"a", key))[0] == 422
+        assert [(await admin.http("POST", "/v1/x/branch", b"", key))[0] for _ in range(2)] == [200, 422]
+        assert await admin.http("POST", "/v1/x/twice", b"", [("idempotency-key", "new")]) == (200, b"[4,5]\n")
 
 
 async def test_a_failing_route_has_a_truthful_status(tmp_path, monkeypatch):
     async with careless(tmp_path) as (node, _, writer, _):
         status, body = await writer.http("POST", "/v1/x/propose", b"refused")
         assert (status, json.loads(body)["error"]["type"]) == (409, "ValueError")
+        assert (await writer.http("POST", "/v1/x/query", b"wrong"))[0] == 409
         assert (await writer.http("POST", "/v1/x/missing"))[0] == 500
         assert (await writer.http("POST", "/v1/x/query/%ff"))[0] == 404
         monkeypatch.setattr(node._group.reads, "staleness_seconds", lambda: 9.0)
@@ -165,7 +175,7 @@ async def test_background_work_is_restarted_and_a_drain_can_still_propose():
 
 @pytest.mark.parametrize(("base", "remedy"), [(KeyValueStore, "super"), (StateMachine, "HasServices")])
 def test_a_mistake_that_would_drop_the_roles_is_refused(base, remedy, tmp_path):
-    methods = dict.fromkeys(["apply", "snapshot", "restore"]) | {"node_services": lambda _, it: [Service(it)]}
+    methods = dict.fromkeys(["apply", "snapshot", "restore"]) | {"node_services": lambda _, context: [Service(context)]}
     config = NodeConfig(node_id="n1", data_dir=str(tmp_path), bind_address="127.0.0.1:0")
 
     with pytest.raises(TypeError, match=remedy):
@@ -193,11 +203,69 @@ async def test_a_command_in_steps_is_applied_once():
     class Stepping(Lines, AppliesInSteps):
         steps = 0
 
-        def apply_in_steps(self, first_index, term, time, payloads, is_over):
-            self.steps += 1
-            return [] if self.steps % 3 else self.apply_batch(first_index, term, time, payloads[:1])
+        def command_steps(self, entry):
+            for _ in range(5 if entry.payload == b"long" else 0):
+                self.steps += 1
+                asyncio.get_running_loop().block(0.01)
+                yield
+            return self.apply(entry)
 
     async with VirtualCluster(Stepping) as cluster:
         node = cluster.nodes[await cluster.leader()]
-        assert await node.propose_many([b"a", b"b"]) == [b"1", b"2"]
-        assert node.state_machine.steps == 6
+        *results, failure = await node.propose_many([b"long", b"b", b"refused"])
+        assert (results, failure.kind) == ([b"1", b"2"], "ValueError")
+        assert (node.state_machine.lines, node.state_machine.steps) == ([b"long", b"b"], 5)
+
+
+class GuardedStore(HasServices, KeyValueStore):
+    def node_services(self, context):
+        return [*super().node_services(context), Careless(context)]
+
+    def screen(self, payloads):
+        raise ValueError
+
+
+async def test_a_subclass_of_the_store_keeps_its_roles_in_the_api_of_etcd(tmp_path):
+    cluster = NodeCluster(1, make_machine=GuardedStore)
+    cluster.authority, cluster.services = Authority(tmp_path), EtcdApi
+    async with running(cluster):
+        for role, status in ((ClientRole.WRITER, 403), (ClientRole.ADMIN, 200)):
+            caller = Caller(cluster.nodes["n1"].bound_address, cluster.authority.client("u", role))
+            for path in ("/v3/kv/put", "/v3beta/kv/range"):
+                assert (await caller.http("POST", path, b'{"key": "aw=="}'))[0] == status
+
+
+def test_a_forwarding_wrapper_has_the_services_and_a_namesake_is_left_alone(tmp_path):
+    def services(**methods):
+        machine = type("Own", (StateMachine,), dict.fromkeys(["apply", "snapshot", "restore"]) | methods)()
+        config = NodeConfig(node_id="n1", data_dir=str(tmp_path), bind_address="127.0.0.1:0")
+        return Node(ClusterConfig(cluster_id="test"), config, machine)._group.services
+
+    assert services(__getattr__=lambda _, name: getattr(Lines(Careless), name)).roles.for_admins([b"wipe"])
+    assert not services(node_services=lambda _, host: [host]).resources
+
+
+@virtual_time
+async def test_careless_background_work_holds_up_neither_a_scrape_nor_a_stop():
+    class Stubborn(Service):
+        refusals = -1
+
+        def metrics(self):
+            return [object()]
+
+        async def run(self):
+            if Stubborn.refusals < 0:
+                Stubborn.refusals = 0
+                raise asyncio.CancelledError  # as from a child task
+            while Stubborn.refusals < 1000:
+                try:
+                    await self.context.query(b"")
+                    await self.context.wait_until(bool)
+                except NodeStopped:
+                    Stubborn.refusals += 1
+
+    async with VirtualCluster(lambda: Lines(Stubborn), count=1) as cluster:
+        await asyncio.sleep(5)
+        assert cluster.nodes["n1"].registry.get_sample_value("replog_term")
+        await cluster.nodes["n1"].stop()
+    assert 0 < Stubborn.refusals < 1000
