@@ -7,10 +7,11 @@ the lock. etcd's clients use the same protocol, so both kinds of client exclude 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from contextvars import ContextVar
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, Self
+from typing import TYPE_CHECKING, Final, Self, TypeVar
 
 from replog.errors import ClientClosed, CommandFailed, LeaseLost, OutcomeUnknown, QueryFailed, ReplogError, TryLater
 from replog.kv import commands
@@ -23,6 +24,7 @@ from replog.validation.arguments import check_number
 if TYPE_CHECKING:
     from replog.kv.client import KeyValueClient
 
+_T = TypeVar("_T")
 _ENTERED: Final[ContextVar[tuple[tuple[KeyValueLock, _Contender], ...]]] = ContextVar("replog_kv_locks", default=())
 """The blocks that the current task is in, or was started in."""
 
@@ -146,23 +148,41 @@ class _Contender(LeaseKeeper):
                     queueing.result()
                     if clock() - sent < self._ttl / 2:
                         return sent
-                sent = clock()
-                if not await self._renew_waiting():
-                    raise LeaseLost(self._description)
+                sent = await self._renew_waiting()
                 if queueing.done() and not queueing.exception():
                     return sent
         finally:
             queueing.cancel()
             await asyncio.gather(queueing, return_exceptions=True)
 
-    async def _renew_waiting(self) -> bool:
-        """Returns False if the lease is gone, or if no leader was found for a whole `ttl`."""
+    async def _renew_waiting(self) -> float:
+        """Returns when the renewal was sent. Gives up if no leader is found for a whole `ttl`."""
+
+        async def renew() -> float:
+            sent = asyncio.get_running_loop().time()
+            if not await self._renew_once(self._ttl):
+                raise LeaseLost(self._description)
+            return sent
+
         try:
-            return await self._renew_once(self._ttl)
+            return await self._outlast_stalls(renew)
+        except ClientClosed:
+            raise
         except (TryLater, OutcomeUnknown) as error:
-            if isinstance(error, ClientClosed):
-                raise
-            return False
+            raise LeaseLost(self._description) from error
+
+    async def _outlast_stalls(self, request: Callable[[], Awaitable[_T]]) -> _T:
+        """Repeat a request that times out in a stall of the cluster, in which no lease expires."""
+        if (stalls := self._stalls) is None:
+            return await request()
+        while True:
+            stalls.watch(self._ttl)
+            began = stalls.now()
+            try:
+                return await request()
+            except (TryLater, OutcomeUnknown):
+                if not stalls.seconds_since(began):
+                    raise
 
     async def _until_first(self) -> None:
         self.token = (await self._client.ask(enqueue_transaction(self.key, b"", self._lease_id))).revision
@@ -177,7 +197,7 @@ class _Contender(LeaseKeeper):
             keys_only=True,
         )
         while True:
-            answer = await self._client.range(own_and_previous)
+            answer = await self._outlast_stalls(lambda: self._client.range(own_and_previous))
             assert isinstance(answer.result, Found)
             found = [(item.key, item.created) for item in answer.result.items]
             if found[:1] != [(self.key, self.token)]:
@@ -197,7 +217,7 @@ class _Contender(LeaseKeeper):
             except QueryFailed as failure:
                 if failure.kind != RevisionCompacted.__name__:
                     raise
-            answer = await self._client.range(Range(key=key, keys_only=True))
+            answer = await self._outlast_stalls(lambda: self._client.range(Range(key=key, keys_only=True)))
             assert isinstance(answer.result, Found)
             if not any(item.created == created for item in answer.result.items):
                 return

@@ -109,6 +109,34 @@ async def test_a_lock_of_the_store_outlasts_a_stall():
         await asyncio.sleep(20)
 
 
+@pytest.mark.parametrize(("ttl", "waited", "stalled"), [(4, 1, 1), (4, 1, 3), (10, 1, 3), (4, 80, 1)])
+@virtual
+async def test_a_waiter_for_a_lock_of_the_store_outlasts_a_stall(ttl, waited, stalled):
+    async with running(KeyValueStore) as (cluster, names, clients):
+        first, second = (KeyValueLock(KeyValueClient(each), b"a", ttl=ttl) for each in clients)
+        async with first:
+            waiter = on(cluster, "c2", hold(second, 5))
+            await asyncio.sleep(waited)
+            for name in names[:stalled]:
+                stall(cluster, name, 16)
+            await asyncio.sleep(16)
+        await waiter
+        assert second.token > first.token
+
+
+@virtual
+async def test_a_waiter_for_a_lock_of_the_store_gives_up_in_a_partition():
+    async with running(KeyValueStore) as (cluster, _, clients):
+        first, second = (KeyValueLock(KeyValueClient(each), b"a", ttl=4) for each in clients)
+        async with first:
+            waiter = on(cluster, "c2", hold(second, 5))
+            await asyncio.sleep(1)
+            cluster.cut("c2")
+            with pytest.raises(replog.LeaseLost):
+                await asyncio.wait_for(waiter, 12)
+            cluster.heal()
+
+
 class MigratedStore(Store):
     @replog.migration(2)
     def convert(self) -> None:
