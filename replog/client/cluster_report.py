@@ -143,11 +143,12 @@ def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:
             notes=tuple(notes),
         )
     responses = {address: status for address, status in statuses.items() if not isinstance(status, str)}
-    # A test cluster has the id of the node that it was copied from, which takes precedence.
-    ranked = sorted(responses, key=lambda address: _origin(responses[address]) == _origin(best))
+    # A copy or a test cluster has the id of its original, which takes precedence.
+    ranked = sorted(responses, key=lambda address: _likeness_to_member(responses[address], address, best))
     addresses = {responses[address]["node_id"]: address for address in ranked}
     by_node = {node: responses[addresses[node]] for node in sorted(addresses)}
     membership = best["membership"]
+    silent |= {address: f"{status['node_id']} answers at this address" for address, status in responses.items()}
     witness = _witness(best, by_node)
     nodes = sorted({*membership["members"], *by_node})
     rows = tuple(_row(node, best, by_node.get(node), addresses.get(node, ""), silent) for node in nodes)
@@ -171,8 +172,26 @@ def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:
         transfer_target=best["transfer_target"],
         backup=best.get("backup") if best["role"] == "leader" else None,
         nodes=rows,
-        notes=tuple(_notes(best, witness, rows, by_node)),
+        notes=(*_notes(best, witness, rows, by_node), *_duplicate_notes(responses, by_node)),
     )
+
+
+def _likeness_to_member(status: Status, address: str, best: Status) -> tuple[bool, bool, bool]:
+    """Ranks the nodes that answer with the same id by how well they match the membership."""
+    member = best["membership"]["members"].get(status["node_id"], {})
+    has_incarnation = status["incarnation"] == member.get("incarnation")
+    return _origin(status) == _origin(best), has_incarnation, address == member.get("address")
+
+
+def _duplicate_notes(responses: Mapping[str, Status], by_node: _ByNode) -> list[str]:
+    """A note for each node that has no row, because another one of its cluster has the same id."""
+    return [
+        f"{address}: a second {status['node_id']} runs here, perhaps on a copy of its data: stop it, or make it "
+        "independent with `replog recover DATA_DIR --as-new-cluster`"
+        for address, status in responses.items()
+        if status["incarnation"] != (shown := by_node[status["node_id"]])["incarnation"]
+        and _origin(status) in (None, _origin(shown))
+    ]
 
 
 def is_stuck(statuses: Iterable[Status | str], leader: str | None) -> bool:

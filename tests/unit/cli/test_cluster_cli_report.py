@@ -622,3 +622,21 @@ def test_a_mistyped_attribute_is_one_note_for_all_nodes():
     (note,) = report_of(answers(LEADER, *others)).notes
 
     assert note.startswith("Shop.orders holds a value that contradicts its annotation")
+
+
+@pytest.mark.parametrize("order", [list, reversed])
+def test_a_copy_is_not_shown_in_place_of_its_original(order):
+    copy = json.loads(status("n2", incarnation=77, applied_index=5, leader=None).to_json())
+    found = {**answers(LEADER, status("n2")), "10.0.0.3:7000": copy}
+
+    report = report_of(dict(order(found.items())))
+
+    assert report.nodes[1].applied_index == BIG
+    assert report.nodes[2].why_silent == "n2 answers at this address"
+    assert [note for note in report.notes if note.startswith("10.0.0.3:7000: a second n2")]
+
+
+def test_a_node_that_answers_at_two_addresses_is_no_copy():
+    found = answers(LEADER, status("n2"), status("n3"))
+
+    assert report_of({**found, "localhost:7000": found["10.0.0.2:7000"]}) == report_of(found)
