@@ -6,8 +6,9 @@ call had never begun. If no write is still to come, it leaves the data as if the
 Only between two writes can it do harm.
 
 Recording writes would slow down every call, so they are found in the source, and only for a call
-that is about to be interrupted. A write is an assignment, a `del`, or a call that is named like a
-mutator of the standard containers. Calls of the application's functions are followed by name.
+that is about to be interrupted. A write is an assignment, a `del`, a call that is named like a
+mutator of the standard containers, or the execution of SQL that changes a database.
+Calls of the application's functions are followed by name.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ import ast
 import dis
 import linecache
 import os
+import re
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -30,7 +32,9 @@ _MUTATING_METHODS: Final = frozenset(
     {"append", "appendleft", "extend", "extendleft", "insert", "sort", "reverse", "rotate", "move_to_end"}
     | {"add", "update", "setdefault", "subtract", "difference_update", "intersection_update", "__setitem__"}
     | {"pop", "popleft", "popitem", "remove", "discard", "clear", "put", "put_nowait", "acquire", "release"}
+    | {"executemany", "executescript"}
 )
+_MUTATING_SQL: Final = re.compile(r"\s*(insert|replace|update|delete|create|drop|alter)\b", re.IGNORECASE)
 _MUTATING_FUNCTIONS: Final = frozenset(
     {"setattr", "delattr", "__setattr__", "setitem", "shuffle", "insort", "insort_left", "insort_right"}
     | {"heapify", "heappush", "heappop", "heappushpop", "heapreplace"}
@@ -297,7 +301,7 @@ class _Scan:
         callees = [each for each in callees if each.is_method == (owner is not None)]
         if name in _MUTATING_FUNCTIONS and call.args:
             self._write(node, self._values[call.args[0]], call.args)
-        if owner is not None and name in _MUTATING_METHODS:
+        if owner is not None and (name in _MUTATING_METHODS or _executes_mutating_sql(call)):
             self._write(node, self._values[owner], call.args)
         result = self._follow(node, call, callees)
         if owner is not None:
@@ -422,6 +426,12 @@ def _completed(node: ast.AST) -> Iterator[ast.AST]:
     for child in ast.iter_child_nodes(node):
         if child not in skipped:
             yield from _completed(child)
+
+
+def _executes_mutating_sql(call: ast.Call) -> bool:
+    """Only literal SQL counts, so that a loop of reads from a database stays interruptible."""
+    parts = ast.walk(call.args[0]) if _name_of(call.func) == "execute" and call.args else ()
+    return any(isinstance(each, ast.Constant) and _MUTATING_SQL.match(str(each.value)) for each in parts)
 
 
 def _may_write(code: CodeType) -> bool:

@@ -16,9 +16,11 @@ class Index:
     def learn(self, key): self.rows[key] = 1
 """
 PROGRAM = """
-import bisect, collections, functools, logging, threading
+import bisect, collections, functools, logging, sqlite3, threading
 from index_of_a_test import Index
 TABLE = {}
+DB = sqlite3.connect(":memory:")
+DB.execute("create table t(x)")
 def fill(table):
     for key in "ab":
         table[key] = here()
@@ -77,6 +79,9 @@ HALF_WRITTEN = [
     "self.count = 1\ntry:\n pass\nfinally:\n here()\n self.count = 0",
     "with self.lock:\n if not self.table:\n  fill(self.table)",
     "walk(2, self.table.setdefault(1, {9}))",
+    "for key in self.keys:\n DB.execute('insert into t values(?)', (here(),))",
+    "cursor = DB.cursor()\nfor key in self.keys:\n cursor.execute(f' UPDATE t SET x = {key}')\n here()",
+    "sql = 'insert into t values(?)'\nDB.executemany(sql, ((here(),) for key in self.keys))",
 ]
 INTACT = [
     "for key in self.keys:\n logging.getLogger().debug('%s', key)\n here()",
@@ -92,6 +97,7 @@ INTACT = [
     "index = Index()\nfor key in self.keys:\n index.learn(here())",
     "for key in self.lazy():\n here()",
     "walk(2)",
+    "for key in self.keys:\n DB.execute('select ?', ('update',))\n here()",
     "Solver().solve()",
     "found = []\ndef step():\n found.append(here())\nfor key in self.keys:\n step()",
     "self.count += 1\ntry:\n here()\nfinally:\n self.count -= 1",
@@ -114,10 +120,12 @@ def verdicts(tmp_path, monkeypatch):
 
     def run(body, new_source=None):
         path.write_text(PROGRAM + textwrap.indent(body, " " * 8))
-        machine = runpy.run_path(str(path), {"here": judge_caller})["Machine"]()
+        program = runpy.run_path(str(path), {"here": judge_caller})
+        machine = program["Machine"]()
         if new_source is not None:
             path.write_text(new_source)
         machine.query()
+        program["DB"].close()
         return found
 
     yield run
