@@ -22,6 +22,7 @@ _PAUSE_SECONDS_PER_BLOCK: Final = 2e-6
 _LARGE_HEAP_BLOCKS: Final = 1_000_000
 """A smaller heap is collected quickly, so the process is spared the collector's callback."""
 _POLLS_PER_HEAP_CHECK: Final = 10
+_LONG_STEP_SECONDS: Final = 0.01
 
 
 @runtime_checkable
@@ -58,6 +59,7 @@ class PulseThread:
     def __init__(self, seconds: float, poll: Callable[[], None], announce_pause: Callable[[float], None]) -> None:
         """`announce_pause` gets the seconds for which all threads may stop."""
         self._seconds = seconds
+        self._seconds_to_poll = seconds
         self._poll = poll
         self._announce_pause = announce_pause
         self._loop = asyncio.get_running_loop()
@@ -76,6 +78,15 @@ class PulseThread:
         if self._thread is not None:
             self._thread.join()
 
+    def is_in_long_step(self) -> bool:
+        """Wait a moment, and return whether the blocked loop is still in the same task."""
+        if self._thread is None:
+            return True  # simulated steps take no time unless they block
+        task = asyncio.current_task(self._loop)
+        self._stopping.wait(_LONG_STEP_SECONDS)
+        self._seconds_to_poll -= _LONG_STEP_SECONDS
+        return asyncio.current_task(self._loop) is task
+
     def _before_collection(self) -> None:
         # The thread is gone in a forked child, which must not write to the sockets that it shares.
         if self._thread is not None and self._thread.is_alive():
@@ -85,7 +96,8 @@ class PulseThread:
         collections = _Collections(self._before_collection)
         callback, polls = partial(setattr, collections), 0
         try:
-            while not self._stopping.wait(self._seconds) and not self._loop.is_closed():
+            while not self._stopping.wait(self._seconds_to_poll) and not self._loop.is_closed():
+                self._seconds_to_poll = self._seconds
                 is_check_due = polls % _POLLS_PER_HEAP_CHECK == 0 and callback not in gc.callbacks
                 if is_check_due and sys.getallocatedblocks() >= _LARGE_HEAP_BLOCKS:
                     gc.callbacks.append(callback)

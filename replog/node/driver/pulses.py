@@ -15,7 +15,8 @@ progress gives up: its pulses then name no leader, and the ordinary timeouts app
 
 A leader is excused only for work that its successor would have to do too. If the program that
 embeds it blocks the loop, as a web handler may, it gives up after half an election timeout. A
-follower does not, since its leader would gain nothing by stepping down.
+follower does not, since its leader would gain nothing by stepping down. Shorter blocks that
+follow each other are left to `replog.node.driver.starvation`.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from replog.node.driver.disk_monitor import DiskMonitor
 from replog.node.driver.inbox import Inbox
 from replog.node.driver.loop_user import HOST_PROGRAM, is_host_program
 from replog.node.driver.pulse_thread import PulseThread
+from replog.node.driver.starvation import Starvation
 from replog.replica.messages import Pulse
 from replog.replica.replica import Replica
 from replog.system.stacks import of_application, places
@@ -74,6 +76,7 @@ class Pulses:
         self._host_polls_max = max(1, cluster.election_timeout_ticks_min // cluster.heartbeat_ticks // 2)
         self._has_loop_run = True
         """The loop has had a tick since the previous poll."""
+        self._starvation = Starvation(replica, inbox, clock)
         self._latest: dict[NodeId, tuple[Pulse, float]] = {}
         """The latest pulse of each peer, and the time until which it holds."""
         self._partial_bytes: dict[NodeId, int] = {}
@@ -103,6 +106,7 @@ class Pulses:
         """Once per heartbeat interval, repeat the pulses that hold, and look for large messages."""
         self.note_role()
         self._has_loop_run, self._host_polls = True, 0
+        self._starvation.on_tick()
         self._ticks_to_check -= due
         if self._ticks_to_check > 0 or self._transport is None:
             return
@@ -127,6 +131,7 @@ class Pulses:
     def _receive(self, peer: NodeId, pulse: Pulse) -> None:
         self._latest[peer] = pulse, self._clock() + pulse.hold_ms / 1000
         self._report(peer, pulse)
+        self._starvation.peer_is_busy(peer)
         if pulse.is_receiving:
             self._send(self._own(), peer)
 
@@ -162,6 +167,9 @@ class Pulses:
         elif self._was_busy or was_busy:  # the first pulse that is not busy cancels the previous one
             self._activity = ""
             self._send(self._own())
+        # Thousands of quick tasks that propose commands delay the ticks too, but they are traffic.
+        is_blocked = host_activity and (thread := self._thread) is not None and thread.is_in_long_step()
+        self._starvation.sample(host_activity if is_blocked else "")
 
     def _poll_host_program(self) -> str:
         """Count and describe a block of the loop by the host program; empty if there is none."""

@@ -208,10 +208,19 @@ async def test_a_leader_that_its_host_program_blocks_is_replaced_soon(calls):
 
 
 @pytest.mark.parametrize(
-    ("busy", "seconds", "gap"), [([0], 1.3, 0.1), ([0], 0.6, 0.001), ([1, 2], 10, 0.1), ([0, 1, 2], 10, 0.5)]
+    ("busy", "seconds", "gap"),
+    [
+        ([0], 1.3, 1.4),
+        ([0], 0.05, 0.001),
+        ([1, 2], 10, 0.1),
+        ([0, 1, 2], 10, 0.5),
+        ([0, 1, 2], 0.3, 0.001),
+        ([0, 1, 2], 1.2, 0.001),
+        ([0, 1], 0.6, 0.001),
+    ],
 )
 @virtual
-async def test_short_pauses_of_the_leaders_program_and_long_ones_of_its_followers_cause_no_election(busy, seconds, gap):
+async def test_pauses_of_the_program_that_are_minor_or_also_hit_the_followers_cause_no_election(busy, seconds, gap):
     async with running() as (cluster, names):
         before = history(cluster)
         for _ in range(int(30 / seconds)):
@@ -232,3 +241,38 @@ async def test_a_slow_command_right_after_a_pause_of_the_program_causes_no_elect
         await slow
         await asyncio.sleep(2)
         assert history(cluster) == before
+
+
+async def keep_blocking(cluster, choose, *, each, seconds):
+    for _ in range(int(seconds / each)):
+        for name in choose():
+            block_in_handler(cluster, name, each)
+        await asyncio.sleep(each + 0.001)
+
+
+@pytest.mark.parametrize("each", [0.3, 0.6, 1.2])
+@virtual
+async def test_a_leader_whose_program_keeps_most_of_its_loop_hands_over(each):
+    async with running() as (cluster, (name, follower, _)):
+        term = cluster.nodes[name].term
+        for seconds in (6, 20):
+            await keep_blocking(cluster, lambda: [name], each=each, seconds=seconds)
+            assert {*cluster.leaders()} - {name}
+            assert cluster.nodes[follower].term == term + 1
+
+
+@virtual
+async def test_load_that_follows_the_leader_moves_it_once_per_node():
+    async with running() as (cluster, (name, *_)):
+        term = cluster.nodes[name].term
+        await keep_blocking(cluster, cluster.leaders, each=0.6, seconds=90)
+        assert cluster.nodes[name].term - term in (2, 3)
+
+
+@virtual
+async def test_a_starved_leader_stays_if_the_quorum_needs_it():
+    async with running() as (cluster, (name, follower, _)):
+        cluster.kill(follower, power=True)
+        await asyncio.sleep(3)
+        await keep_blocking(cluster, lambda: [name], each=0.6, seconds=15)
+        assert cluster.leaders() == [name]
