@@ -6,8 +6,9 @@ protects them until the retention period has passed its index, even if the snaps
 A store has no locks, and a deposed leader can pause between deciding on a deletion and making it.
 So an upload must never rely on a copy that someone may have decided to delete:
 
-- Pruning lists the copies, then the snapshots, and then the claims. It deletes a copy only if no
-  claim has its key, and it was uploaded for an index that the newest snapshot has reached.
+- Pruning deletes the expired snapshots, and then lists the copies, the snapshots and the claims, in
+  that order. It deletes a copy only if no claim has its key, and it was uploaded for an index that
+  the newest snapshot has reached.
 - An upload publishes its claim, and then lists the snapshots. It reuses a copy only if one of the
   newest snapshots needs it, or it was uploaded for a later index than all of them.
 

@@ -6,6 +6,7 @@ as the separator. The empty name is the location itself.
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Sequence
 from typing import Final, Protocol
 
@@ -59,6 +60,11 @@ class BackupStore(ReadableStore, Protocol):
 
     def delete(self, names: Sequence[str]) -> None:
         """Delete files. A missing one is not an error."""
+
+
+def is_out_of_space(error: Exception) -> bool:
+    """Whether a store has failed because its volume is full or its quota is used up."""
+    return isinstance(error.__cause__, OSError) and error.__cause__.errno in (errno.ENOSPC, errno.EDQUOT)
 
 
 def put(store: BackupStore, name: str, data: bytes) -> None:

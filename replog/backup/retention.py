@@ -17,15 +17,16 @@ SNAPSHOTS_KEPT_MIN: Final = 2
 
 
 def retention_base(
-    store: BackupStore, folder: str, oldest_ms: float, oldest_time: float = math.inf
+    store: BackupStore, folder: str, oldest_ms: float, oldest_time: float = math.inf, kept: int = SNAPSHOTS_KEPT_MIN
 ) -> BackupPart | None:
     """The oldest snapshot to keep; None if no snapshot is older than the retention period.
 
     It covers the points since the Unix time `oldest_ms`, and since the cluster time `oldest_time`.
     Cluster time never runs fast, so it protects the history from a wall clock that is ahead.
+    The newest `kept` snapshots stay whatever their age.
     """
     snapshots = list_snapshots(store, folder)
-    for base in reversed(snapshots[: max(1, len(snapshots) - SNAPSHOTS_KEPT_MIN + 1)]):
+    for base in reversed(snapshots[: max(1, len(snapshots) - kept + 1)]):
         if base.unix_ms <= oldest_ms and (oldest_time == math.inf or _cluster_time(store, base) <= oldest_time):
             return base
     return None
@@ -38,13 +39,17 @@ def expired(store: BackupStore, folder: str, base: BackupPart) -> list[list[str]
     its log or its shared files, or a file without its receipt.
     """
     batches = [
-        [snapshot.name for snapshot in list_snapshots(store, folder) if snapshot.name < base.name],
+        _snapshots_before(store, folder, base),
         [part.name for part in list_log(store, folder, upto=base.last_index)],  # a later one may begin before `base`
         list_receipts(store, join(folder, SNAPSHOTS), 0, base.last_index - 1),
         list_receipts(store, join(folder, LOG), 0, base.last_index),
         *_expired_shared_files(store, folder, base),
     ]
     return [batch for batch in batches if batch]
+
+
+def _snapshots_before(store: BackupStore, folder: str, base: BackupPart) -> list[str]:
+    return [snapshot.name for snapshot in list_snapshots(store, folder) if snapshot.name < base.name]
 
 
 def _expired_shared_files(store: BackupStore, folder: str, base: BackupPart) -> list[list[str]]:
@@ -70,6 +75,9 @@ def _expired_shared_files(store: BackupStore, folder: str, base: BackupPart) -> 
 
 def prune(store: BackupStore, folder: str, base: BackupPart) -> None:
     """Delete what only the points before the snapshot `base` need."""
+    # An upload may reuse the files of a snapshot that it sees, so delete those before deciding.
+    if snapshots := _snapshots_before(store, folder, base):
+        store.delete(snapshots)
     for batch in expired(store, folder, base):
         store.delete(batch)
 

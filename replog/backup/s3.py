@@ -6,6 +6,7 @@ token. They are therefore never shown or chained; only their status and error co
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 from collections.abc import Iterator, Sequence
@@ -59,6 +60,7 @@ _CAUSES: Final = {
     r"InvalidCertificate": "the server's certificate is not trusted; check AWS_CA_BUNDLE",
 }
 """By a pattern in the library's message; the first match counts."""
+_OUT_OF_SPACE: Final = re.compile(r"status code: 507|<Code>\w*(QuotaExceeded|StorageFull)</Code>")
 
 logger = named_logger("replog.backup")
 
@@ -109,7 +111,8 @@ class S3Store:
         try:
             yield
         except (BaseError, OSError, ValueError) as error:
-            raise BackupStoreFailed(f"{self.describe(name)}{self._at}: cannot {doing}: {_cause(error)}") from None
+            full = OSError(errno.ENOSPC, "the bucket is full") if _OUT_OF_SPACE.search(str(error)) else None
+            raise BackupStoreFailed(f"{self.describe(name)}{self._at}: cannot {doing}: {_cause(error)}") from full
 
     def _key(self, name: str) -> str:
         return join(self._location.path, name)

@@ -24,6 +24,7 @@ import msgspec
 from replog.backup import claims, layout, retention
 from replog.backup.create import BackupExport, write_archive
 from replog.backup.holders import describe_holders
+from replog.backup.interface import is_out_of_space
 from replog.backup.keys import parse_recipients
 from replog.backup.layout import BackupPart
 from replog.backup.location import parse_location
@@ -280,6 +281,8 @@ class _Tenure:
         self.complete_at = group.clock()
         self.errors: dict[str, str] = {}
         """The current error of each activity."""
+        self._out_of_space: set[str] = set()
+        """The activities whose last attempt found the store full."""
         self._group, self._exporter, self._worker, self._target = group, exporter, worker, target
         self._store, self._losses, self._recipients = target.store, target.losses, target.recipients
         self.verifier = Verifier(target.store, group.config.backup_verify_seconds, group.clock)
@@ -398,7 +401,12 @@ class _Tenure:
                 trace = None if isinstance(error, ReplogError | OSError) else error
                 logger.warning("%s: backup %s failed and will be retried: %s", node, activity, error, exc_info=trace)
             self.errors[activity] = f"{activity} failed: {error}"
+            if is_out_of_space(error):
+                self._out_of_space.add(activity)
+            else:
+                self._out_of_space.discard(activity)
             return False
+        self._out_of_space.discard(activity)
         if self.errors.pop(activity, None):
             logger.info("%s: backup %s works again", node, activity)
         return True
@@ -671,16 +679,25 @@ class _Tenure:
     async def _prune(self) -> None:
         folder, retention_ms = self._folder, 1000 * self._config.backup_retention_seconds
         oldest = 1000 * time.time() - retention_ms, self._group.started().replica.cluster_time - retention_ms
+        # A full store cannot take the third snapshot that would let the first one expire.
+        is_full = bool(self._out_of_space)
         with Worker() as worker:  # it may take long
-            base = await worker.run(retention.retention_base, self._store, folder, *oldest)
-            if base is None or not await worker.run(retention.expired, self._store, folder, base):
-                return
-            if await self._is_intact(base):
-                await worker.run(retention.prune, self._store, folder, base)
+            for kept in (retention.SNAPSHOTS_KEPT_MIN, 1) if is_full else (retention.SNAPSHOTS_KEPT_MIN,):
+                base = await worker.run(retention.retention_base, self._store, folder, *oldest, kept)
+                if base is None or not await worker.run(retention.expired, self._store, folder, base):
+                    continue
+                if await self._is_intact(base, is_last=kept == 1):
+                    await worker.run(retention.prune, self._store, folder, base)
+                    return  # this may have freed enough
 
-    async def _is_intact(self, base: BackupPart) -> bool:
-        """Whether a snapshot can stand in for its predecessors. It may never have been read."""
-        if base != self._corrupt_base and self._config.backup_verify_seconds < math.inf:
+    async def _is_intact(self, base: BackupPart, *, is_last: bool) -> bool:
+        """Whether a snapshot can stand in for its predecessors. It may never have been read.
+
+        One that will be the last copy is read in full, even if verification is disabled.
+        """
+        if base != self._corrupt_base and (is_last or self._config.backup_verify_seconds < math.inf):
+            if is_last:
+                self.verifier.forget()
             try:
                 await self.verifier.read([base])
             except BackupCorrupt as error:

@@ -278,6 +278,26 @@ async def test_a_full_volume_is_pruned_and_the_backup_continues(tmp_path, wait, 
     assert (await restored_records(tmp_path / "store", tmp_path / "new"))[-1] == b"last"
 
 
+async def test_pruning_down_to_one_snapshot_keeps_a_file_that_another_leader_reuses(tmp_path):
+    for at in range(2):
+        store = folder.FolderStore(str(tmp_path / f"raced{at}"))
+        paused = Interrupted(store.describe(), at, crashes=False)
+        async with node_in(tmp_path) as node:
+            *former, late = [await recorded_export(node, [file]) for file in (b"back", b"other", b"back")]
+            for export in former:
+                await lead(node, "b", store, export)
+            with Worker() as worker:
+                pruning = worker.run(retention.prune, paused, "b", layout.list_snapshots(store, "b")[-1])
+                try:
+                    await until(paused.is_waiting.is_set)
+                    await lead(node, "b", store, late)
+                finally:
+                    paused.released.set()
+                await pruning
+
+        check(store, "b", ())
+
+
 # -- two leaders ----------------------------------------------------------------------------------
 
 
