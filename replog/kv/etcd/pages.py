@@ -158,7 +158,8 @@ class JsonPages:
                     await self._api.read(stale=is_serializable)
             except Exception as error:  # noqa: BLE001 - any error means unhealthy
                 reason = f"RANGE ERROR:{self._api.refused(error).text}"
-        return _json(503 if reason else 200, {"health": "false" if reason else "true", "reason": reason})
+        response = _json(503 if reason else 200, {"health": "false" if reason else "true", "reason": reason})
+        return replace(response, body=response.body + b"\n") if reason else response
 
     async def _when_ready(self, task: asyncio.Task[Message | Encoded]) -> AsyncGenerator[bytes, None]:
         """Stream the response of a blocking call. Status 200 is already sent, even if it fails."""

@@ -11,6 +11,7 @@ from urllib.parse import parse_qs
 
 from replog.kv.etcd.backend import Backend
 from replog.net.http1 import HttpRequest, Response
+from replog.node.services.roles import Roles
 from replog.rpc.etcd import api_pb2 as pb
 
 
@@ -45,15 +46,26 @@ def answer(api: Backend, request: HttpRequest) -> Response | None:
     is_single = request.path in CHECKS
     if not paths or request.method not in ("GET", "HEAD") or not (is_single or query.keys() & {"verbose", "exclude"}):
         return None
-    lines, has_failed = "", False
-    for path in paths:
-        name, check = path.rpartition("/")[2], CHECKS[path]
-        if name not in query.get("exclude", ()):
-            fails = bool(check.fails(api))
-            if fails and not (is_single or check.fails_probe):
-                continue
-            lines += f"[-]{name} failed: {check.reason}\n" if fails else f"[+]{name} ok\n"
-            has_failed |= fails
-    if has_failed:
-        return Response(503, lines.encode()) if is_single else None
-    return Response(200, f"{lines if 'verbose' in query else ''}ok\n".encode())
+    excluded = () if is_single else query.get("exclude", ())
+    checks = {name: CHECKS[path] for path in paths if (name := path.rpartition("/")[2]) not in excluded}
+    failed = {name for name, check in checks.items() if check.fails(api)}
+    lines = {
+        name: f"[-]{name} failed: {check.reason}\n" if name in failed else f"[+]{name} ok\n"
+        for name, check in checks.items()
+    }
+    if failed and is_single:
+        return Response(503, "".join(lines.values()).encode())
+    if any(checks[name].fails_probe for name in failed):
+        if "verbose" not in query:
+            return None
+        if reason := _reason(api, request):
+            return Response(503, "".join([reason, "\n", *lines.values()]).encode(errors="replace"))
+    passed = [line for name, line in lines.items() if name not in failed and "verbose" in query]
+    return Response(200, "".join([*passed, "ok\n"]).encode())
+
+
+def _reason(api: Backend, request: HttpRequest) -> str:
+    """The line with which the node's own probe fails for this caller; empty if it passes."""
+    reason = api.node.not_ready_reason()
+    roles = Roles(is_member=lambda node: node in api._replog_context.members)
+    return "no" if reason and not roles.may_read(request) else " ".join(reason.split())

@@ -34,3 +34,28 @@ async def test_a_learner_fails_only_its_own_check():
         assert await status_of(voter, "/readyz/non_learner") == 200
         assert await status_of(learner, "/readyz/non_learner") == 503
         assert await status_of(learner, "/readyz?exclude=linearizable_read") == 200
+
+
+async def test_without_a_quorum_the_checks_are_listed_and_none_excludes_itself():
+    async with etcd_nodes(2) as (_, caller):
+        api = caller(0).api
+        await api.node.read_barrier()
+        await caller(1).api.node.stop()
+        await until(lambda: not api.has_leader)
+
+        response = await api.page(HttpRequest(method="GET", path="/readyz", query="verbose"))
+        assert response.status == 503
+        reason, *checks = response.body.decode().splitlines()
+        assert reason == "no"  # the caller is remote, and has no certificate
+        assert checks == [
+            "[+]data_corruption ok",
+            "[+]serializable_read ok",
+            "[-]linearizable_read failed: the node is not ready",
+            "[+]non_learner ok",
+        ]
+        local = HttpRequest(
+            method="GET", path="/readyz", query="verbose", peer="127.0.0.1:1", headers={"host": "localhost"}
+        )
+        assert (await api.page(local)).body.startswith(b"no leader is known")
+        assert await status_of(api, "/readyz/linearizable_read?exclude=linearizable_read") == 503
+        assert (await api.page(HttpRequest(method="GET", path="/health"))).body.endswith(b"}\n")

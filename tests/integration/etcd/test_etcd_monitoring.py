@@ -64,6 +64,7 @@ async def test_the_checks_respond_as_those_of_etcd(etcd):
     await etcd.call("Maintenance/Alarm", pb.AlarmRequest(action="ACTIVATE", alarm=pb.CORRUPT), pb.AlarmResponse)
 
     assert await get("/readyz/data_corruption") == (503, "[-]data_corruption failed: corruption was detected\n")
-    assert await get("/readyz?verbose") is None
+    passed = "[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\nok\n"
+    assert await get("/readyz?verbose") == (200, passed)
     excluding = "/readyz?verbose&exclude=data_corruption&exclude=linearizable_read&exclude=unknown"
     assert await get(excluding) == (200, "[+]serializable_read ok\n[+]non_learner ok\nok\n")
