@@ -25,7 +25,7 @@ class Losses:
     def __init__(self, store: BackupStore, retention_seconds: float, report: Callable[[str], None]) -> None:
         self.folder = ""
         """The folder that is watched; empty if none is known."""
-        self._store, self._retention_seconds, self._report = store, retention_seconds, report
+        self.store, self._retention_seconds, self._report = store, retention_seconds, report
         self._first_index: Index = 0
         self._checked_index: Index = 0
         """The snapshot at which the log that was checked last begins."""
@@ -42,7 +42,7 @@ class Losses:
     async def check_snapshots(self, worker: Worker) -> list[BackupPart]:
         """Report if the backup begins later than it did, or is gone. Returns its snapshots."""
         folder, first = self.folder, self._first_index
-        snapshots = await worker.run(layout.list_snapshots, self._store, folder) if folder else []
+        snapshots = await worker.run(layout.list_snapshots, self.store, folder) if folder else []
         if not folder or (folder, first) != (self.folder, self._first_index):  # another check was faster
             return []
         if not snapshots:
@@ -71,13 +71,13 @@ class Losses:
 
     def _end_of_log(self, folder: str, base: BackupPart, following: BackupPart, upto: Index) -> tuple[Index, Index]:
         """Where the log from `base` to `following` ends, and how far it must once have reached."""
-        log, expected = layout.list_log(self._store, folder, base.last_index, upto), following.last_index
+        log, expected = layout.list_log(self.store, folder, base.last_index, upto), following.last_index
         if (end := layout.chain(base, log)[-1].last_index) < expected:
             with suppress(BackupCorrupt):
-                if following.inspect(self._store).manifest.follows_gap:  # that was reported at the time
+                if following.inspect(self.store).manifest.follows_gap:  # that was reported at the time
                     return end, max((part.last_index for part in log if part.last_index < expected), default=end)
-            end = layout.chain(base, layout.list_log(self._store, folder, base.last_index))[-1].last_index
+            end = layout.chain(base, layout.list_log(self.store, folder, base.last_index))[-1].last_index
         return min(end, expected), expected
 
     def _lost(self, folder: str, what: str) -> None:
-        self._report(f"restore points were lost from {self._store.describe(folder)}: {what}")
+        self._report(f"restore points were lost from {self.store.describe(folder)}: {what}")

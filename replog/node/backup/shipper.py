@@ -52,6 +52,7 @@ from replog.node.backup.file_uploader import FileUploader
 from replog.node.backup.losses import Losses
 from replog.node.backup.merger import Merger
 from replog.node.backup.verifier import Verifier
+from replog.node.backup.watched_store import WatchedStore
 from replog.node.group import Group
 from replog.storage.new_cluster import original_of
 from replog.text.loggers import named_logger
@@ -69,7 +70,7 @@ _INTERVALS_PER_CHECK: Final = 10
 _POLL_SECONDS: Final = 0.1
 _FLUSH_SECONDS: Final = 2.0
 _FINAL_UPLOAD_SECONDS: Final = 8.0
-"""With the flush, it must end before a supervisor kills the process."""
+"""How long a stop waits for a silent store, or for an upload that a successor will make anyway."""
 
 
 class Shipper:
@@ -120,30 +121,58 @@ class Shipper:
         has_led = self._group.observations.has_led
         if not replica.applied_index or (not has_led and replica.core.leader is not None):
             return  # it has acknowledged nothing, and the leader uploads what it has applied
-        last = self._last_index_before_successor()
+        node, has_successor = self._group.config.node_id, self._has_successor()
+        store = self._target.watch()
+        upload = asyncio.create_task(self._upload_once())
+        limit = asyncio.create_task((asyncio.sleep if has_successor else store.until_silent)(_FINAL_UPLOAD_SECONDS))
+        try:
+            while True:
+                await asyncio.wait([upload, limit], timeout=_FINAL_UPLOAD_SECONDS / 2, return_when="FIRST_COMPLETED")
+                if upload.done():
+                    upload.result()
+                    return
+                if limit.done():
+                    what = "the upload did not finish" if has_successor else "the store did not respond"
+                    raise TimeoutError(f"{what} within {_FINAL_UPLOAD_SECONDS:g} s")
+                if not has_successor:
+                    logger.warning(
+                        "%s: the stop waits for the backup while its upload makes progress, since no other node is "
+                        "known to take over; a kill loses no local data, but leaves the backup incomplete",
+                        node,
+                    )
+        except (ReplogError, OSError) as error:
+            logger.warning(
+                "%s: the backup may lack writes up to index %d: %s; %s",
+                node,
+                replica.applied_index,
+                error,
+                f"they are left to the new leader {replica.core.leader}"
+                if has_successor
+                else "keep the data directories until the cluster has a leader again and has uploaded them",
+            )
+        finally:
+            await cancel_and_wait(*(task for task in (upload, limit) if not task.done()))
+
+    async def _upload_once(self) -> None:
+        last, has_led = self._last_index_before_successor(), self._group.observations.has_led
         with Worker() as worker:
             tenure = _Tenure(self._group, self._exporter.after_stop(), worker, self._target)
+            if self._last_tenure is not None:
+                await tenure.extend(self._last_tenure, last)
             try:
-                async with asyncio.timeout(_FINAL_UPLOAD_SECONDS):
-                    if self._last_tenure is not None:
-                        await tenure.extend(self._last_tenure, last)
-                    try:
-                        await tenure.finish(last, may_start=has_led)
-                    except SnapshotCorrupt:  # the next attempt takes a new snapshot
-                        await tenure.finish(last, may_start=has_led)
-            except (ReplogError, OSError) as error:
-                logger.warning(
-                    "%s: the backup may lack writes up to index %d: %s; the next leader uploads them",
-                    self._group.config.node_id,
-                    replica.applied_index,
-                    str(error) or f"the upload did not finish within {_FINAL_UPLOAD_SECONDS:g} s",
-                )
+                await tenure.finish(last, may_start=has_led)
+            except SnapshotCorrupt:  # the next attempt takes a new snapshot
+                await tenure.finish(last, may_start=has_led)
+
+    def _has_successor(self) -> bool:
+        """Whether another node leads. If that one stops too, its own stop waits for the upload."""
+        return self._group.started().replica.core.leader not in (None, self._group.config.node_id)
 
     def _last_index_before_successor(self) -> Index:
         """The applied index if no successor is known. Compaction can make it too high."""
         replica = self._group.started().replica
         core, applied = replica.core, replica.applied_index
-        if core.leader in (None, self._group.config.node_id):
+        if not self._has_successor():
             return applied
         return bisect_left(range(1, applied + 1), core.term, key=lambda index: core.term_at(index) or 0)
 
@@ -263,6 +292,11 @@ class _Target:
         if not location.bucket and (path := anchored(OS_FILE_SYSTEM, location.path)) != location.path:
             self.store = open_store(replace(location, path=path))
             self.losses = Losses(self.store, self._retention_seconds, self.add_gap)
+
+    def watch(self) -> WatchedStore:
+        """Time all further calls to the store."""
+        self.store = self.losses.store = store = WatchedStore(self.store, is_bucket=bool(self._location.bucket))
+        return store
 
     def add(self, name: str, count: int = 1) -> None:
         self.status = replace(self.status, **{name: getattr(self.status, name) + count})
