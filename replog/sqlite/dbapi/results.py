@@ -75,8 +75,7 @@ class RemoteResult:
     def rows(self, page: SQLReply) -> Generator[tuple[Any, ...], None, None]:
         """Yield a placeholder, and then all rows. Closing the generator frees them on the node."""
         try:
-            if self._is_partial:
-                self._channel.in_background(self._keep_alive)
+            self._channel.in_background(self._keep_alive)
             yield ()
             yield from page.rows
             position = delivered = len(page.rows)
@@ -146,9 +145,9 @@ class RemoteResult:
         return self._coverage
 
     async def _keep_alive(self) -> None:
-        """Keep the paused read, and end it once the program has dropped its cursor."""
+        """Keep the result on its node, and free it once the program has dropped its cursor."""
         channel, is_over = self._channel, False
-        while self._is_partial and not is_over:
+        while not is_over:
             await asyncio.sleep(_KEEPALIVE_SECONDS)
             is_over = self._is_closed or channel.is_closed
             query = Fetch(channel.serial(), self._spool, None if is_over else protocol.KEEPALIVE)

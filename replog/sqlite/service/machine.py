@@ -571,6 +571,7 @@ class SQLService(SQLiteStateMachine):
             return SQLReply()
         stream = self._streams.get(query.spool)
         if query.offset == protocol.KEEPALIVE:
+            self._spools.keep_alive(query.spool)
             return stream.keep_alive() if stream else SQLReply(Status.STALE)
         if stream and query.offset is None:
             stream.close()

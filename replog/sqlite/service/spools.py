@@ -50,6 +50,8 @@ Only the first call has rows.
 class _Spool:
     file: IO[bytes]
     used_at: float
+    wanted_at: float
+    """The last use, or the last keepalive of its cursor."""
     size: int = 0
 
 
@@ -126,14 +128,19 @@ class Spools:
     def create(self, name: bytes) -> None:
         with self._lock:
             if len(self._spools) >= _SPOOLS_MAX:
-                self.delete(min(self._spools, key=lambda name: self._spools[name].used_at))
-            self._spools[name] = _Spool(tempfile.TemporaryFile(), time.monotonic())  # noqa: SIM115
+                self.delete(min(self._spools, key=lambda name: self._spools[name].wanted_at))
+            self._spools[name] = _Spool(tempfile.TemporaryFile(), now := time.monotonic(), now)  # noqa: SIM115
 
     def _use(self, name: bytes) -> _Spool:
         if name not in self._spools:
             raise sqlite3.OperationalError(RESULT_IS_GONE)
-        self._spools[name].used_at = time.monotonic()
-        return self._spools[name]
+        spool = self._spools[name]
+        spool.used_at = spool.wanted_at = time.monotonic()
+        return spool
+
+    def keep_alive(self, name: bytes) -> None:
+        if spool := self._spools.get(name):
+            spool.wanted_at = time.monotonic()
 
     def check_space(self, added_bytes: int) -> None:
         """The log may be on the same disk, so results must never fill it."""
@@ -181,4 +188,4 @@ class Spools:
         return any(spool.used_at > moment for spool in self._spools.copy().values())
 
     def idle(self, seconds: float = IDLE_SECONDS_MAX) -> list[bytes]:
-        return [name for name, spool in self._spools.copy().items() if time.monotonic() - spool.used_at >= seconds]
+        return [name for name, spool in self._spools.copy().items() if time.monotonic() - spool.wanted_at >= seconds]

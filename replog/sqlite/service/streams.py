@@ -116,10 +116,8 @@ class ResultStream:
 
     @property
     def is_abandoned(self) -> bool:
-        now = time.monotonic()
-        is_silent = now - self._heard_at > _SILENT_SECONDS_MAX and not self.has_ended
-        is_idle = now - self._fetched_at > IDLE_SECONDS_MAX and (self.is_paused or self.has_ended)
-        return self._is_closed or is_silent or is_idle
+        silent_seconds = time.monotonic() - max(self._heard_at, self._fetched_at)
+        return self._is_closed or silent_seconds > (IDLE_SECONDS_MAX if self.has_ended else _SILENT_SECONDS_MAX)
 
     def fetch(self, offset: int) -> SQLReply:
         """Wait for the page at `offset`, and return it."""

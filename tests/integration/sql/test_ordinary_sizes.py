@@ -1,0 +1,32 @@
+"""Slow loops, large rows and profilers meet no limit of the service."""
+
+import time
+from types import SimpleNamespace
+
+import pytest
+
+from replog.sqlite.dbapi import results
+from replog.sqlite.service import spools, streams
+from tests.integration.sql.conftest import column
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("count", [30, 150], ids=["complete", "paused"])
+def test_a_cursor_outlives_any_pause_between_fetches(count, auto, monkeypatch):
+    now = [time.monotonic()]
+    for module in (spools, streams):
+        monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: now[0]))
+    monkeypatch.setattr(results, "_KEEPALIVE_SECONDS", 0.001)
+    send, ends_at = auto._channel.query_on_loop, now[0] + 3 * spools.IDLE_SECONDS_MAX
+
+    async def send_ten_seconds_later(*arguments):
+        now[0] += 10
+        return await send(*arguments)
+
+    monkeypatch.setattr(auto._channel, "query_on_loop", send_ten_seconds_later)
+    auto.executemany("INSERT INTO other VALUES (?)", [[number] for number in range(count)])
+    rows = auto.execute("SELECT v, zeroblob(100000) FROM other")
+    auto.execute("DELETE FROM other")  # the driver cannot run the query again
+    while now[0] < ends_at:
+        assert column(auto) == []
+    assert [row[0] for row in rows] == [*range(count)]
