@@ -72,6 +72,7 @@ from replog.sqlite.rows import Rows, fetch
 from replog.sqlite.statements import (
     calls,
     has_keyword,
+    is_explain,
     keywords,
     may_have_keyword,
     may_recurse,
@@ -758,6 +759,9 @@ class Database:
         if self._is_ignored(action, name, detail):
             return sqlite3.SQLITE_IGNORE
         reason = self._objection(action, name, detail, database) if self._mode else ""
+        if reason and reason != _TOKENIZER and self._mode == "query" and is_explain(self._sql):
+            # The statement will not run, but a pragma takes effect when it is compiled.
+            return sqlite3.SQLITE_IGNORE if action == sqlite3.SQLITE_PRAGMA else sqlite3.SQLITE_OK
         emulates_keys_off = self._keys.is_off and not self._keys.are_hidden and self._mode == "command"
         if emulates_keys_off and (own := self._statement.own_write):
             if trigger is None and self._keys.is_action((action, name, detail), own):

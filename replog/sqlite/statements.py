@@ -71,6 +71,10 @@ def target_table(sql: str) -> str:
     return name_in(rest)
 
 
+def is_explain(sql: str) -> bool:
+    return next(lazy_tokens(sql), "") == "explain"
+
+
 def renames_table(sql: str) -> bool:
     """Whether it is `ALTER TABLE ... RENAME TO`. This is a rule of cluster version 13."""
     match [*islice(lazy_tokens(sql), 7)]:

@@ -30,3 +30,16 @@ def test_a_cursor_outlives_any_pause_between_fetches(count, auto, monkeypatch):
     while now[0] < ends_at:
         assert column(auto) == []
     assert [row[0] for row in rows] == [*range(count)]
+
+
+@pytest.mark.parametrize("level", [None, "DEFERRED", "IMMEDIATE"])
+def test_explain_accepts_any_statement_and_runs_none(level, auto, connect):
+    auto.execute("INSERT INTO t (v) VALUES ('a')")
+    writes = ["UPDATE t SET v = 2", "DELETE FROM t", "INSERT INTO t (v) VALUES (3)", "DROP TABLE t", "ANALYZE"]
+    others = ["ALTER TABLE t RENAME TO u", "CREATE TEMP TABLE t (v)", "ROLLBACK", "ATTACH '' AS a", "VACUUM"]
+    with connect(isolation_level=level) as db:
+        assert "SEARCH" in db.execute("EXPLAIN QUERY PLAN UPDATE t SET v = 1 WHERE id = ?", [1]).fetchone()[3]
+        for sql in (*writes, *others, "PRAGMA case_sensitive_like = ON", "PRAGMA query_only = ON"):
+            assert db.execute(f"/* why */ explain {sql}").fetchall()
+        db.execute("INSERT INTO t (v) SELECT 'b' FROM t WHERE v LIKE 'A'")
+    assert column(auto) == ["a", "b"]
