@@ -21,7 +21,7 @@ from pathlib import Path
 from threading import Lock
 from typing import Any, Final
 
-from replog.sqlite.catalog import compiled
+from replog.sqlite.catalog import compiled, opcodes
 from replog.sqlite.database import Database
 from replog.sqlite.failures import Aborted
 from replog.sqlite.functions import declare_functions
@@ -44,6 +44,14 @@ from replog.system.memory_budget import SQL_SHORT_BYTES, sql_heap_bytes_min
 
 _QUICK_BYTES_MAX: Final = 32 << 10
 """SQLite cannot interrupt a function, and `instr` or `LIKE` can take hours on long values."""
+_LINEAR_BYTES_MAX: Final = 1 << 20
+"""The limit for a quick read that calls none of the `_QUADRATIC` functions."""
+_QUADRATIC: Final = {
+    *(b"instr", b"replace", b"trim", b"ltrim", b"rtrim", b"unhex", b"json_patch", b"jsonb_patch"),
+    *(b"snippet", b"highlight", b"offsets"),
+}
+_PATTERN_BYTES_MAX: Final = 256
+"""With a pattern this short, `LIKE` and `GLOB` are linear too."""
 _PRINTF: Final = re.compile(r"""(?i)\b(?:printf|format)["`\]]?\s*[(/-]""")
 """At the limit of a value's length it returns NULL, and not an error."""
 _MAY_PRINTF: Final = "SELECT sql FROM sqlite_master WHERE sql LIKE '%printf%' OR sql LIKE '%format%'"
@@ -133,7 +141,7 @@ def select(
         if db._is_cancelled():
             raise
         if bytes_max < VALUE_BYTES_MAX:  # the limit causes errors of several kinds
-            raise NotQuick from None
+            raise NotQuick from error
         if isinstance(error, sqlite3.DataError) and db._connection.getlimit(sqlite3.SQLITE_LIMIT_LENGTH) < bytes_max:
             raise MemoryError from None
         return SQLReply(error=describe(error))
@@ -204,7 +212,25 @@ def read_quickly(spools: Spools, steps: Sequence[SQLStep], db: Database) -> SQLR
         raise NotQuick
     if _schema_has_printf(db):
         raise NotQuick
-    return run_steps(steps, version_of(db), lambda step: select(spools, step, db, _QUICK_BYTES_MAX))
+    return run_steps(steps, version_of(db), partial(_select_quickly, spools, db))
+
+
+def _select_quickly(spools: Spools, db: Database, step: SQLStep) -> SQLReply:
+    """Only a read that meets a long value pays for the examination of its program."""
+    try:
+        return select(spools, step, db, _QUICK_BYTES_MAX)
+    except NotQuick as error:
+        assert step.statement is not None
+        if not isinstance(error.__cause__, sqlite3.DataError):
+            raise
+        program = opcodes(db._connection, step.statement.sql, step.statement.bindings[0])
+        if not program or program & _QUADRATIC:
+            raise
+    limit = db._connection.setlimit(sqlite3.SQLITE_LIMIT_LIKE_PATTERN_LENGTH, _PATTERN_BYTES_MAX)
+    try:
+        return select(spools, step, db, _LINEAR_BYTES_MAX, db._memory_bytes)
+    finally:
+        db._connection.setlimit(sqlite3.SQLITE_LIMIT_LIKE_PATTERN_LENGTH, limit)
 
 
 def _schema_has_printf(db: Database) -> bool:

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from replog.sqlite.dbapi import results
-from replog.sqlite.service import spools, streams
-from tests.integration.sql.conftest import column
+from replog.sqlite.service import machine, spools, streams
+from tests.integration.sql.conftest import AMPLE_SECONDS, column
 
 
 @pytest.mark.long
@@ -43,3 +43,21 @@ def test_explain_accepts_any_statement_and_runs_none(level, auto, connect):
             assert db.execute(f"/* why */ explain {sql}").fetchall()
         db.execute("INSERT INTO t (v) SELECT 'b' FROM t WHERE v LIKE 'A'")
     assert column(auto) == ["a", "b"]
+
+
+@pytest.mark.parametrize(
+    ("source", "needs_checkpoint"),
+    [
+        ("other ORDER BY lower(v)", False),
+        ("other WHERE v LIKE '%a%'", False),
+        pytest.param("other WHERE v LIKE substr(v, 1, 9000) || '%'", True, marks=pytest.mark.long),
+        pytest.param("searched", True, marks=pytest.mark.long),
+    ],
+)
+def test_a_long_value_needs_a_checkpoint_only_in_a_costly_function(source, needs_checkpoint, node, auto, monkeypatch):
+    monkeypatch.setattr(machine, "QUICK_SECONDS", AMPLE_SECONDS)
+    auto.execute("CREATE VIEW searched AS SELECT v FROM other WHERE instr(v, v)")
+    auto.execute("INSERT INTO other VALUES (?)", [text := "a" * 40_000])
+    service = node.state_machine
+    assert column(auto, f"SELECT v FROM {source}") == [text]
+    assert (service._flushed == service._changes) == needs_checkpoint
