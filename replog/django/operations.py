@@ -9,6 +9,7 @@ from typing import Any
 
 from django.db.backends.sqlite3 import operations
 
+from replog.django.batches import fitting_count
 from replog.sqlite.dbapi.parsing import bindings_of
 from replog.sqlite.library.zones import with_rules, without_rules
 
@@ -33,6 +34,9 @@ class DatabaseOperations(operations.DatabaseOperations):
         with closing(sqlite3.connect(":memory:")) as local:
             literals = [local.execute("SELECT quote(?)", [value]).fetchone()[0] for value in bindings_of(params)]
         return tuple(map(without_rules, literals))
+
+    def bulk_batch_size(self, fields: Sequence[Any], objs: Sequence[Any]) -> int:
+        return fitting_count(fields, objs, super().bulk_batch_size(fields, objs), self.connection)
 
     def sql_flush(self, *arguments: Any, **options: Any) -> Any:
         self.connection.check_name()  # `flush` would hide the message of a later refusal

@@ -72,7 +72,7 @@ def test_a_file_whose_schema_has_time_zones_moves_in_and_out(manage, auto):
 @pytest.mark.parametrize("processes", [1, 2])
 def test_tests_leave_the_real_database_alone(processes, manage, auto):
     version = column(auto, "SELECT version FROM _replog_sql_version")
-    assert "Ran 6 tests" in manage("test", "django_project.cases", f"--parallel={processes}")
+    assert "Ran 7 tests" in manage("test", "django_project.cases", f"--parallel={processes}")
     assert column(auto, "SELECT version FROM _replog_sql_version") == version
 
 

@@ -66,6 +66,13 @@ class Connections(TransactionTestCase):
             order.delete()
         assert not Order.objects.exists()
 
+    def test_bulk_writes_may_exceed_a_log_entry(self):
+        orders = Order.objects.bulk_create(Order(at=AT, details={"text": "é" * 20_000}) for _ in range(80))
+        for order in orders:
+            order.details = "a" * 120_000
+        assert Order.objects.bulk_update(orders, ["details"]) == 80
+        assert Order.objects.last().details == "a" * 120_000
+
     def test_concurrent_atomic_blocks_need_no_retry(self):
         def append(_):
             with closing(connection), transaction.atomic():

@@ -14,6 +14,7 @@ class Order(models.Model):
     at = models.DateTimeField()
     day = models.GeneratedField(expression=TruncDate("at"), output_field=models.DateField(), db_persist=True)
     stamp = StampField(null=True)
+    details = models.JSONField(null=True)
     is_paid = models.BooleanField(default=True)
 
     class Meta:
