@@ -82,15 +82,20 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         return cursor
 
     def prepare_database(self) -> None:
-        """`migrate` calls this, so a deployment records its name even without new migrations."""
+        """`migrate` calls this, which records the name of a new database."""
         self.check_name()
         with suppress(sqlite3.Error):  # a reader may run `migrate --check`, and a write tries again
-            self.connection.claim_name()
+            self.connection.begin_migrating()
 
     def check_name(self) -> None:
         self.ensure_connection()
         with self.wrap_database_errors:
             self.connection.check_name()
+
+    def check_flush(self) -> None:
+        self.ensure_connection()
+        with self.wrap_database_errors:
+            self.connection.check_flush()
 
     def _savepoint_rollback(self, sid: str) -> None:
         with self._postponing_failure():

@@ -2,6 +2,9 @@
 
 On a database server, "shop" and "shop_staging" at one `HOST` are two databases, but a cluster has
 only one. So the first write records its `NAME` in a table, and other names can then only read.
+
+A database from an import or an earlier release has tables, but no name. There, `migrate` and
+`flush` record none, since they are just what someone runs to set up staging.
 """
 
 # ruff: noqa: S608 - the name of the table is a constant
@@ -12,7 +15,7 @@ from pathlib import PureWindowsPath
 from django.core.exceptions import ImproperlyConfigured
 
 from replog.sqlite.dbapi import Connection
-from replog.sqlite.protocol import NAMES_TABLE
+from replog.sqlite.protocol import NAMES_TABLE, OWN_TABLES
 
 
 def comparable(name: object) -> str:
@@ -34,6 +37,22 @@ def check(connection: Connection, name: str) -> bool:
             f" run this with `replog sql`: INSERT INTO {NAMES_TABLE} VALUES ('{literal}')"
         )
     return True
+
+
+def has_tables(connection: Connection) -> bool:
+    tables = connection._run("SELECT name FROM sqlite_master WHERE type = 'table'", "read", []).rows
+    return any(name not in OWN_TABLES for (name,) in tables)
+
+
+def check_flush(connection: Connection, name: str) -> None:
+    """Raise unless the data is known to belong to this name."""
+    if name and not check(connection, name) and has_tables(connection):
+        literal = name.replace("'", "''")
+        raise ImproperlyConfigured(
+            f"NAME is {name!r} in DATABASES, but the cluster has only one database, whose data may belong to another"
+            " name. If this is the data that you want to delete, first run this with `replog sql`:"
+            f" CREATE TABLE {NAMES_TABLE} AS SELECT '{literal}' AS name"
+        )
 
 
 def record(connection: Connection, name: str) -> None:

@@ -43,17 +43,27 @@ class _PooledConnection(Connection):
         self._accepted = {self._name} if str(name).startswith(private_node.NAME_PREFIX) else accepted
         self._recorded_in: object = None
         """The transaction that has recorded the name. It may still roll back."""
+        self._may_record = True
 
     def check_name(self) -> None:
         if self._name not in self._accepted:
             names.check(self, self._name)
+
+    def check_flush(self) -> None:
+        if self._name not in self._accepted:
+            names.check_flush(self, self._name)
+
+    def begin_migrating(self) -> None:
+        if self._name not in self._accepted:
+            self._may_record = not names.has_tables(self)
+            self.claim_name()
 
     def claim_name(self) -> None:
         if self._name in self._accepted or (self._transaction and self._transaction is self._recorded_in):
             return
         if names.check(self, self._name):
             self._accepted.add(self._name)
-        else:
+        elif self._may_record:
             names.record(self, self._name)
             self._recorded_in = self._transaction
 

@@ -136,6 +136,17 @@ def test_the_commands_refuse_a_second_name_until_it_is_allowed(manage, auto):
     assert column(auto, DAYS) == []
 
 
+@pytest.mark.long
+def test_resetting_staging_neither_empties_nor_claims_an_upgraded_database(manage, auto):
+    manage("migrate", "--run-syncdb", NAME="staging")
+    auto.execute("INSERT INTO django_project_order (code, at, is_paid) VALUES ('a', '2020-01-01 00:00:00', 1)")
+    refusal = manage("flush", "--noinput", NAME="staging", code=1)
+    assert len(column(auto, DAYS)) == 1
+    auto.execute(re.findall(r"CREATE TABLE .* AS name", refusal)[-1].replace("staging", "shop"))
+    manage("flush", "--noinput", NAME="shop")
+    assert column(auto, DAYS) == []
+
+
 @pytest.fixture
 def named(node, auto):
     yield lambda name: closing(pool.connect(name=name, cluster=node.bound_address, tls=""))
