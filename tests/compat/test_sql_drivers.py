@@ -89,9 +89,41 @@ except dbapi.OperationalError as error:
 @pytest.mark.long
 @pytest.mark.parametrize("is_server_old", [False, True])
 def test_large_and_interrupted_reads_work_with_a_release_that_does_not_stream(is_server_old, tmp_path):
-    old = extract("270eda3a", tmp_path / "old")
+    assert output_across_releases(READER, "270eda3a", is_server_old, tmp_path) == "interrupted [(11325,)]\n"
+
+
+CANCELLER = """
+import sys, time
+from replog.sqlite import dbapi
+
+db = dbapi.connect(sys.argv[1], tls="")
+db.executescript("CREATE TABLE t (v)")
+for sql in ("INSERT INTO t VALUES ('kept')", "SAVEPOINT inner", "INSERT INTO t VALUES ('undone')"):
+    db.execute(sql)
+while db._channel.renewal._in_flight is None:
+    time.sleep(0.05)
+db.set_progress_handler(lambda: True, 1)
+try:
+    db.execute("WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n")
+except dbapi.OperationalError as error:
+    print(error)
+db.set_progress_handler(None, 0)
+for sql in ("ROLLBACK TO inner", "COMMIT", "DELETE FROM t", "ROLLBACK"):
+    db.execute(sql)
+print(db.execute("SELECT v FROM t").fetchall())
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_server_old", [False, True])
+def test_transactions_work_with_a_release_that_lacks_the_last_fields_of_their_queries(is_server_old, tmp_path):
+    assert output_across_releases(CANCELLER, "5fd111be", is_server_old, tmp_path) == "interrupted\n[('kept',)]\n"
+
+
+def output_across_releases(program, commit, is_server_old, tmp_path):
+    old = extract(commit, tmp_path / "old")
     of_server, of_client = (old, ROOT) if is_server_old else (ROOT, old)
     command, pipe = [sys.executable, "-c", SERVER, tmp_path / "n1"], subprocess.PIPE
     with subprocess.Popen(command, cwd=of_server, stdin=pipe, stdout=pipe, text=True) as server:
-        command = [sys.executable, "-c", READER, server.stdout.readline().strip()]
-        assert subprocess.check_output(command, cwd=of_client, text=True, timeout=120) == "interrupted [(11325,)]\n"
+        command = [sys.executable, "-c", program, server.stdout.readline().strip()]
+        return subprocess.check_output(command, cwd=of_client, text=True, timeout=120)
