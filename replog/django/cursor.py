@@ -9,8 +9,8 @@ from typing import Final, Self
 
 from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
-from replog.sqlite.database import Parameters
 from replog.sqlite.dbapi import Cursor, schema_copy
+from replog.sqlite.engine import Parameters
 
 _MAY_HAVE_TYPES: Final = re.compile(r"(?i)\bFROM\b(?!\s+sqlite_master\b)")
 _INVOLVED: Final = """

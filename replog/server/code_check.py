@@ -77,7 +77,7 @@ def _in_database(directory: str) -> tuple[Index, str]:
         import sqlite3
     except ImportError:  # not every Python has it
         return 0, ""
-    from replog.sqlite.database import RECORD_TABLE
+    from replog.sqlite.engine import RECORD_TABLE
     from replog.sqlite.files import FILE_NAME
 
     # With `immutable`, SQLite takes no lock and creates no file. A torn read fails the checksum.

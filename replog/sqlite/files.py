@@ -14,22 +14,19 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
-from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
-from replog.cluster_version import VERSION_5, VERSION_11, VERSION_14
+from replog.cluster_version import VERSION_14
 from replog.errors import LocalFailure, SnapshotDamaged, StateCorrupt
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.sqlite.budget import CACHED_STATEMENTS, Budget
-from replog.sqlite.database import RECORD_TABLE, Database
+from replog.sqlite.database import Database
 from replog.sqlite.digest import count_rows, digest
+from replog.sqlite.engine import RECORD_TABLE, Engine, Mode
 from replog.sqlite.failures import as_local_failure, first_fault, free_bytes_in, suggests_corruption, verify
 from replog.sqlite.functions import declare_functions
-from replog.sqlite.library.registry import add_library
 from replog.sqlite.memory import heap_bytes
-from replog.sqlite.planner import load_afresh
-from replog.sqlite.rowids import unguard_rowids
 from replog.sqlite.space import PageUsage, is_full
 from replog.sqlite.virtual_tables import reload_schema
 from replog.statemachine import Digest
@@ -82,8 +79,7 @@ class DatabaseFile:
         self._is_new = False
         """Not even the schema is committed."""
         self._record: bytes | None = None
-        self._unlimited = Budget()
-        self._wal_bytes = 0
+        self.wal_bytes = 0
         """The size of SQLite's WAL after the last checkpoint. A reader may keep it above 0."""
 
     def open(self) -> bytes | None:
@@ -119,17 +115,14 @@ class DatabaseFile:
 
     def _stored(self) -> tuple[bool, bytes | None]:
         """Whether the database is empty, and its checkpoint record."""
-        has_table = self._run("SELECT 1 FROM sqlite_master WHERE name = ?", RECORD_TABLE)
-        rows = self._run(f"SELECT CAST(record AS BLOB) FROM {RECORD_TABLE}") if has_table else []  # noqa: S608
-        return not self._run("SELECT 1 FROM sqlite_master LIMIT 1"), bytes(rows[0][0]) if rows else None
+        has_table = self.run("SELECT 1 FROM sqlite_master WHERE name = ?", RECORD_TABLE)
+        rows = self.run(f"SELECT CAST(record AS BLOB) FROM {RECORD_TABLE}") if has_table else []  # noqa: S608
+        return not self.run("SELECT 1 FROM sqlite_master LIMIT 1"), bytes(rows[0][0]) if rows else None
 
     def _create(self) -> None:
         with as_local_failure(self.path):
-            self._run(f"CREATE TABLE {RECORD_TABLE} (record BLOB NOT NULL)")
-        self._database._is_schema = True
-        self.call("command", lambda database: database.executescript(self._schema))
-        self._database._is_schema = False
-        self._database._check_command()
+            self.run(f"CREATE TABLE {RECORD_TABLE} (record BLOB NOT NULL)")
+        self.engine.create_schema(self._schema)
 
     def _connect(self) -> None:
         if not self.path.exists():
@@ -140,20 +133,22 @@ class DatabaseFile:
             self.path, isolation_level=None, cached_statements=CACHED_STATEMENTS
         )
         self._cursor = connection.cursor()
-        self._database = Database(connection, str(self.path), self._is_cancelled, _has_library=False)
-        self._database._limits_recursion = self._limits_recursion
+        self.engine = Engine(
+            connection, str(self.path), self._is_cancelled, has_library=False, limits_recursion=self._limits_recursion
+        )
+        self.database = Database(connection, str(self.path), _engine=self.engine)
         if not self.path.stat().st_size:  # it cannot be turned on later
-            self._run("PRAGMA auto_vacuum = INCREMENTAL")
+            self.run("PRAGMA auto_vacuum = INCREMENTAL")
         for setting in ("journal_mode = WAL", "synchronous = FULL", "fullfsync = ON", "wal_autocheckpoint = 0"):
-            self._run(f"PRAGMA {setting}")
+            self.run(f"PRAGMA {setting}")
         for setting in ("foreign_keys = ON", "cell_size_check = ON", f"cache_size = -{self._fitted_kib}"):
-            self._run(f"PRAGMA {setting}")
+            self.run(f"PRAGMA {setting}")
         self._truncate_wal()
-        self._database._probe.attach()
+        self.engine.attach_probe()
         self._is_guarded = False  # the triggers depend on the cluster version, which the first batch has
-        self._run("BEGIN IMMEDIATE")
+        self.run("BEGIN IMMEDIATE")
         self.pages = PageUsage.of(connection)
-        self._database._set_tick()
+        self.engine.set_tick()
 
     def interrupt(self) -> None:
         """End the current statement, from another thread."""
@@ -166,13 +161,17 @@ class DatabaseFile:
         It lasts while any statement is active, and an R*Tree keeps one open after a search.
         """
         try:
-            self._run("SELECT 1")
+            self.run("SELECT 1")
         except sqlite3.Error:
-            self._database._abort(error)
+            self.engine.abort(error)
 
-    def _run(self, sql: str, *parameters: object) -> list[tuple[bytes, ...]]:
+    def _opened(self) -> sqlite3.Connection:
         if self._connection is None:
             raise LocalFailure(f"{self.path}: the database is closed")
+        return self._connection
+
+    def run(self, sql: str, *parameters: object) -> list[tuple[bytes, ...]]:
+        self._opened()
         return self._cursor.execute(sql, parameters).fetchall()
 
     def _remove(self) -> None:
@@ -185,62 +184,53 @@ class DatabaseFile:
         connection, self._connection, self._has_batch = self._connection, None, False
         self.has_restored_pages = False
         if connection is not None:
-            connection.close()
-            self._database._plain.close()
+            self.engine.close()
 
     # -- commands and queries --
 
-    def call(self, mode: str, work: Callable[[Database], _T], budget: Budget | None = None) -> _T:
-        """Call the application. Its exceptions propagate, unless the transaction is `Aborted`."""
-        database = self._database
-        database._mode, database._budget = mode, budget or self._unlimited
-        try:
-            return work(database)
-        finally:
-            database._mode, database._budget = "", self._unlimited
-            if database._failure is not None:
-                raise database._failure
-            if self._connection is None or not self._connection.in_transaction or (budget and not budget.is_kept):
-                database._abort(sqlite3.OperationalError("the transaction was rolled back"))
+    def call(self, mode: Mode, work: Callable[[Engine], _T], budget: Budget | None = None) -> _T:
+        """Run `Engine.call` on the current connection, which a redo replaces."""
+        self._opened()
+        return self.engine.call(mode, work, budget)
 
     def command(
-        self, work: Callable[[Database], _T], budget: Budget | None = None, redo: Callable[[], None] | None = None
+        self, work: Callable[[Engine], _T], budget: Budget | None = None, redo: Callable[[], None] | None = None
     ) -> _T:
         """Like `call`, but an exception rolls back the changes: large ones through `redo`."""
         self.trim_statements()
         began = time.monotonic()
         if budget is not None and budget.rows is not None:
             with as_local_failure(self.path):
-                self._database._internally(reload_schema)
-            self._database._catalog = None
-        self._control("SAVEPOINT command")
+                self.engine.internally(reload_schema)
+            self.engine.forget_catalog()
+        self.control("SAVEPOINT command")
         try:
             result = self.call("command", work, budget)
-            self._database._check_command()
+            self.engine.check_command()
         except LocalFailure:
             raise
         except BaseException:
             if redo is not None and self.may_be_large(time.monotonic() - began):
-                self._database._reset()  # a redo that fails may leave its connection closed
+                self.engine.reset()  # a redo that fails may leave its connection closed
                 redo()
                 raise
             with as_local_failure(self.path):
-                self._roll_back("command")
-                self._run("RELEASE command")
+                self.roll_back("command")
+                self.run("RELEASE command")
             raise
         finally:
-            self._database._reset()
+            self.engine.reset()
         # Full-text indexes write their buffers at a savepoint. An error in that is this command's.
-        if (catalog := self._database._catalog) is None or catalog.has_virtual_tables:
-            self._control("SAVEPOINT flush")
-        self._control("RELEASE command")
+        if (catalog := self.engine.catalog) is None or catalog.has_virtual_tables:
+            self.control("SAVEPOINT flush")
+        self.control("RELEASE command")
         return result
 
     def fit_cache(self, available_bytes: float) -> None:
         kib = shrunk_sql_cache_kib(self.cache_kib, available_bytes)
         if kib != self._fitted_kib:
             self._fitted_kib = kib
-            self._control(f"PRAGMA cache_size = -{kib}")
+            self.control(f"PRAGMA cache_size = -{kib}")
 
     def trim_statements(self) -> None:
         """Drop the compiled statements if they may be large, since `sqlite3` only counts them.
@@ -251,43 +241,35 @@ class DatabaseFile:
             self._heap_bytes_min = used_bytes
         elif used_bytes > self._heap_bytes_min + self._growth_bytes_max:
             try:
-                self._database._forget_statements()
+                self.engine.forget_statements()
             except (sqlite3.Error, MemoryError) as error:
-                self._database._abort(error)
+                self.engine.abort(error)
             self._heap_bytes_min = heap_bytes()
 
-    def _control(self, sql: str) -> None:
+    def control(self, sql: str) -> None:
         try:
             self._cursor.execute(sql)
         except (sqlite3.Error, MemoryError) as error:
-            self._database._abort(error)
+            self.engine.abort(error)
 
     def offer_library(self, cluster_version: int) -> None:
         """Add the functions of cluster version 14. An earlier command must still not find them."""
-        database = self._database
-        if cluster_version >= VERSION_14 and not database._has_library:
+        if cluster_version >= VERSION_14 and not self.engine.has_library:
             with as_local_failure(self.path):
-                add_library(database._connection, database)
-                database._has_library = True
-                load_afresh(database._connection)  # the schema was parsed without them
+                self.engine.add_library()
 
     def begin_batch(self, cluster_version: int) -> None:
         """Keep the previous batch. The commands from now on can be undone by `undo_batch`."""
-        database = self._database
         with as_local_failure(self.path):
             if self._has_batch:
-                self._run("RELEASE batch")
-            if database._cluster_version != cluster_version or not self._is_guarded:
+                self.run("RELEASE batch")
+            if self.engine.cluster_version != cluster_version or not self._is_guarded:
                 self.offer_library(cluster_version)
-                if (database._cluster_version >= VERSION_11) != (cluster_version >= VERSION_11):
-                    database._internally(unguard_rowids)
-                database._cluster_version, database._catalog = cluster_version, None
-                database._internally(database._guard_rowids)
+                self.engine.use_rules_of(cluster_version)
                 self._is_guarded = True
-            self._run("SAVEPOINT batch")
-            database._internally(partial(database._settings.begin_batch, reloads=cluster_version >= VERSION_5))
-        self._has_batch, database._is_schema_changed = True, False
-        database._statistics.is_changed_in_batch = False
+            self.run("SAVEPOINT batch")
+            self.engine.begin_batch()
+        self._has_batch = True
 
     def may_be_large(self, seconds: float) -> bool:
         """Whether the changes of work that took this long may have outgrown the cache.
@@ -296,19 +278,16 @@ class DatabaseFile:
         """
         small_kib = min(_CACHE_KIB, 2 * self.cache_kib)
         is_long = seconds >= _SMALL_CHANGE_SECONDS * small_kib / _CACHE_KIB
-        return is_long and self._wal_bytes + self.unflushed_bytes() > small_kib << 10
+        return is_long and self.wal_bytes + self.unflushed_bytes() > small_kib << 10
 
     def undo_batch(self) -> None:
         with as_local_failure(self.path):
-            self._roll_back("batch")
+            self.roll_back("batch")
 
-    def _roll_back(self, savepoint: str) -> None:
-        self._run(f"ROLLBACK TO {savepoint}")
+    def roll_back(self, savepoint: str) -> None:
+        self.run(f"ROLLBACK TO {savepoint}")
         self.has_restored_pages = self.unflushed_bytes() > 0
-        if self._database._is_schema_changed:
-            self._database._catalog = None
-        self._database._internally(self._database._settings.after_rollback)
-        self._database._internally(self._database._statistics.after_rollback)
+        self.engine.after_rollback()
 
     def digest(self, sweep: int, clock: Callable[[], float], cluster_version: int) -> Digest:
         return self.inspect(lambda connection: digest(connection, sweep, clock, cluster_version))
@@ -316,16 +295,20 @@ class DatabaseFile:
     def inspect(self, read: Callable[[sqlite3.Connection], _T]) -> _T:
         """Run statements of the node's own. An error aborts the transaction."""
         try:
-            return self.call("", lambda database: read(database._connection))
+            return self.call("", lambda _: read(self._opened()))
         except sqlite3.Error as error:
-            self._database._abort(error)
+            self.engine.abort(error)
 
     def count_pages(self) -> int:
-        return int(self._run("PRAGMA page_count")[0][0])
+        return int(self.run("PRAGMA page_count")[0][0])
+
+    def check_space(self) -> None:
+        """Raise `DiskFull` if no checkpoint could store the open transaction."""
+        PageUsage.of(self._opened()).check_commit(self.path)
 
     def count_rows(self) -> int:
         with as_local_failure(self.path):
-            return count_rows(self._database._connection)
+            return count_rows(self._opened())
 
     # -- checkpoints and snapshots --
 
@@ -339,26 +322,26 @@ class DatabaseFile:
         self.measure()
         with as_local_failure(self.path):
             self.pages.check_commit(self.path)
-            self._run(f"REPLACE INTO {RECORD_TABLE} (rowid, record) VALUES (1, ?)", record)  # noqa: S608 - a constant
-            self._run("COMMIT")
+            self.run(f"REPLACE INTO {RECORD_TABLE} (rowid, record) VALUES (1, ?)", record)  # noqa: S608 - a constant
+            self.run("COMMIT")
             self._has_batch, self._is_new, self._record = False, False, record
             self.has_restored_pages = False
 
     def begin(self, kept_wal_bytes: int = 0) -> None:
         """Open the next transaction after `commit`. A WAL below `kept_wal_bytes` stays as it is."""
         with as_local_failure(self.path):
-            self._wal_bytes += self.unflushed_bytes()
-            if self._wal_bytes >= kept_wal_bytes:
+            self.wal_bytes += self.unflushed_bytes()
+            if self.wal_bytes >= kept_wal_bytes:
                 self._truncate_wal()
                 self._shrink()
-            self._run("BEGIN IMMEDIATE")
+            self.run("BEGIN IMMEDIATE")
 
     def _shrink(self) -> None:
         """Return free pages to the filesystem, in small transactions that change no row."""
-        connection, deadline = self._database._connection, time.monotonic() + _VACUUM_SECONDS
+        connection, deadline = self._opened(), time.monotonic() + _VACUUM_SECONDS
         for _ in range(_VACUUMS_MAX):
             before = self.pages
-            if not before.is_sparse or self._wal_bytes:  # a reader would make the WAL grow instead
+            if not before.is_sparse or self.wal_bytes:  # a reader would make the WAL grow instead
                 return
             try:
                 connection.executescript(f"PRAGMA incremental_vacuum({_VACUUM_PAGES})")
@@ -375,21 +358,21 @@ class DatabaseFile:
 
     def _truncate_wal(self) -> None:
         """Without waiting for readers or for space. The next checkpoint tries again."""
-        self._run("PRAGMA busy_timeout = 0")
+        self.run("PRAGMA busy_timeout = 0")
         try:
-            self._run("PRAGMA wal_checkpoint(TRUNCATE)")
+            self.run("PRAGMA wal_checkpoint(TRUNCATE)")
         except sqlite3.Error as error:
             if not is_full(error):
                 raise
-        self._run("PRAGMA busy_timeout = 5000")
-        self._wal_bytes += self.unflushed_bytes()
+        self.run("PRAGMA busy_timeout = 5000")
+        self.wal_bytes += self.unflushed_bytes()
 
     def unflushed_bytes(self) -> int:
         """The changes that have outgrown SQLite's cache since the last checkpoint. Thread-safe."""
         try:
-            return os.stat(self._wal_path).st_size - self._wal_bytes
+            return os.stat(self._wal_path).st_size - self.wal_bytes
         except OSError:
-            return -self._wal_bytes
+            return -self.wal_bytes
 
     def pin(self, *, is_committed: bool) -> Copy:
         """A view of the current state. Uncommitted changes can only be copied into memory.

@@ -17,7 +17,8 @@ from replog.cluster_version import VERSION_2
 from replog.errors import LocalFailure, QueryFailed
 from replog.query_deadline import current_deadline, run_query
 from replog.sqlite.budget import Budget
-from replog.sqlite.database import RECORD_TABLE, Database
+from replog.sqlite.database import Database
+from replog.sqlite.engine import RECORD_TABLE, Engine
 from replog.sqlite.failures import NoSpace, free_bytes_in
 from replog.sqlite.files import Copy, DatabaseFile
 from replog.sqlite.memory import HEAP, SpareMemory
@@ -211,10 +212,11 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     def _replog_submit_batch(self, transaction: OpenTransaction, entries: list[Entry]) -> Future[_Results]:
         return self._submit(partial(transaction.apply, entries, self._cluster_version))
 
-    def _execute(self, entry: Entry, db: Database) -> bytes:
-        db._random, self.__running = entry, (get_ident(), entry)
+    def _execute(self, entry: Entry, db: Engine) -> bytes:
+        db.seed_from(entry)
+        self.__running = get_ident(), entry
         try:
-            return _as_bytes("execute", self.execute(db, entry))
+            return _as_bytes("execute", self.execute(self._file.database, entry))
         finally:
             self.__running = None
 
@@ -239,10 +241,10 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         return run_query(deadline - clock.monotonic(), self._read, request)
 
     def _read(self, request: bytes) -> bytes:
-        def work(db: Database) -> bytes:
+        def work(_: Engine) -> bytes:
             self.__running = get_ident(), object()
             try:
-                return _as_bytes("read", self.read(db, request))
+                return _as_bytes("read", self.read(self._file.database, request))
             finally:
                 self.__running = None
 
@@ -256,20 +258,20 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         self.__open_transaction.discard_changes()
 
     def _replog_call(
-        self, work: Callable[[Database], _T], seconds: float, budget: Budget | None = None, bytes_max: float = math.inf
+        self, work: Callable[[Engine], _T], seconds: float, budget: Budget | None = None, bytes_max: float = math.inf
     ) -> _T:
         """Run `work`, which is not logged and so can be interrupted. With a budget it may write."""
         self._file.offer_library(self._cluster_version)  # a query may precede the first batch
         self._file.fit_cache(self._replog_memory.measured().available_bytes)
         self._deadline = clock.monotonic() + seconds
-        db = self._file._database
-        db._query_bytes_max = self.query_bytes_max
+        db = self._file.engine
+        db.query_bytes_max = self.query_bytes_max
         try:
             with (
                 self._replog_memory.share() as share,
                 HEAP.limited(min(share.heap_bytes(writes=bool(budget)), bytes_max), spills=not budget),
             ):
-                db._memory_bytes = share.size_bytes
+                db.memory_bytes = share.size_bytes
                 return self._file.call("command" if budget else "query", work, budget)
         except LocalFailure:
             raise
@@ -280,7 +282,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
                 raise QueryFailed(type(error).__name__, str(error)) from error  # it would end the caller's task
             raise
         finally:
-            db._now, db._random, db._memory_bytes = None, None, math.inf
+            db.end_unlogged_call()
             with self.__interrupting:
                 deadline, self._deadline = self._deadline, math.inf
             if clock.monotonic() > deadline:
@@ -321,7 +323,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     def _digest_rows(self) -> bytes:
         """For tests: a digest of the schema and all rows, whatever their layout in the file."""
 
-        def digest(db: Database) -> bytes:
+        def digest(db: Engine) -> bytes:
             schema = db.execute("SELECT type, name, sql FROM sqlite_master WHERE name != ? ORDER BY 2", [RECORD_TABLE])
             tables = [name.replace('"', '""') for kind, name, _ in schema if kind == "table"]
             rows = [db.execute(f'SELECT * FROM "{name}"') for name in tables]  # noqa: S608 - quoted

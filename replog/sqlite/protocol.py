@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from msgspec import DecodeError, Raw, Struct, msgpack
 
-from replog.sqlite.database import RECORD_TABLE, RefusedSQL
+from replog.sqlite.engine import RECORD_TABLE, RefusedSQL
 
 FORMAT: Final = b"\x01"
 PART_BYTES: Final = 1 << 20

@@ -29,7 +29,7 @@ from zlib import crc32
 from replog.cluster_version import VERSION_5, VERSION_6
 from replog.errors import ApplicationOutdated, DiskFull, LocalFailure, QueryFailed
 from replog.sqlite.budget import STEPS_MAX, Budget
-from replog.sqlite.database import Database
+from replog.sqlite.engine import Engine
 from replog.sqlite.failures import (
     Aborted,
     DiskWatch,
@@ -61,7 +61,7 @@ class _AppliedBatch(NamedTuple):
 class OpenTransaction:
     """All methods raise `LocalFailure`, and run in the state machine's thread."""
 
-    def __init__(self, file: DatabaseFile, execute: Callable[[Entry, Database], bytes]) -> None:
+    def __init__(self, file: DatabaseFile, execute: Callable[[Entry, Engine], bytes]) -> None:
         self._file = file
         self._execute = execute
         self._batches: list[_AppliedBatch] = []
@@ -130,7 +130,7 @@ class OpenTransaction:
         return results
 
     def adopt(
-        self, entry: Entry, cluster_version: int, finish: Callable[[Database], bytes], budget: Budget
+        self, entry: Entry, cluster_version: int, finish: Callable[[Engine], bytes], budget: Budget
     ) -> list[bytes | CommandError]:
         """Like `apply`, for a command whose statements have already run, and need only `finish`."""
         try:

@@ -89,7 +89,7 @@ def test_the_shortcuts_of_date_functions_give_the_results_of_sqlite():
     with (
         closing(sqlite3.connect(":memory:")) as plain,
         closing(sqlite3.connect(":memory:")) as replaced,
-        closing(Database(replaced, "")._plain),
+        closing(Database(replaced, "")._engine),
     ):
         for call, value in itertools.product(calls, values):
             arguments = f"SELECT {call}", [value]

@@ -97,4 +97,4 @@ def test_only_an_update_of_the_rowid_has_a_trigger(first_version, tmp_path):
         for column in ("NUMBER", "rowid", "oid", "_rowid_"):
             with pytest.raises(RefusedSQL, match="rowid above"):
                 run(machine, f"UPDATE n SET v = 2, {column} = {LAST}")
-        assert "Program" not in repr(machine._submit(lambda: machine._file._run("EXPLAIN UPDATE t SET x = 1")).result())
+        assert "Program" not in repr(machine._submit(lambda: machine._file.run("EXPLAIN UPDATE t SET x = 1")).result())

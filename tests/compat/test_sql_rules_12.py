@@ -172,7 +172,7 @@ def test_turning_keys_off_does_not_read_an_unchanged_schema_again(machine):
         trace = []
         run(machine, f"{OFF}; DELETE FROM p")
         machine.trace = trace.append
-        run(machine, "python:db._connection.set_trace_callback(self.trace)")
+        run(machine, "python:db._engine._connection.set_trace_callback(self.trace)")
         run(machine, f"{OFF}; DELETE FROM p")
         return len(trace)
 
@@ -193,8 +193,8 @@ def test_keys_that_are_off_follow_each_change_of_the_schema(machine):
 
 def test_a_failed_drop_does_not_change_the_steps_of_the_next_command(machine):
     def steps(*statements):
-        machine.work = lambda db: [commands.run(db, each) for each in statements]
-        run(machine, "python:self.work(db); self.steps = db._budget.steps")
+        machine.work = lambda db: [commands.run(db._engine, each) for each in statements]
+        run(machine, "python:self.work(db); self.steps = db._engine._budget.steps")
         return machine.steps
 
     before = steps(delete := statement_of("DELETE FROM p", [[]]))

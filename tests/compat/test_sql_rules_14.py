@@ -33,5 +33,5 @@ def test_a_command_fails_until_the_switch(sql, error, tmp_path):
 @pytest.mark.parametrize(("pattern", "steps"), [("^a", 6), (r"(\w+ ?)*$", 116), (r"(?=s)(\w+ )+\1!", 22_006)])
 def test_each_kind_of_search_keeps_its_number_of_steps(pattern, steps):
     charges = []
-    regexp(SimpleNamespace(_charge=charges.append), pattern, "some words " * 10)
+    regexp(SimpleNamespace(charge=charges.append), pattern, "some words " * 10)
     assert sum(charges) == steps

@@ -18,7 +18,6 @@ from replog.blocking.loop_thread import LoopThread
 from replog.errors import ConfigError
 from replog.security.discovery import Tls, chosen
 from replog.sqlite import unsupported
-from replog.sqlite.database import Parameters
 from replog.sqlite.dbapi import conversion, schema_copy
 from replog.sqlite.dbapi.channel import SQLChannel, in_parts, statement_of
 from replog.sqlite.dbapi.emulation import LAST_ROWID, defers_keys, legacy_rename, with_last_rowid
@@ -27,6 +26,7 @@ from replog.sqlite.dbapi.parsing import bindings_of, classify
 from replog.sqlite.dbapi.script import Script
 from replog.sqlite.dbapi.settings import ConnectionSettings
 from replog.sqlite.dbapi.transaction import ClientTransaction
+from replog.sqlite.engine import Parameters
 from replog.sqlite.foreign_keys import BOOLEANS
 from replog.sqlite.protocol import Bindings, Read, SQLReply, SQLStep, Statement, StepKind, error_of
 from replog.sqlite.rowids import quoted

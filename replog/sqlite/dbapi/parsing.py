@@ -9,8 +9,8 @@ from datetime import date, time
 from functools import lru_cache
 from typing import Any, Final
 
-from replog.sqlite.database import Parameters
 from replog.sqlite.dbapi.settings import MAINTENANCE, SWITCHES, TUNING
+from replog.sqlite.engine import Parameters
 from replog.sqlite.foreign_keys import BOOLEANS
 from replog.sqlite.protocol import Bindings, Statement, encode
 from replog.sqlite.statements import keywords, write_verb

@@ -7,19 +7,19 @@ from typing import NoReturn, Protocol
 
 
 class Caller(Protocol):
-    """`Database` implements this. The names are private because applications see that class."""
+    """`Engine` implements this."""
 
-    def _random_bytes(self, size: int) -> bytes:
+    def random_bytes(self, size: int) -> bytes:
         """Return the next bytes that follow from the statement's seed."""
 
-    def _current_time(self) -> datetime:
+    def current_time(self) -> datetime:
         """Return the statement's time in UTC, without a time zone."""
 
-    def _reserve(self, size: int) -> None:
+    def reserve(self, size: int) -> None:
         """Raise unless the statement can afford a new value of this size."""
 
-    def _charge(self, steps: int) -> None:
+    def charge(self, steps: int) -> None:
         """Count work towards the limit of steps, and raise if the statement must end."""
 
-    def _refuse(self, reason: str) -> NoReturn:
+    def refuse(self, reason: str) -> NoReturn:
         """Fail the statement with a message, which `sqlite3` drops from any other exception."""

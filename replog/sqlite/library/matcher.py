@@ -119,9 +119,9 @@ class Matcher:
         if not self._caches_moves:
             return self._run(first, 0, self._unset, text, caller)[0] is not None
         frontier, last = self._frontier(first, ""), text[-1:]
-        caller._charge(len(text))
+        caller.charge(len(text))
         for start in range(0, len(text) - 1, _CHARACTERS_PER_CHARGE):
-            caller._charge(0)  # raises if the statement must end
+            caller.charge(0)  # raises if the statement must end
             for character in text[start : min(start + _CHARACTERS_PER_CHARGE, len(text) - 1)]:
                 frontier = frontier.moves.get(character) or self._move(frontier, character, caller, is_last=False)
                 if frontier is _FOUND:
@@ -173,9 +173,9 @@ class Matcher:
                 stopped.add((number, counts))
                 continue
             if not len(seen) % _STATES_PER_CHARGE:
-                caller._charge(steps * (_STATES_PER_CHARGE if seen else 1))
+                caller.charge(steps * (_STATES_PER_CHARGE if seen else 1))
                 if len(pending) > _STATES_MAX:
-                    caller._refuse("a regular expression that needs too much memory for this text: simplify it")
+                    caller.refuse("a regular expression that needs too much memory for this text: simplify it")
                 if len(seen) >= _STATES_MAX:
                     seen.clear()
             seen.add(state)

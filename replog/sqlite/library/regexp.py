@@ -26,8 +26,8 @@ def regexp(caller: Caller, pattern: str, value: object) -> bool:
     try:
         search = _plan(pattern, 1 << len(text).bit_length())
     except re.error as error:
-        caller._refuse(f"an invalid regular expression: {error}")
-    caller._charge(len(text) // BYTES_PER_STEP)
+        caller.refuse(f"an invalid regular expression: {error}")
+    caller.charge(len(text) // BYTES_PER_STEP)
     if isinstance(search, Matcher):
         return search.occurs_in(text, caller)
     return search.search(text) is not None

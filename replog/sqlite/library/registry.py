@@ -37,7 +37,7 @@ def _with_given_zones(function: Callable[..., Any], caller: Caller, *arguments: 
     try:
         return function(*arguments)
     except MissingRules as zone:
-        caller._refuse(f"the time zone {zone} without its rules, which may differ between nodes: use Django's ORM")
+        caller.refuse(f"the time zone {zone} without its rules, which may differ between nodes: use Django's ORM")
 
 
 def _with_local_zones(function: Callable[..., Any], *arguments: Any) -> Any:
@@ -48,17 +48,17 @@ def _with_local_zones(function: Callable[..., Any], *arguments: Any) -> Any:
 
 
 class _LocalCaller:
-    def _random_bytes(self, size: int) -> bytes:
+    def random_bytes(self, size: int) -> bytes:
         return os.urandom(size)
 
-    def _current_time(self) -> datetime:
+    def current_time(self) -> datetime:
         return datetime.now(UTC).replace(tzinfo=None)
 
-    def _reserve(self, size: int) -> None:
+    def reserve(self, size: int) -> None:
         pass
 
-    def _charge(self, steps: int) -> None:
+    def charge(self, steps: int) -> None:
         pass
 
-    def _refuse(self, reason: str) -> NoReturn:
+    def refuse(self, reason: str) -> NoReturn:
         raise ValueError(reason)

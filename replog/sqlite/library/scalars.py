@@ -16,7 +16,7 @@ _EPOCH: Final = datetime.fromisoformat("1970-01-01")
 
 
 def _repeat(caller: Caller, text: str, count: int) -> str:
-    caller._reserve(len(text) * max(count, 0))
+    caller.reserve(len(text) * max(count, 0))
     return text * count
 
 
@@ -40,8 +40,8 @@ def _uuid(version: int, data: bytes) -> str:
 
 
 def _uuid7(caller: Caller) -> str:
-    unix_ms = (caller._current_time() - _EPOCH) // timedelta(milliseconds=1)
-    return _uuid(7, unix_ms.to_bytes(6) + caller._random_bytes(10))
+    unix_ms = (caller.current_time() - _EPOCH) // timedelta(milliseconds=1)
+    return _uuid(7, unix_ms.to_bytes(6) + caller.random_bytes(10))
 
 
 SCALARS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
@@ -53,8 +53,8 @@ SCALARS: Final[dict[tuple[str, int], Callable[..., Any]]] = {
     **{(name, 1): partial(_hash, name) for name in ("md5", "sha1", "sha224", "sha256", "sha384", "sha512")},
     ("bitxor", 2): lambda _, left, right: left ^ right,
     ("cot", 1): lambda _, angle: 1 / math.tan(angle),
-    ("rand", 0): lambda caller: (int.from_bytes(caller._random_bytes(7)) >> 3) / 2**53,
-    ("uuidv4", 0): lambda caller: _uuid(4, caller._random_bytes(16)),
+    ("rand", 0): lambda caller: (int.from_bytes(caller.random_bytes(7)) >> 3) / 2**53,
+    ("uuidv4", 0): lambda caller: _uuid(4, caller.random_bytes(16)),
     ("uuidv7", 0): _uuid7,
 }
 """The functions by their name and number of arguments. None of them is called with NULL."""

@@ -9,7 +9,7 @@ from typing import Final
 from zlib import crc32
 
 from replog.sqlite import protocol
-from replog.sqlite.database import Database, RefusedSQL
+from replog.sqlite.engine import Engine, RefusedSQL
 from replog.sqlite.protocol import Discard, RunStatements, SQLReply, Stage, Statement, Status, encode
 from replog.sqlite.rowids import ROWID_MAX, TOO_LARGE
 from replog.sqlite.rows import Rows
@@ -37,7 +37,7 @@ _DISCARD: Final = """
 """
 
 
-def version_of(db: Database) -> str:
+def version_of(db: Engine) -> str:
     """It changes with every write, and does not repeat after a restore."""
     return str(db.execute("SELECT version FROM _replog_sql_version")[0][0])
 
@@ -47,7 +47,7 @@ def version_after(index: int, payload: bytes) -> str:
     return f"{index}-{crc32(payload):x}"
 
 
-def apply(db: Database, entry: Entry, *, defers_version: bool = False) -> bytes:
+def apply(db: Engine, entry: Entry, *, defers_version: bool = False) -> bytes:
     """With `defers_version`, the caller must call `set_version` before anything reads that."""
     command = protocol.unpack(protocol.COMMANDS, entry.payload)
     match command:
@@ -67,12 +67,12 @@ def apply(db: Database, entry: Entry, *, defers_version: bool = False) -> bytes:
     return encode(SQLReply())
 
 
-def _discard(db: Database, upload: bytes | None, entry: Entry) -> None:
+def _discard(db: Engine, upload: bytes | None, entry: Entry) -> None:
     """Delete the parts of `upload`, and those of abandoned ones."""
     db.execute(_DISCARD, [upload, entry.time - _UPLOAD_IDLE_MS_MAX])
 
 
-def _write(db: Database, write: RunStatements, entry: Entry, *, defers_version: bool) -> SQLReply:
+def _write(db: Engine, write: RunStatements, entry: Entry, *, defers_version: bool) -> SQLReply:
     if write.parts:
         db.allow_steps(_STEPS_PER_PART * (write.parts + 1))
     if write.version and write.version != version_of(db):
@@ -85,26 +85,26 @@ def _write(db: Database, write: RunStatements, entry: Entry, *, defers_version: 
     for table, value in write.sequences.items():
         _set_sequence(db, table, value)
     finish(db, entry, is_commit=bool(write.version), defers_version=defers_version)
-    db._check_command()  # here, a violated deferred key is reported like other errors
+    db.check_command()  # here, a violated deferred key is reported like other errors
     return SQLReply() if write.version else SQLReply(Status.DONE, "", rows.columns, rows[:], changed, rows.lastrowid)
 
 
-def finish(db: Database, entry: Entry, *, is_commit: bool, defers_version: bool = False) -> None:
+def finish(db: Engine, entry: Entry, *, is_commit: bool, defers_version: bool = False) -> None:
     """The only part of a write that depends on its entry's index and time. It may be repeated."""
     if is_commit or not entry.index % 64:  # rarely for single statements, which it would slow down
         _discard(db, None, entry)
     # The update counts towards the steps of an exact run, and makes a full-text index flush.
-    if defers_version and not db._budget.is_exact and db._catalog and not db._catalog.has_virtual_tables:
-        db._pragma = None
+    if defers_version and not db.is_exact and db.catalog and not db.catalog.has_virtual_tables:
+        db.forget_key_pragma()
     else:
         set_version(entry, db)
 
 
-def set_version(entry: Entry, db: Database) -> None:
-    db._update_own("UPDATE _replog_sql_version SET version = ?", [version_after(entry.index, entry.payload)])
+def set_version(entry: Entry, db: Engine) -> None:
+    db.update_own("UPDATE _replog_sql_version SET version = ?", [version_after(entry.index, entry.payload)])
 
 
-def _with_parts(db: Database, write: RunStatements) -> Iterator[Statement]:
+def _with_parts(db: Engine, write: RunStatements) -> Iterator[Statement]:
     parts = db.execute("SELECT id FROM _replog_sql_parts WHERE upload = ? ORDER BY id", [write.upload])
     if len(parts) != write.parts:
         raise sqlite3.OperationalError("the upload has expired after ten idle minutes; nothing was changed")
@@ -115,21 +115,18 @@ def _with_parts(db: Database, write: RunStatements) -> Iterator[Statement]:
     yield from write.statements
 
 
-def _set_sequence(db: Database, table: str, value: int) -> None:
+def _set_sequence(db: Engine, table: str, value: int) -> None:
     if value > ROWID_MAX:
         raise RefusedSQL(f"refused {TOO_LARGE}")
     db.execute("DELETE FROM sqlite_sequence WHERE name = ?", [table])
-    db._internally(lambda connection: connection.execute("INSERT INTO sqlite_sequence VALUES (?, ?)", [table, value]))
+    db.internally(lambda connection: connection.execute("INSERT INTO sqlite_sequence VALUES (?, ?)", [table, value]))
 
 
-def run(db: Database, statement: Statement) -> Rows:
+def run(db: Engine, statement: Statement) -> Rows:
     """Run a statement that may write."""
     if _RESERVED in statement.sql.lower():
         raise RefusedSQL(f"refused a write whose SQL contains {_RESERVED}: it is reserved; pass text as a parameter")
-    is_checked = statement.keys_off and db._keeps_orphans and _is_checked_drop(statement.sql)
-    if (statement.keys_off, is_checked) != (db._keys.is_off, db._keys.checks_while_off):
-        db._keys.checks_while_off = is_checked
-        db.execute(f"PRAGMA foreign_keys = {int(not statement.keys_off)}")
+    db.switch_keys(is_off=statement.keys_off, checks_while_off=statement.keys_off and _is_checked_drop(statement.sql))
     prepare(db, statement)
     if len(statement.bindings) == 1:
         return db.execute(statement.sql, statement.bindings[0])
@@ -141,9 +138,9 @@ def _is_checked_drop(sql: str) -> bool:
     return not sql.startswith(protocol.UNCHECKED_DROP) and [*islice(lazy_tokens(sql), 2)] == ["drop", "table"]
 
 
-def prepare(db: Database, statement: Statement) -> None:
+def prepare(db: Engine, statement: Statement) -> None:
     # The seed decides, since the cache affects the count of steps, which all nodes must agree on.
     if crc32(statement.seed) % _CACHED_SQL_BYTES < len(statement.sql):
-        db._internally(lambda _: db._forget_statements())
+        db.internally(lambda _: db.forget_statements())
     db.set_clock(statement.unix_ms / 1000)
     db.set_seed(statement.seed)

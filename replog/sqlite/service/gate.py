@@ -15,7 +15,7 @@ from msgspec import DecodeError, Raw, Struct, msgpack
 
 from replog.errors import DiskFull
 from replog.sqlite.catalog import SchemaInfo
-from replog.sqlite.database import Database
+from replog.sqlite.engine import Engine
 from replog.sqlite.failures import free_bytes_in, temporary_directory
 from replog.sqlite.files import DatabaseFile
 from replog.sqlite.memory import SpareMemory
@@ -80,7 +80,7 @@ class WriteGate:
         if write.version or (not write.upload and [each.seed for each in write.statements] == [self.tried_seed]):
             return True
         schema, known = self._known
-        if schema is None or schema is not self._file._database._catalog or len(write.statements) > _STATEMENTS_MAX:
+        if schema is None or schema is not self._file.engine.catalog or len(write.statements) > _STATEMENTS_MAX:
             return False
         for each in write.statements:
             if len(each.sql) > SQL_BYTES_MAX or (allowed := known.get(hash(shape := shape_of(each.sql)))) is None:
@@ -92,14 +92,14 @@ class WriteGate:
                 return False
         return not (schema.has_virtual_tables and _REBUILD.search(payload))
 
-    def examine(self, payload: bytes, db: Database) -> bool:
+    def examine(self, payload: bytes, db: Engine) -> bool:
         """Judge the statements of a deferred write, and return whether it passes now."""
         if is_stage(payload):
             raise DiskFull(f"{self._temporary} is too small for the upload")
-        schema = db._catalog = db._catalog or db._internally(SchemaInfo)
+        schema = db.current_catalog()
         if self._known[0] is not schema or len(self._known[1]) > _SHAPES_MAX:
             self._known = schema, {}
         for each in _WRITES.decode(payload[17:]).statements[:_STATEMENTS_MAX]:
             if len(each.sql) <= SQL_BYTES_MAX and hash(shape := shape_of(each.sql)) not in self._known[1]:
-                self._known[1][hash(shape)] = db._internally(partial(allowance, shape))
+                self._known[1][hash(shape)] = db.internally(partial(allowance, shape))
         return self.passes(payload)

@@ -9,7 +9,7 @@ those when it finds the id.
 from __future__ import annotations
 
 from replog.sqlite import protocol
-from replog.sqlite.database import Database
+from replog.sqlite.engine import Engine
 from replog.sqlite.protocol import KILLS_TABLE, Statement
 
 
@@ -21,6 +21,6 @@ def recording(kill: bytes) -> bytes:
     return protocol.pack(name, protocol.RunStatements([create, insert]))
 
 
-def is_recorded(activity_id: str, db: Database) -> bool:
+def is_recorded(activity_id: str, db: Engine) -> bool:
     has_table = db.execute("SELECT 1 FROM sqlite_master WHERE name = ?", [KILLS_TABLE])
     return bool(has_table and db.execute(f"SELECT 1 FROM {KILLS_TABLE} WHERE id = ?", [activity_id]))

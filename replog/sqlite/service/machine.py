@@ -266,10 +266,10 @@ class SQLService(SQLiteStateMachine):
         """At least 8, as on any node with this class, so a new cluster needs only a majority."""
         super().set_cluster_version(max(version, VERSION_8))
 
-    def execute(self, db: Database, entry: Entry) -> bytes:
+    def execute(self, db: Database, entry: Entry) -> bytes:  # noqa: ARG002
         """Apply a command of the driver."""
         try:
-            return commands.apply(db, entry, defers_version=entry.index >= self._defers_version_from)
+            return commands.apply(self._file.engine, entry, defers_version=entry.index >= self._defers_version_from)
         except sqlite3.Error as error:
             raise protocol.SQLFailed(describe(error)) from None
 
@@ -395,7 +395,7 @@ class SQLService(SQLiteStateMachine):
         snapshots, had_asked = self._snapshots, self._snapshots.need_checkpoint
         if had_asked and self._commit is not None and self._is_flushing and not is_done_soon(self._commit):
             return False
-        if snapshots.before_write(is_flushed=self._flushed >= self._changes, wal_bytes=self._file._wal_bytes):
+        if snapshots.before_write(is_flushed=self._flushed >= self._changes, wal_bytes=self._file.wal_bytes):
             return True
         if had_asked or not snapshots.need_checkpoint:  # the node begins a checkpoint after this call
             clock.sleep(_PAUSE_SECONDS)
@@ -786,14 +786,14 @@ class SQLService(SQLiteStateMachine):
         return min(_ABANDONED_SECONDS, _ABANDONED_WRITE_SECONDS)
 
     def _advance(self, job: _Job, reader: SlowRead) -> None:
-        reader.poll(self._file._wal_bytes)
+        reader.poll(self._file.wal_bytes)
         work = job.work  # another thread may clear it
         if work and clock.monotonic() > job.quick_until and not work.done() and self._is_thread_busy(job):
             work = None  # it is still queued, and will do nothing without a deadline
         if work is None:
             job.work, job.quick_until, is_pinned = None, math.inf, job.is_pinned
             if not is_pinned:
-                if self._file._wal_bytes > WAL_BYTES_MAX:  # only a checkpoint without readers truncates it
+                if self._file.wal_bytes > WAL_BYTES_MAX:  # only a checkpoint without readers truncates it
                     job.changes = self._changes = max(self._changes, self._flushed + 1)
                 self._wanted = max(self._wanted, min(job.changes, self._changes))
             if reader.is_cancelled or is_pinned or (job.changes <= self._flushed and reader.may_start()):
@@ -900,7 +900,7 @@ class SQLService(SQLiteStateMachine):
 
         def read() -> list[Any]:
             with suppress(sqlite3.Error):  # the next command meets the same fault
-                return self._file._run(unsupported.SCHEMA_QUERY)
+                return self._file.run(unsupported.SCHEMA_QUERY)
             return []
 
         unsupported.report(self._submit(read).result())

@@ -20,7 +20,7 @@ from pathlib import Path
 from threading import Lock
 from typing import IO, Final, cast
 
-from replog.sqlite.database import Database
+from replog.sqlite.engine import Engine
 from replog.sqlite.memory import OUT_OF_MEMORY, MemoryShare, SpareMemory
 from replog.sqlite.protocol import SQLReply, SQLStep, describe
 from replog.sqlite.service.lanes import SHORT_READS_MAX, Lanes, ThreadLane, Ticket
@@ -210,7 +210,7 @@ class IsolatedRead(SlowRead):
         """Whether the client may have seen rows, so that the read cannot start over."""
         return self.stream is not None and self.stream.is_open
 
-    def _work(self, db: Database) -> SQLReply:
+    def _work(self, db: Engine) -> SQLReply:
         return read(self._pool.spools, self._steps, self._on_page, db)
 
     def _on_page(self, progress: SQLReply) -> None:

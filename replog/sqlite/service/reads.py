@@ -21,8 +21,7 @@ from pathlib import Path
 from threading import Lock
 from typing import Any, Final
 
-from replog.sqlite.catalog import compiled, opcodes
-from replog.sqlite.database import Database
+from replog.sqlite.engine import Engine
 from replog.sqlite.failures import Aborted
 from replog.sqlite.functions import declare_functions
 from replog.sqlite.memory import HEAP, heap_bytes
@@ -71,7 +70,7 @@ class NotQuick(Exception):
 def select(
     spools: Spools,
     step: SQLStep,
-    db: Database,
+    db: Engine,
     bytes_max: int = VALUE_BYTES_MAX,
     available_bytes: float = math.inf,
     on_page: OnPage | None = None,
@@ -97,7 +96,7 @@ def select(
             if (held_bytes := heap_bytes() - before) > small_bytes:
                 if not repeats:
                     repeats = _count_repeats(db, sql, bindings, available_bytes / 2) if columns > 1 else 1
-                    db._connection.text_factory = spools.text_decoder()
+                    db.decode_text_with(spools.text_decoder())
                 if _SHARES_COLUMNS and repeats > 1 and (repeats + 1) * min(held_bytes, bytes_max) > available_bytes:
                     raise MemoryError
             if (row := cursor.fetchone()) is None:
@@ -116,15 +115,15 @@ def select(
             cursor.execute(sql, bindings)
         columns = len(cursor.description or ())
         rows: Iterable[tuple[Any, ...]] = cursor
-        if columns > _NARROW_COLUMNS and columns * bytes_max > db._memory_bytes:
-            repeats = _count_repeats(db, sql, bindings, db._memory_bytes)
-            if repeats > 1 and (allowed := int(db._memory_bytes) // repeats) < bytes_max:
-                db._connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, allowed)
+        if columns > _NARROW_COLUMNS and columns * bytes_max > db.memory_bytes:
+            repeats = _count_repeats(db, sql, bindings, db.memory_bytes)
+            if repeats > 1 and (allowed := int(db.memory_bytes) // repeats) < bytes_max:
+                db.set_limit(sqlite3.SQLITE_LIMIT_LENGTH, allowed)
                 db.set_seed(statement.seed)
                 cursor.execute(sql, bindings)
         if ROW_COPIES * columns * bytes_max > available_bytes:
             if columns > _NARROW_COLUMNS:
-                db._connection.text_factory = spools.text_decoder()
+                db.decode_text_with(spools.text_decoder())
             else:
                 rows = narrow_rows(cursor, columns, sql, bindings)
         if step.digested_rows:
@@ -134,31 +133,31 @@ def select(
         return Rows()
 
     prepare(db, statement)
-    limit = db._connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, bytes_max)
+    limit = db.set_limit(sqlite3.SQLITE_LIMIT_LENGTH, bytes_max)
     try:
-        columns = db._run(run, statement.sql, statement.bindings[0]).columns
+        columns = db.run(run, statement.sql, statement.bindings[0]).columns
     except sqlite3.Error as error:
-        if db._is_cancelled():
+        if db.is_cancelled():
             raise
         if bytes_max < VALUE_BYTES_MAX:  # the limit causes errors of several kinds
             raise NotQuick from error
-        if isinstance(error, sqlite3.DataError) and db._connection.getlimit(sqlite3.SQLITE_LIMIT_LENGTH) < bytes_max:
+        if isinstance(error, sqlite3.DataError) and db.get_limit(sqlite3.SQLITE_LIMIT_LENGTH) < bytes_max:
             raise MemoryError from None
         return SQLReply(error=describe(error))
     finally:
-        db._connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, limit)
-        db._connection.text_factory = str
+        db.set_limit(sqlite3.SQLITE_LIMIT_LENGTH, limit)
+        db.decode_text_with(str)
     reply.columns = columns
     return reply
 
 
-def _count_repeats(db: Database, sql: str, bindings: Bindings, memory_bytes: float) -> int:
+def _count_repeats(db: Engine, sql: str, bindings: Bindings, memory_bytes: float) -> int:
     """How often a row repeats one stored value. Python copies it for each column.
 
     Raises `MemoryError` if the row's constants alone exceed `memory_bytes`.
     """
     nulls = dict.fromkeys(bindings) if isinstance(bindings, dict) else [None] * len(bindings)
-    program = compiled(db._connection, sql, nulls, _INSTRUCTIONS_MAX)  # the cache keeps its parameters
+    program = db.program_of(sql, nulls, _INSTRUCTIONS_MAX)  # the cache keeps its parameters
     results = {at for each in program if each.opcode == "ResultRow" for at in range(each.p1, each.p1 + each.p2)}
     sources = Counter(each[1:3] for each in {*program} if each.opcode == "Column" and each.p3 in results)
     constants = {each for each in program if each.p2 in results}
@@ -192,7 +191,7 @@ def run_steps(steps: Sequence[SQLStep], version: str, run: Callable[[SQLStep], S
     return reply
 
 
-def read(spools: Spools, steps: Sequence[SQLStep], on_page: OnPage | None, db: Database) -> SQLReply:
+def read(spools: Spools, steps: Sequence[SQLStep], on_page: OnPage | None, db: Engine) -> SQLReply:
     version = version_of(db)
 
     def report(progress: SQLReply) -> None:
@@ -205,7 +204,7 @@ def read(spools: Spools, steps: Sequence[SQLStep], on_page: OnPage | None, db: D
     )
 
 
-def read_quickly(spools: Spools, steps: Sequence[SQLStep], db: Database) -> SQLReply:
+def read_quickly(spools: Spools, steps: Sequence[SQLStep], db: Engine) -> SQLReply:
     """Like `read`, but only on short values. Raises `NotQuick`."""
     texts = [step.statement.sql for step in steps if step.statement]
     if sum(map(len, texts)) > _QUICK_BYTES_MAX // 4 or any(map(_PRINTF.search, texts)):
@@ -215,7 +214,7 @@ def read_quickly(spools: Spools, steps: Sequence[SQLStep], db: Database) -> SQLR
     return run_steps(steps, version_of(db), partial(_select_quickly, spools, db))
 
 
-def _select_quickly(spools: Spools, db: Database, step: SQLStep) -> SQLReply:
+def _select_quickly(spools: Spools, db: Engine, step: SQLStep) -> SQLReply:
     """Only a read that meets a long value pays for the examination of its program."""
     try:
         return select(spools, step, db, _QUICK_BYTES_MAX)
@@ -223,19 +222,19 @@ def _select_quickly(spools: Spools, db: Database, step: SQLStep) -> SQLReply:
         assert step.statement is not None
         if not isinstance(error.__cause__, sqlite3.DataError):
             raise
-        program = opcodes(db._connection, step.statement.sql, step.statement.bindings[0])
+        program = db.opcodes_of(step.statement.sql, step.statement.bindings[0])
         if not program or program & _QUADRATIC:
             raise
-    limit = db._connection.setlimit(sqlite3.SQLITE_LIMIT_LIKE_PATTERN_LENGTH, _PATTERN_BYTES_MAX)
+    limit = db.set_limit(sqlite3.SQLITE_LIMIT_LIKE_PATTERN_LENGTH, _PATTERN_BYTES_MAX)
     try:
-        return select(spools, step, db, _LINEAR_BYTES_MAX, db._memory_bytes)
+        return select(spools, step, db, _LINEAR_BYTES_MAX, db.memory_bytes)
     finally:
-        db._connection.setlimit(sqlite3.SQLITE_LIMIT_LIKE_PATTERN_LENGTH, limit)
+        db.set_limit(sqlite3.SQLITE_LIMIT_LIKE_PATTERN_LENGTH, limit)
 
 
-def _schema_has_printf(db: Database) -> bool:
+def _schema_has_printf(db: Engine) -> bool:
     """The catalog keeps the answer, since the search takes longer than a point read."""
-    catalog = db._catalog
+    catalog = db.catalog
     if catalog is not None and catalog.has_printf is not None:
         return catalog.has_printf
     is_found = any(_PRINTF.search(sql) for (sql,) in db.execute(_MAY_PRINTF))
@@ -254,7 +253,7 @@ class SlowRead(ABC):
         self._closing = Lock()
 
     @abstractmethod
-    def _work(self, db: Database) -> SQLReply:
+    def _work(self, db: Engine) -> SQLReply:
         """Read from a connection of this process."""
 
     @property
@@ -279,20 +278,15 @@ class SlowRead(ABC):
         connection = sqlite3.connect(f"{self._path.as_uri()}?mode=ro", uri=True, isolation_level=None)
         with closing(connection):
             connection.execute("BEGIN")
-            db = Database(connection, str(self._path))
-            with closing(db._plain), self._reading(db):
+            db = Engine(connection, str(self._path))
+            with closing(db), self._reading(db):
                 return self._work(db)
 
     @contextmanager
-    def _reading(self, db: Database) -> Iterator[None]:
+    def _reading(self, db: Engine) -> Iterator[None]:
         """Allow `db` only queries, which `cancel` interrupts."""
-        with self._interrupted_by(db._connection.interrupt):
-            db._set_tick()
-            db._mode, db._is_cancelled = "query", lambda: self.is_cancelled
-            try:
-                yield
-            finally:
-                db._mode, db._is_cancelled = "", bool
+        with self._interrupted_by(db.interrupt), db.reading(lambda: self.is_cancelled):
+            yield
 
     @contextmanager
     def _interrupted_by(self, interrupt: Callable[[], None]) -> Iterator[None]:
@@ -322,19 +316,19 @@ class SlowRead(ABC):
 class LocalRead(SlowRead):
     """Runs a function in the calling thread."""
 
-    def __init__(self, path: Path, function: Callable[[Database], SQLReply]) -> None:
+    def __init__(self, path: Path, function: Callable[[Engine], SQLReply]) -> None:
         super().__init__(path)
         self._function = function
 
-    def _work(self, db: Database) -> SQLReply:
+    def _work(self, db: Engine) -> SQLReply:
         return self._function(db)
 
 
-def export(spools: Spools, db: Database) -> SQLReply:
+def export(spools: Spools, db: Engine) -> SQLReply:
     """A copy of the database without replog's tables."""
 
     def check(_status: int, remaining: int, total: int) -> None:
-        if db._is_cancelled():
+        if db.is_cancelled():
             raise sqlite3.OperationalError("interrupted")
         spools.check_space(total * page_bytes if remaining else 0)
 
@@ -345,7 +339,7 @@ def export(spools: Spools, db: Database) -> SQLReply:
         with closing(sqlite3.connect(path, isolation_level=None)) as copy:
             declare_functions(copy)
             copy.execute("PRAGMA synchronous = OFF")
-            db._connection.backup(copy, pages=1024, progress=check)
+            db.copy_to(copy, check)
             copy.execute("PRAGMA journal_mode = OFF")
             copy.execute("PRAGMA secure_delete = ON")  # the record holds other clients' results
             for table in OWN_TABLES:

@@ -21,7 +21,7 @@ from pathlib import Path
 from threading import Lock
 from typing import Final
 
-from replog.sqlite.database import Database
+from replog.sqlite.engine import Engine
 from replog.sqlite.protocol import SQLReply, SQLStep
 from replog.sqlite.service.commands import version_of
 from replog.sqlite.service.readers import IsolatedRead, ReaderPool, RunAgain
@@ -52,18 +52,17 @@ class _Connection:
         self.sqlite = sqlite3.connect(
             f"{path.as_uri()}?mode=ro", uri=True, timeout=0.05, isolation_level=None, check_same_thread=False
         )
-        self.db = Database(self.sqlite, str(path))
+        self.db = Engine(self.sqlite, str(path))
 
     def is_intact(self) -> bool:
         """Whether the read transaction has survived an error, and no interrupt is left over."""
         with suppress(sqlite3.Error, MemoryError):
             self.sqlite.execute("SELECT 1").fetchall()
-            return self.db._failure is None and self.sqlite.in_transaction
+            return not self.db.has_failed and self.sqlite.in_transaction
         return False
 
     def close(self) -> None:
-        self.sqlite.close()
-        self.db._plain.close()
+        self.db.close()
 
 
 class _ConnectionPool:
@@ -126,7 +125,7 @@ class Snapshot:
         self._connection = self._pool.begin()
 
     @contextmanager
-    def database(self) -> Iterator[Database | None]:
+    def database(self) -> Iterator[Engine | None]:
         """For one read, in any thread. None if the snapshot is not pinned."""
         self._users.add(user := object())
         try:
@@ -272,13 +271,13 @@ class SnapshotRead(IsolatedRead):
                 if reply and reply.more:  # the child has opened a later checkpoint
                     self._pool.spools.delete(reply.more[0])
                 with self._pool.threads.place(lambda: self.is_cancelled):
-                    db._memory_bytes = self._pool.memory.measured().share_bytes()
+                    db.memory_bytes = self._pool.memory.measured().share_bytes()
                     return self._work(db)
 
     def _may_stream(self, version: str) -> bool:
         if not self._is_in_thread:
             with self._snapshot.database() as db:
-                if db is not None and db._connection.execute(_VERSION_QUERY).fetchall() != [(version,)]:
+                if db is not None and db.internally(lambda own: own.execute(_VERSION_QUERY).fetchall()) != [(version,)]:
                     raise RunAgain  # the child has opened a later checkpoint
         return super()._may_stream(version)
 

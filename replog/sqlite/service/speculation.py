@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple, cast
 
 from replog.sqlite.budget import STEPS_MAX, Budget
-from replog.sqlite.database import Database
+from replog.sqlite.engine import Engine
 from replog.sqlite.failures import as_local_failure
 from replog.sqlite.files import DatabaseFile
 from replog.sqlite.memory import SpareMemory, heap_bytes
@@ -39,7 +39,6 @@ from replog.sqlite.service.activity import Origin
 from replog.sqlite.service.gate import WriteGate
 from replog.sqlite.service.reads import run_steps, select
 from replog.sqlite.service.spools import Spools
-from replog.sqlite.space import PageUsage
 from replog.types import Entry, EntryKind
 
 _CHEAP_SECONDS: Final = 0.005
@@ -57,7 +56,7 @@ class Rehearsal(NamedTuple):
     result: bytes
     budget: Budget
 
-    def finish(self, entry: Entry, db: Database) -> bytes:
+    def finish(self, entry: Entry, db: Engine) -> bytes:
         commands.finish(db, entry, is_commit=is_commit(self.payload))
         return self.result
 
@@ -78,7 +77,7 @@ class Speculation:
         self._gate, self._memory = gate, memory
         self._redo = redo
         self._file, self._spools, self._call = file, spools, call
-        self._db: Database | None = None
+        self._db: Engine | None = None
         """The connection with the savepoint. A redo replaces the file's."""
         self._owner, self._serial, self._version = b"", 0, ""
         self.seconds = self._write_seconds = 0.0
@@ -93,7 +92,7 @@ class Speculation:
     @property
     def is_costly(self) -> bool:
         """Whether running it again would take long. Any thread may read it."""
-        return self._db is self._file._database and self.seconds > _CHEAP_SECONDS
+        return self._db is self._file.engine and self.seconds > _CHEAP_SECONDS
 
     def has_long_writes(self, owner: bytes) -> bool:
         """Whether the last speculation had them, even if it has ended. Any thread may call this."""
@@ -101,13 +100,13 @@ class Speculation:
 
     def keep(self, entries: list[Entry], cluster_version: int) -> Rehearsal | None:
         """End the speculation, but keep its changes if it has rehearsed exactly this batch."""
-        rehearsal, db = self.rehearsal, self._file._database
-        is_intact = self._db is db and db._cluster_version == cluster_version
+        rehearsal, db = self.rehearsal, self._file.engine
+        is_intact = self._db is db and db.cluster_version == cluster_version
         if not (rehearsal and is_intact and [each.payload for each in entries] == [rehearsal.payload]):
             self.end()
             return None
         with as_local_failure(self._file.path):
-            self._file._run("RELEASE speculation")
+            self._file.run("RELEASE speculation")
         self._db = self.rehearsal = None
         return rehearsal
 
@@ -115,14 +114,14 @@ class Speculation:
         if owner not in (None, self._owner):
             return
         self.rehearsal = None
-        if self._db is self._file._database:
+        if self._db is self._file.engine:
             if self._file.may_be_large(self.seconds):
                 self._redo()
             else:
                 with as_local_failure(self._file.path):
-                    self._file._roll_back("speculation")
-                    self._file._run("RELEASE speculation")
-                self._db._reset()
+                    self._file.roll_back("speculation")
+                    self._file.run("RELEASE speculation")
+                self._db.reset()
             self._db = None
 
     def run(
@@ -130,7 +129,7 @@ class Speculation:
     ) -> SQLReply:
         """After an exception, call `end`."""
         file, began, self._budget = self._file, time.thread_time(), None
-        continues = request.after is not None and self._db is file._database and owner == self._owner
+        continues = request.after is not None and self._db is file.engine and owner == self._owner
         if request.transaction and (request.resumes or request.after) and not continues:
             self.end()
             if file.call("query", partial(kills.is_recorded, Origin(owner, transaction=request.transaction).id)):
@@ -139,15 +138,15 @@ class Speculation:
             self.end()
             file.trim_statements()  # not again, since the commit will keep all of them too
             self._heap_bytes = heap_bytes()
-            if file._database._cluster_version != cluster_version:  # no batch has run under it
+            if file.engine.cluster_version != cluster_version:  # no batch has run under it
                 file.begin_batch(cluster_version)
-            file._control("SAVEPOINT speculation")
-            self._db, self._owner, self.seconds, self._write_seconds = file._database, owner, 0.0, 0.0
+            file.control("SAVEPOINT speculation")
+            self._db, self._owner, self.seconds, self._write_seconds = file.engine, owner, 0.0, 0.0
             self._version = file.call("query", commands.version_of)
             self._checked_pages = file.count_pages()
             if self._version in self._counted:
-                self._db._catalog = None  # only an exact run measures the tables of a recursion
-        elif self._db is not file._database or (owner, *request.after) != (self._owner, self._serial, self._version):
+                self._db.forget_catalog()  # only an exact run measures the tables of a recursion
+        elif self._db is not file.engine or (owner, *request.after) != (self._owner, self._serial, self._version):
             return SQLReply(Status.STALE)
         self._serial, self.rehearsal = request.serial, None
         try:
@@ -168,7 +167,7 @@ class Speculation:
                 self._check_space()
                 # An exact run counts its steps as other nodes do only with empty caches.
                 if result not in (None, encode(SQLReply(Status.STALE))) and not budget.is_exact:
-                    self._file._database._reset()
+                    self._file.engine.reset()
                     self.rehearsal = Rehearsal(payload, cast("bytes", result), budget)
         finally:
             self.seconds += time.thread_time() - began
@@ -202,14 +201,14 @@ class Speculation:
             case StepKind.ROLLBACK_TO:
                 self._roll_back(f"level_{step.depth}")
             case _:
-                self._file._control(f"{step.kind.name} level_{step.depth}")
+                self._file.control(f"{step.kind.name} level_{step.depth}")
         return SQLReply()
 
     def _write(self, step: SQLStep) -> SQLReply:
         """A failed statement leaves nothing, even with `OR FAIL`, so the commit can omit it."""
         assert step.statement is not None
         self._budget = Budget(STEPS_MAX, self._counted.get(self._version))
-        self._file._control("SAVEPOINT step")
+        self._file.control("SAVEPOINT step")
         began = time.thread_time()
         try:
             rows = self._call(partial(commands.run, statement=step.statement), _STATEMENT_SECONDS, self._budget)
@@ -220,8 +219,9 @@ class Speculation:
             self._write_seconds += time.thread_time() - began
             reply = self._spools.collect(rows, keeps=not step.digest)
             reply.columns, reply.rowcount, reply.lastrowid = rows.columns, rows.rowcount, rows.lastrowid
-        self._file._control("RELEASE step")
-        self._file._database._pragma = self._budget = None
+        self._file.control("RELEASE step")
+        self._file.engine.forget_key_pragma()
+        self._budget = None
         self._check_space()
         self._gate.tried_seed = step.statement.seed
         return reply
@@ -229,9 +229,9 @@ class Speculation:
     def _check_space(self) -> None:
         if (pages := self._file.count_pages()) > self._checked_pages + _UNCHECKED_PAGES:
             self._checked_pages = pages
-            PageUsage.of(self._file._database._connection).check_commit(self._file.path)
+            self._file.check_space()
 
     def _roll_back(self, savepoint: str) -> None:
         """SQLite holds the restored pages in memory, so this needs the limit of a write."""
-        self._call(lambda db: db._internally(lambda _: self._file._roll_back(savepoint)), _STATEMENT_SECONDS, Budget())
-        self._file._database._internally(self._file._database._keys.find_actions)
+        self._call(lambda db: db.internally(lambda _: self._file.roll_back(savepoint)), _STATEMENT_SECONDS, Budget())
+        self._file.engine.find_key_actions()

@@ -47,14 +47,14 @@ def test_a_batch_has_the_effect_of_its_commands(batches, fails, tmp_path, monkey
     monkeypatch.setattr(
         commands,
         "run",
-        lambda db, each: db._abort(sqlite3.OperationalError()) if each.sql == "abort" else run(db, each),
+        lambda db, each: db.abort(sqlite3.OperationalError()) if each.sql == "abort" else run(db, each),
     )
 
     def outcome(directory, batches):
         def fail_once_after_a_batch(entry, db):
             if fails and db._random is None:
                 monkeypatch.setattr(commands, "set_version", set_version)
-                db._abort(sqlite3.OperationalError("disk I/O error"))
+                db.abort(sqlite3.OperationalError("disk I/O error"))
             set_version(entry, db)
 
         monkeypatch.setattr(commands, "set_version", fail_once_after_a_batch)

@@ -129,7 +129,7 @@ def test_invalid_text_under_the_lock_fails_only_its_read(padding, text, auto):
 
 
 def test_small_reads_under_the_lock_are_not_compiled_again(auto, monkeypatch):
-    monkeypatch.setattr("replog.sqlite.service.reads.compiled", None)
+    monkeypatch.setattr("replog.sqlite.engine.compiled", None)
     auto.execute("BEGIN IMMEDIATE")
     auto.executemany("INSERT INTO other VALUES (?)", zip(range(300)))
     assert len(auto.execute("SELECT v, printf('%.*c', 1e4, 'a') FROM other").fetchall()) == 300

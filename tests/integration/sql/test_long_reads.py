@@ -155,6 +155,6 @@ def test_a_read_succeeds_wherever_its_time_as_a_quick_read_ends(own_statement, a
     auto.execute("INSERT INTO t (v) VALUES ('found')")
     monkeypatch.setattr("replog.sqlite.service.machine.QUICK_SECONDS", 1)
     monkeypatch.setattr(
-        "replog.sqlite.service.reads.prepare", lambda db, _: db._internally(lambda own: own.execute(own_statement))
+        "replog.sqlite.service.reads.prepare", lambda db, _: db.internally(lambda own: own.execute(own_statement))
     )
     assert column(auto) == ["found"]

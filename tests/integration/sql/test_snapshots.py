@@ -56,10 +56,10 @@ def test_a_write_beside_a_read_transaction_costs_only_a_commit(node, service, au
         wait_until(lambda: not service._snapshots._by_owner and service._snapshots._pool._idle)
         used.update(service._snapshots._pool._idle)
     assert (node.status().snapshot_index, len(used)) == (taken, 1)
-    assert service._file._wal_bytes > 0
+    assert service._file.wal_bytes > 0
     monkeypatch.setattr(snapshots, "_SMALL_WAL_BYTES", 1)
     overlap(reader, auto, 5)
-    assert service._file._wal_bytes == 0
+    assert service._file.wal_bytes == 0
 
 
 def test_a_reused_connection_sees_the_schema_of_its_snapshot(auto, connect):
@@ -130,7 +130,7 @@ def test_a_forgotten_snapshot_does_not_let_the_wal_grow(service, auto, connect, 
             auto.execute(INSERT, [number])
             assert column(busy) == seen
         wait_until(lambda: len(service._snapshots._by_owner) < 2)
-    assert service._file._wal_bytes == 0
+    assert service._file.wal_bytes == 0
     with pytest.raises(dbapi.SerializationError):
         column(forgotten)
 

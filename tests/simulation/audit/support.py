@@ -138,7 +138,7 @@ class Counters(VirtualCluster):
         elif self.kind is as_custom:
             machine.total = total
         else:
-            machine._submit(lambda: machine._file._run("UPDATE counter SET total = ?", total)).result()
+            machine._submit(lambda: machine._file.run("UPDATE counter SET total = ?", total)).result()
 
     def kill_all(self):
         for name in list(self.nodes):

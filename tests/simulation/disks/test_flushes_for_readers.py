@@ -86,7 +86,7 @@ async def check_rows(cluster, acknowledged):
     await until(lambda: all(node.status().applied_index >= index for node in nodes), "all nodes catch up", seconds=5)
     for node in nodes:
         machine = node.state_machine
-        stored = machine._submit(partial(machine._file._run, "SELECT token FROM journal")).result()
+        stored = machine._submit(partial(machine._file.run, "SELECT token FROM journal")).result()
         assert len(stored) == len({*stored}), "a write was repeated"
         assert expected <= {token for (token,) in stored}, "a write was lost"
         assert not node.status().divergences, "a node has diverged"

@@ -18,8 +18,8 @@ MUTANTS = {
         "replog.sqlite.planner", "Statistics.after_statement", " or _has_statistics(connection)", ""
     ),
     "local randomness": Edit(
-        "replog.sqlite.database",
-        "Database._random_bytes",
+        "replog.sqlite.engine",
+        "Engine.random_bytes",
         "_random_stream().blob(size)",
         '_built_in("randomblob", [size])',
     ),

@@ -153,7 +153,7 @@ async def rehearsals_under_faults():
         first, *others = map(state_of, machines)
         assert others == [first, first]
         assert not any(node.status().divergences for node in cluster.nodes.values())
-        stored = machines[0]._submit(lambda: machines[0]._file._run("SELECT token FROM journal")).result()
+        stored = machines[0]._submit(lambda: machines[0]._file.run("SELECT token FROM journal")).result()
         assert Counter(token for (token,) in stored) == Counter(acknowledged)
     return len(acknowledged)
 

@@ -13,7 +13,7 @@ import pytest
 from replog import DiskFull, Entry, LocalFailure, StateCorrupt
 from replog.cluster_version import VERSION_5, VERSION_6
 from replog.errors import QueryFailed
-from replog.sqlite import SQLiteStateMachine, budget, database, failures, files, transaction
+from replog.sqlite import SQLiteStateMachine, budget, engine, failures, files, transaction
 from replog.statemachine import finish
 from tests.unit.sqlite.test_sqlite_machine import LAST, checkpoint, rows, run
 
@@ -50,9 +50,9 @@ class Sql(SQLiteStateMachine):
 
 def shrink_limits(monkeypatch):
     monkeypatch.setattr(transaction, "STEPS_MAX", 25_000)
-    monkeypatch.setattr(database, "TICK_STEPS", 500)
+    monkeypatch.setattr(engine, "TICK_STEPS", 500)
     monkeypatch.setattr(budget, "_ERROR_MAX", 6_000)
-    monkeypatch.setattr(database, "RESULT_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr(engine, "RESULT_BYTES_MAX", 1 << 20)
     monkeypatch.setattr(failures, "_WRITE_RATE_MAX", 0)  # a late sample changes nothing
 
 
@@ -85,13 +85,13 @@ def fail_next_statement(machine, code):
     """As SQLite does on a full or failing disk: it rolls back the whole transaction."""
 
     def fail(*_):
-        machine._file._database._internally(lambda connection: connection.execute("ROLLBACK"))
+        machine._file.engine.internally(lambda connection: connection.execute("ROLLBACK"))
         error = MemoryError() if code is None else sqlite3.OperationalError("planted")
         error.sqlite_errorcode = code or 0
         raise error
 
-    db = machine._file._database
-    db.execute = lambda sql: db._run(fail, sql, ())
+    db = machine._file.engine
+    db.execute = lambda sql, parameters=(): db.run(fail, sql, parameters)
 
 
 BAD_COMMANDS = {
@@ -332,7 +332,7 @@ def test_corruption_that_only_the_exact_run_reaches_is_confirmed(machine, tmp_pa
 def test_the_nodes_own_statements_are_not_charged(machine):
     for number in range(40):
         run(machine, f"CREATE TABLE u{number} (a)")
-    run(machine, "python:db.execute('CREATE TABLE v (a)'); self.steps = db._budget.steps")
+    run(machine, "python:db.execute('CREATE TABLE v (a)'); self.steps = db._engine._budget.steps")
     assert machine.steps < 1000
 
 
@@ -359,7 +359,7 @@ def test_a_query_that_retries_after_each_error_meets_its_deadline(machine):
 
 
 def test_a_tick_ends_a_query_whose_steps_are_slow(tmp_path, monkeypatch):
-    monkeypatch.setattr(database, "TICK_STEPS", 2**30)
+    monkeypatch.setattr(engine, "TICK_STEPS", 2**30)
     with opened(tmp_path) as machine:
         machine.query_seconds_max = 0.02
         (future,) = machine._start_queries([count_to(40_000_000).encode()])
@@ -411,7 +411,7 @@ def test_a_full_disk_in_a_checkpoint_neither_loses_nor_repeats_a_command(machine
     def fail_once(sql, *parameters):
         if sql != statement:
             return original(sql, *parameters)
-        del machine._file._run
+        del machine._file.run
         error = sqlite3.OperationalError("planted")
         error.sqlite_errorcode = sqlite3.SQLITE_FULL
         raise error
@@ -419,7 +419,7 @@ def test_a_full_disk_in_a_checkpoint_neither_loses_nor_repeats_a_command(machine
     run(machine, "INSERT INTO t VALUES (1)")
     checkpoint(machine)()
     run(machine, "UPDATE t SET x = x + 1")
-    original, machine._file._run = machine._file._run, fail_once
+    original, machine._file.run = machine._file.run, fail_once
     with pytest.raises(failure):
         checkpoint(machine)()
     if failure is DiskFull:

@@ -148,7 +148,7 @@ def plain_pattern(random, depth):
 def test_cached_moves_change_neither_results_nor_steps(cached_max, monkeypatch):
     monkeypatch.setattr(matcher, "_CACHED_MAX", cached_max)
     random, caller, steps = Random(cached_max), _LocalCaller(), []
-    caller._charge = steps.append
+    caller.charge = steps.append
     for _ in range(200):
         pattern = random.choice(["", "(?a)", "(?s)"]) + plain_pattern(random, 3)
         program = matcher.Matcher(re._parser.parse(pattern))

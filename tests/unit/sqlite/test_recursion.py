@@ -8,7 +8,7 @@ from itertools import product
 import pytest
 
 from replog.cluster_version import VERSION_7, VERSION_8
-from replog.sqlite import database, dates, recursion
+from replog.sqlite import dates, engine, recursion
 from replog.sqlite.functions import DATE_FUNCTIONS, VOLATILE
 from tests.unit.sqlite.test_containment import BASES, ENDLESS, opened, shrink_limits
 from tests.unit.sqlite.test_sqlite_machine import rows, run
@@ -56,7 +56,7 @@ RUNAWAYS = {
 @pytest.mark.parametrize("runaway", RUNAWAYS)
 def test_a_recursion_over_large_values_fails_before_it_fills_the_disk(machine, runaway):
     connect = machine._file._connect
-    limit_pages = partial(machine._file._run, "PRAGMA max_page_count = 500")
+    limit_pages = partial(machine._file.run, "PRAGMA max_page_count = 500")
     machine._file._connect = lambda: (connect(), limit_pages())
     machine._submit(limit_pages).result()
     with pytest.raises(sqlite3.OperationalError, match=TOO_LARGE):
@@ -100,9 +100,9 @@ def test_a_view_that_a_rollback_restores_is_tried_again(machine):
 
 @pytest.mark.parametrize(("verb", "size"), [("", 400), ("INSERT INTO big", 4000)])
 def test_a_recursion_over_small_values_runs_once_and_stays_compiled(tmp_path, monkeypatch, verb, size):
-    calls, authorize = [], database.Database._authorize
+    calls, authorize = [], engine.Engine._authorize
     monkeypatch.setattr(dates, "_with_cache", lambda *_: lambda *_: calls.append("run"))
-    monkeypatch.setattr(database.Database, "_authorize", lambda *given: calls.append(given[1]) or authorize(*given))
+    monkeypatch.setattr(engine.Engine, "_authorize", lambda *given: calls.append(given[1]) or authorize(*given))
     with opened(tmp_path, VERSION_8) as machine:
         run(machine, f"CREATE TABLE big (a); {INDEX}")
         for _ in range(2):

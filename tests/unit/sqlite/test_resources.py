@@ -41,7 +41,7 @@ def fill(mib):
 )
 def test_a_loop_of_large_inserts_ends_at_the_step_limit_before_the_disk_is_full(machine, monkeypatch, loop):
     shrink_limits(monkeypatch)
-    machine._submit(partial(machine._file._run, "PRAGMA max_page_count = 500")).result()
+    machine._submit(partial(machine._file.run, "PRAGMA max_page_count = 500")).result()
     monkeypatch.setattr(failures, "free_bytes_in", lambda _: 0)
     machine.calls = 0
     with pytest.raises(sqlite3.OperationalError, match="SQL steps"):

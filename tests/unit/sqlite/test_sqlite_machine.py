@@ -281,7 +281,7 @@ def test_large_numbers_are_refused_only_as_rowids(machine):
 
 
 def test_a_full_disk_is_a_local_failure_and_no_checkpoint_follows(machine):
-    machine._submit(lambda: machine._file._run("PRAGMA max_page_count = 20")).result()
+    machine._submit(lambda: machine._file.run("PRAGMA max_page_count = 20")).result()
     with pytest.raises(LocalFailure, match="full"):
         run(machine, "INSERT INTO t VALUES (zeroblob(1000000))")
     with pytest.raises(LocalFailure, match="full"):
