@@ -25,7 +25,10 @@ FOLDERS = ("integration", *(f"unit/{name}" for name in ("backup", "client", "kv"
 
 FAKES = ("tests/integration/served_node.py",)
 """Fakes of internal interfaces. They must match the new wheel, so the present ones are used."""
-MOVED: dict[str, str] = {"from replog.node import objects": "from replog.objects import waiters as objects"}
+MOVED: dict[str, str] = {
+    '(service, "_ABANDONED_WRITE_SECONDS"': '("replog.sqlite.service.jobs._ABANDONED_WRITE_SECONDS"',
+    "from replog.node import objects": "from replog.objects import waiters as objects",
+}
 """Text to replace in the release's files, when an internal name that they import has moved."""
 EXCLUDED: dict[str, str] = {}
 """Id prefixes of tests that expect a result that has since been corrected, each with the reason."""

@@ -10,7 +10,7 @@ import pytest
 
 from replog.cluster_version import VERSION_10, VERSION_11
 from replog.sqlite import SQLService, protocol
-from replog.sqlite.service import handover, lock, machine
+from replog.sqlite.service import handover, jobs, lock
 
 FIRST, SECOND = bytes(16), bytes([1] * 16)
 RENEWAL = b"\x94\x01\x07\x90\x92\xff\xa9process 1"
@@ -24,7 +24,7 @@ NO_RESULT = b"\x90\x90\xff\xc0\xc4\x00\xa0\xc0"
 def service(tmp_path, monkeypatch):
     for module in (lock, handover):
         monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: 100.0))
-    monkeypatch.setattr(machine, "_HOLD_SECONDS", -1)
+    monkeypatch.setattr(jobs, "_HOLD_SECONDS", -1)
     with closing(SQLService()) as service:
         service.open(str(tmp_path))
         yield service
@@ -49,7 +49,7 @@ def test_a_renewal_names_its_client():
 )
 def test_a_refusal_of_the_lock_names_its_holder(version, text, service):
     service.set_cluster_version(version)
-    service._handover.role = lambda: (1, True)
+    service._dispatcher.writers.handover.role = lambda: (1, True)
     service._run_background_step()
     greet(service)
     (granted,) = service._start_queries([b"\x01" + FIRST + RENEWAL])
@@ -61,7 +61,7 @@ def test_a_refusal_of_the_lock_names_its_holder(version, text, service):
 def test_a_new_leader_says_that_it_awaits_the_handover(version, text, service):
     service.set_cluster_version(version)
     greet(service)
-    service._handover.role = lambda: (2, True)
+    service._dispatcher.writers.handover.role = lambda: (2, True)
     assert reply_to(service, SECOND, BEGIN_IMMEDIATE) == b"\x99\x04" + text + NO_RESULT
 
 

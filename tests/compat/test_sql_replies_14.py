@@ -1,6 +1,5 @@
 """The bytes of the requests and replies that cluster version 14 adds to the SQL service."""
 
-from concurrent.futures import Future
 from contextlib import closing
 
 import pytest
@@ -41,8 +40,8 @@ def test_the_new_replies_wait_for_version_14_and_a_kill_is_always_a_hello(versio
         service.set_cluster_version(version)
         assert protocol.kill_command("0123456789ab") == KILL
         assert service.apply_batch(1, 1, 0, [KILL]) == [HELLO_RESULT]
-        assert service._respond(protocol.pack(bytes(16), protocol.ListActivity(7))).startswith(start)
-        job = service._start_read(b"", protocol.Read(8, [], streams=True), Future())
+        assert service._dispatcher.respond(protocol.pack(bytes(16), protocol.ListActivity(7))).startswith(start)
+        job = service._dispatcher.reads.start(b"", protocol.Read(8, [], streams=True))
         assert job.may_stream == (version == VERSION_14)
 
 

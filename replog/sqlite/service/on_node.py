@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Final, Protocol, cast
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, cast
 
 from replog.service import ClientRole, ServiceContext
 from replog.service.built_in import BuiltInService
 from replog.sqlite import protocol
+from replog.sqlite.service.activity import lock_warning
+from replog.sqlite.service.dispatcher import Dispatcher
 
 if TYPE_CHECKING:
     from replog.node.service_context import NodeContext
@@ -16,20 +19,11 @@ _IDLE_SECONDS: Final = 8.0
 """A drain does not wait for a cursor that has been idle for this long."""
 
 
-class ServedDatabase(Protocol):
-    """What this module needs of `replog.sqlite.service.machine.SQLService`."""
-
-    def _lock_warning(self) -> str: ...
-
-    def _drain_readers(self, idle_seconds: float) -> bool: ...
-
-    def _continues_read(self, request: bytes) -> bool: ...
-
-
 class SQLOnNode(BuiltInService):
-    def __init__(self, context: ServiceContext, database: ServedDatabase) -> None:
+    def __init__(self, context: ServiceContext, dispatcher: Callable[[], Dispatcher | None]) -> None:
+        """`dispatcher` returns None while the database is closed."""
         super().__init__(context)
-        self._database = database
+        self._dispatcher = dispatcher
 
     def command_role(self, command: bytes) -> ClientRole:
         return ClientRole.ADMIN if protocol.killed_by(command) else ClientRole.WRITER
@@ -38,13 +32,14 @@ class SQLOnNode(BuiltInService):
         return "Kill", protocol.killed_by(command)
 
     def conditions(self) -> dict[str, str]:
-        return {"sql_lock_held": self._database._lock_warning()}
+        dispatcher = self._dispatcher()
+        return {"sql_lock_held": lock_warning(dispatcher.writers.lock.activities(())) if dispatcher else ""}
 
     async def drain(self) -> None:
         """Keep serving the reads that began here, while another node serves everything else."""
         node, clock = cast("NodeContext", self.context), asyncio.get_running_loop().time
         tick_seconds, leader_seen_at = node.cluster.tick_ms / 1000, clock()
-        while self._database._drain_readers(_IDLE_SECONDS):
+        while (dispatcher := self._dispatcher()) and dispatcher.drain(_IDLE_SECONDS):
             if node.has_leader:
                 leader_seen_at = clock()
             if node.is_leader or clock() - leader_seen_at > node.cluster.election_timeout_ticks_max * tick_seconds:
@@ -52,4 +47,4 @@ class SQLOnNode(BuiltInService):
             await asyncio.sleep(tick_seconds)
 
     def continues_read(self, request: bytes) -> bool:
-        return self._database._continues_read(request)
+        return (dispatcher := self._dispatcher()) is not None and dispatcher.reads.is_continued_by(request)

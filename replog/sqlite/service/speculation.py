@@ -11,16 +11,14 @@ from __future__ import annotations
 
 import sqlite3
 import time
-from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, NamedTuple, cast
+from typing import Final, NamedTuple
 
 from replog.sqlite.budget import STEPS_MAX, Budget
 from replog.sqlite.engine import Engine
 from replog.sqlite.failures import as_local_failure
-from replog.sqlite.files import DatabaseFile
-from replog.sqlite.memory import SpareMemory, heap_bytes
+from replog.sqlite.memory import heap_bytes
 from replog.sqlite.protocol import (
     KILLED,
     Speculate,
@@ -39,6 +37,7 @@ from replog.sqlite.service.activity import Origin
 from replog.sqlite.service.gate import WriteGate
 from replog.sqlite.service.reads import run_steps, select
 from replog.sqlite.service.spools import Spools
+from replog.sqlite.service.worker import Worker
 from replog.types import Entry, EntryKind
 
 _CHEAP_SECONDS: Final = 0.005
@@ -64,19 +63,8 @@ class Rehearsal(NamedTuple):
 class Speculation:
     """All methods run in the state machine's thread."""
 
-    def __init__(
-        self,
-        file: DatabaseFile,
-        spools: Spools,
-        gate: WriteGate,
-        memory: SpareMemory,
-        call: Callable[..., Any],
-        redo: Callable[[], None],
-    ) -> None:
-        """`call` is `SQLiteStateMachine._replog_call`, and `redo` its `_replog_discard_changes`."""
-        self._gate, self._memory = gate, memory
-        self._redo = redo
-        self._file, self._spools, self._call = file, spools, call
+    def __init__(self, worker: Worker, spools: Spools, gate: WriteGate) -> None:
+        self._worker, self._file, self._spools, self._gate = worker, worker.file, spools, gate
         self._db: Engine | None = None
         """The connection with the savepoint. A redo replaces the file's."""
         self._owner, self._serial, self._version = b"", 0, ""
@@ -116,7 +104,7 @@ class Speculation:
         self.rehearsal = None
         if self._db is self._file.engine:
             if self._file.may_be_large(self.seconds):
-                self._redo()
+                self._worker.discard_changes()
             else:
                 with as_local_failure(self._file.path):
                     self._file.roll_back("speculation")
@@ -159,16 +147,16 @@ class Speculation:
         self.run(connection_of(payload), Speculate(0, [], None), cluster_version)
         began, entry = time.thread_time(), Entry(0, 0, EntryKind.COMMAND, payload, 0)
         try:
-            if is_long or not self._call(partial(self._gate.examine, payload), _STATEMENT_SECONDS, Budget()):
+            if is_long or not self._worker.call(partial(self._gate.examine, payload), _STATEMENT_SECONDS, Budget()):
                 budget = self._budget = Budget(STEPS_MAX, self._counted.get(self._version))
                 result = None
                 with suppress(sqlite3.Error):
-                    result = self._call(partial(commands.apply, entry=entry), _STATEMENT_SECONDS, budget)
+                    result = self._worker.call(partial(commands.apply, entry=entry), _STATEMENT_SECONDS, budget)
                 self._check_space()
                 # An exact run counts its steps as other nodes do only with empty caches.
-                if result not in (None, encode(SQLReply(Status.STALE))) and not budget.is_exact:
+                if result and result != encode(SQLReply(Status.STALE)) and not budget.is_exact:
                     self._file.engine.reset()
-                    self.rehearsal = Rehearsal(payload, cast("bytes", result), budget)
+                    self.rehearsal = Rehearsal(payload, result, budget)
         finally:
             self.seconds += time.thread_time() - began
         return SQLReply()
@@ -190,12 +178,14 @@ class Speculation:
 
     def _step(self, read_seconds: float, step: SQLStep) -> SQLReply:
         held_bytes = heap_bytes() - self._heap_bytes - 1.25 * (self._file.cache_kib << 10)  # pages have headers
-        if step.statement and held_bytes > 0 and held_bytes > 2 * self._memory.measured().available_bytes:
+        if step.statement and held_bytes > 0 and held_bytes > 2 * self._worker.memory.measured().available_bytes:
             raise MemoryError  # each step has fit, but together they hold most of the memory
         match step.kind:
             case StepKind.READ:
-                work = partial(select, self._spools, step, available_bytes=self._memory.measured().available_bytes)
-                return cast("SQLReply", self._call(work, min(read_seconds, _STATEMENT_SECONDS)))
+                work = partial(
+                    select, self._spools, step, available_bytes=self._worker.memory.measured().available_bytes
+                )
+                return self._worker.call(work, min(read_seconds, _STATEMENT_SECONDS))
             case StepKind.WRITE:
                 return self._write(step)
             case StepKind.ROLLBACK_TO:
@@ -211,7 +201,7 @@ class Speculation:
         self._file.control("SAVEPOINT step")
         began = time.thread_time()
         try:
-            rows = self._call(partial(commands.run, statement=step.statement), _STATEMENT_SECONDS, self._budget)
+            rows = self._worker.call(partial(commands.run, statement=step.statement), _STATEMENT_SECONDS, self._budget)
         except sqlite3.Error as error:
             self._roll_back("step")
             reply = SQLReply(error=describe(error))
@@ -233,5 +223,7 @@ class Speculation:
 
     def _roll_back(self, savepoint: str) -> None:
         """SQLite holds the restored pages in memory, so this needs the limit of a write."""
-        self._call(lambda db: db.internally(lambda _: self._file.roll_back(savepoint)), _STATEMENT_SECONDS, Budget())
+        self._worker.call(
+            lambda db: db.internally(lambda _: self._file.roll_back(savepoint)), _STATEMENT_SECONDS, Budget()
+        )
         self._file.engine.find_key_actions()

@@ -7,7 +7,6 @@ from replog import ClusterConfig, NodeConfig
 from replog.blocking import Node
 from replog.sqlite import SQLService, dbapi
 from replog.sqlite.service import lock, readers
-from replog.sqlite.service import machine as service
 
 AMPLE_SECONDS = 200
 ENDLESS = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
@@ -17,7 +16,7 @@ ENDLESS = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELE
 def ample_time_limits(monkeypatch):
     """The service's threads use the real clock. A test of one of these limits sets it itself."""
     monkeypatch.setattr(lock, "IDLE_SECONDS_MAX", AMPLE_SECONDS)
-    monkeypatch.setattr(service, "_ABANDONED_WRITE_SECONDS", AMPLE_SECONDS)
+    monkeypatch.setattr("replog.sqlite.service.jobs._ABANDONED_WRITE_SECONDS", AMPLE_SECONDS)
     monkeypatch.setattr(readers, "_NICE_AFTER_SECONDS", AMPLE_SECONDS)
     monkeypatch.setitem(dbapi.connect.__kwdefaults__, "timeout", AMPLE_SECONDS)
 
@@ -55,7 +54,7 @@ def column(connection, sql="SELECT v FROM t ORDER BY id"):
 
 def states(node):
     """The state of each statement and transaction that the node lists."""
-    return [each.state for each in node.state_machine._activities()]
+    return [each.state for each in node.state_machine._dispatcher.activities()]
 
 
 def wait_until(condition):

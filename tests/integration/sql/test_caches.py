@@ -9,7 +9,7 @@ import pytest
 from replog.config import MIB
 from replog.sqlite import dbapi
 from replog.sqlite.memory import Measurement, heap_functions
-from replog.sqlite.service import commands, machine
+from replog.sqlite.service import commands, read_jobs
 from replog.system.memory import MemoryMeter
 from tests.integration.sql.conftest import column, sql_node
 from tests.unit.sqlite.test_memory import needs_heap_limit
@@ -22,7 +22,7 @@ def small_container(monkeypatch):
     monkeypatch.setattr(MemoryMeter, "available_bytes", lambda _: 8 * MIB)
     monkeypatch.setattr(MemoryMeter, "release", lambda *_, **__: None)
     monkeypatch.setattr(commands, "_CACHED_SQL_BYTES", 1 << 32)  # no seed empties the cache
-    monkeypatch.setattr(machine, "QUICK_SECONDS", 60)
+    monkeypatch.setattr(read_jobs, "QUICK_SECONDS", 60)
 
 
 def run_lists(db, verb, statements):

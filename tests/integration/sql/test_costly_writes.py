@@ -12,7 +12,15 @@ import pytest
 from replog.sqlite import protocol, space
 from replog.sqlite.dbapi.channel import statement_of
 from replog.sqlite.protocol import SQLStep, Status, StepKind
-from replog.sqlite.service import commands, cost, gate, lock, machine, speculation
+from replog.sqlite.service import (
+    commands,
+    cost,
+    gate,
+    jobs,
+    lock,
+    machine,
+    speculation,
+)
 from tests.integration.sql.conftest import AMPLE_SECONDS, column
 
 INSERT = "INSERT INTO t (v) VALUES (?)"
@@ -211,9 +219,9 @@ def test_a_deferred_write_that_is_given_up_releases_the_lock(is_refused, tmp_pat
     with closing(machine.SQLService()) as service:
         service.open(str(tmp_path))
         service.apply_batch(1, 1, 0, service.screen([write]))
-        assert service._lock.is_contended
+        assert service._dispatcher.writers.lock.is_contended
         assert not service.frees_space(write) if is_refused else service.screen([hello])
-        assert not service._lock.is_contended
+        assert not service._dispatcher.writers.lock.is_contended
 
 
 def test_a_known_shape_is_logged_immediately_until_the_schema_changes(auto, connect, statements_run, monkeypatch):
@@ -235,7 +243,7 @@ def test_a_costly_trigger_ends_on_the_leader(rows, auto, connect, has_started, m
     auto.executescript(f"CREATE TABLE u {TRIGGER.format(TAKES_HOURS + ' WHERE new.v = 1')}")
     with monkeypatch.context() as patch:
         polls = itertools.count(1)
-        patch.setattr(machine, "free_bytes_in", lambda _: 10**9 // next(polls))
+        patch.setattr(jobs, "free_bytes_in", lambda _: 10**9 // next(polls))
         with pytest.raises(sqlite3.OperationalError, match="disk is full"):
             auto.executemany("INSERT INTO u VALUES (?)", rows)
     connect(isolation_level=None).execute(INSERT, [1])
@@ -277,7 +285,7 @@ def test_a_statement_ends_when_its_client_has_gone(auto, connect, has_started, m
     auto._channel._propose(protocol.Hello())
     assert auto._channel._query(query, "linearizable", 30).status is Status.RUNNING
     assert has_started.wait(60)
-    monkeypatch.setattr(machine, "_ABANDONED_WRITE_SECONDS", 0, raising=False)
+    monkeypatch.setattr(jobs, "_ABANDONED_WRITE_SECONDS", 0, raising=False)
     monkeypatch.setattr(lock, "IDLE_SECONDS_MAX", 0)
     connect(isolation_level=None).execute(INSERT, [1])
     assert column(auto) == [1]
@@ -288,7 +296,7 @@ def test_a_statement_ends_before_the_disk_is_full(auto, connect, has_started, mo
         db.execute(INSERT, [1])
         with monkeypatch.context() as patch:
             polls = itertools.count(1)
-            patch.setattr(machine, "free_bytes_in", lambda _: 10**9 // next(polls))
+            patch.setattr(jobs, "free_bytes_in", lambda _: 10**9 // next(polls))
             with pytest.raises(sqlite3.OperationalError, match="disk is full"):
                 db.execute(TAKES_HOURS)
         db.execute(INSERT, [2])

@@ -20,7 +20,16 @@ from replog.sqlite import RefusedSQL, dbapi, protocol
 from replog.sqlite.dbapi import SerializationError
 from replog.sqlite.dbapi.channel import statement_of
 from replog.sqlite.protocol import SQLStep, Status, StepKind
-from replog.sqlite.service import commands, lock, machine, reads, speculation, spools
+from replog.sqlite.service import (
+    commands,
+    jobs,
+    lock,
+    machine,
+    read_jobs,
+    reads,
+    speculation,
+    spools,
+)
 from replog.statemachine import finish
 from tests.certificates import Authority
 from tests.integration.sql.conftest import column, sql_node
@@ -137,7 +146,7 @@ def test_an_overtaken_commit_fails_if_a_result_has_changed(auto, connect, no_loc
 
 def test_writers_wait_for_a_transaction_until_it_is_abandoned(auto, connect, monkeypatch):
     monkeypatch.setattr(lock, "IDLE_SECONDS_MAX", 1000)
-    monkeypatch.setattr(machine, "_HOLD_SECONDS", 0.01)
+    monkeypatch.setattr(jobs, "_HOLD_SECONDS", 0.01)
     connect().execute(INSERT, ["abandoned"]).connection._channel.renewal.stop()
     for level in (None, "DEFERRED"):
         impatient = connect(isolation_level=level)
@@ -206,15 +215,15 @@ def test_a_transaction_may_outgrow_the_cache_and_the_threshold_for_checkpoints(a
 @pytest.mark.parametrize("quick_seconds", [0, 100])
 @pytest.mark.parametrize("level", [None, "IMMEDIATE"])
 def test_a_large_result_comes_in_pages_from_one_state(level, quick_seconds, node, auto, connect, monkeypatch):
-    monkeypatch.setattr(machine, "QUICK_SECONDS", quick_seconds)
+    monkeypatch.setattr(read_jobs, "QUICK_SECONDS", quick_seconds)
     db = connect(isolation_level=level)
     db.execute(INSERT, [1])
     cursor = db.execute(LARGE)
     db.execute(LARGE).close()
     db.execute(INSERT, [2])
-    assert service(node)._spools.idle(0)
+    assert service(node)._dispatcher.results.spools.idle(0)
     assert [(number, count) for number, _, count in cursor] == [(number, 1) for number in range(1, 301)]
-    assert not service(node)._spools.idle(0)
+    assert not service(node)._dispatcher.results.spools.idle(0)
 
 
 def test_a_lost_result_never_seems_complete(auto, monkeypatch):
@@ -248,7 +257,7 @@ def test_commands_do_not_wait_for_an_endless_read(auto, connect, monkeypatch):
 
 
 def test_reads_of_long_values_leave_the_thread_of_commands(auto, monkeypatch):
-    monkeypatch.setattr(machine, "QUICK_SECONDS", 100)
+    monkeypatch.setattr(read_jobs, "QUICK_SECONDS", 100)
     moved, run = [], reads.SlowRead.run
     monkeypatch.setattr(reads.SlowRead, "run", lambda self: moved.append(1) or run(self))
     auto.execute(INSERT, ["x" * 50_000])
@@ -344,7 +353,7 @@ def test_a_reader_can_neither_write_nor_take_the_lock(tmp_path):
         channel._secret = writer._channel._name  # which is in the log
         for query in (protocol.Speculate(101, steps, None), protocol.Share(102)):
             assert channel._query(query, "stale", 30).status is Status.UNKNOWN_WRITER
-        assert not service(node)._lock.is_contended
+        assert not service(node)._dispatcher.writers.lock.is_contended
         writer.close()
         reader.close()
 
@@ -376,7 +385,7 @@ def test_a_repeated_commit_does_not_report_lost_writes_as_committed(auto, connec
 
 @pytest.mark.parametrize("name", ["$a(')", "@€::b(')", ":a(/*)", '#a(")'])
 def test_a_quote_in_the_name_of_a_parameter_does_not_hide_a_write_in_a_read(name, auto, monkeypatch):
-    monkeypatch.setattr(machine, "QUICK_SECONDS", 100)
+    monkeypatch.setattr(read_jobs, "QUICK_SECONDS", 100)
     auto.executescript("CREATE TABLE tree_node (v); INSERT INTO tree_node VALUES (1)")
     with pytest.raises(RefusedSQL):
         auto.execute(f"WITH x AS (SELECT {name}) DELETE FROM tree_node -- '\"", {name[1:]: 1})

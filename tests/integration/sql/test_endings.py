@@ -15,7 +15,7 @@ INSERT = "INSERT INTO t (v) VALUES (?)"
 
 
 def holder_of_lock(node):
-    (holder,) = [each.id for each in node.state_machine._activities() if each.holds_lock]
+    (holder,) = [each.id for each in node.state_machine._dispatcher.activities() if each.holds_lock]
     return holder
 
 
@@ -74,7 +74,7 @@ def test_an_idle_client_learns_of_a_kill_and_leaves_the_lock_to_others(node, aut
     db = connect()
     db.execute(INSERT, ["killed"])
     node.propose(protocol.kill_command(holder_of_lock(node)))
-    node.state_machine._lock.killed.clear()  # as on a new leader
+    node.state_machine._dispatcher.writers.lock.killed.clear()  # as on a new leader
     wait_until(lambda: db._transaction.has_failed)
     auto.execute(INSERT, ["other"])
     with pytest.raises(sqlite3.OperationalError, match="operator"):
@@ -82,11 +82,13 @@ def test_an_idle_client_learns_of_a_kill_and_leaves_the_lock_to_others(node, aut
 
 
 def test_a_node_stops_directly_after_a_cancellation(tmp_path, monkeypatch):
-    monkeypatch.setattr("replog.sqlite.SQLService._supervise", lambda *_: None)  # no tick comes in between
+    monkeypatch.setattr(
+        "replog.sqlite.service.speculator.Speculator.supervise", lambda *_, **__: None
+    )  # no tick comes in between
     with (
         sql_node(tmp_path / "n1") as node,
         closing(dbapi.connect(node.bound_address, tls="", isolation_level="IMMEDIATE")) as db,
     ):
-        db.set_progress_handler(lambda: node.state_machine._running, 1)
+        db.set_progress_handler(lambda: node.state_machine._dispatcher.speculator.running, 1)
         with pytest.raises(sqlite3.OperationalError, match="interrupted"):
             db.execute(ENDLESS)

@@ -14,11 +14,11 @@ from replog.client import ReplogClient as AsyncClient
 from replog.errors import Unavailable
 from replog.node import operations
 from replog.server.local_files import free_ports
-from replog.sqlite import SQLService, dbapi, protocol
+from replog.sqlite import dbapi, protocol
 from replog.sqlite.dbapi import idle as idle_module
 from replog.sqlite.dbapi import renewal, results
 from replog.sqlite.dbapi.channel import statement_of
-from replog.sqlite.service import handover, snapshots
+from replog.sqlite.service import dispatcher, handover, snapshots
 from tests.integration.sql.conftest import AMPLE_SECONDS, column, sql_node, wait_until
 
 INSERT = "INSERT INTO t (v) VALUES (?)"
@@ -110,7 +110,7 @@ def test_a_holder_of_the_lock_that_has_only_read_resumes_before_other_writes(clu
     assert column(old) == ["first"]
     old._transaction._after = None  # as after a read of another connection, which ends the speculation
     cluster.stop_leader()
-    subject = cluster.nodes[cluster.leader()]._inner.state_machine._handover
+    subject = cluster.nodes[cluster.leader()]._inner.state_machine._dispatcher.writers.handover
     claims, admits = [], subject.admits
     monkeypatch.setattr(subject, "admits", lambda name, resumes: claims.append(resumes) or admits(name, resumes=True))
     assert column(old) == ["first"]
@@ -127,7 +127,7 @@ def test_a_client_that_an_election_has_left_at_a_follower_takes_the_lock_of_the_
         column(stray)
     assert stray.execute(INSERT, ["stray"]).lastrowid == 2
     leader = cluster.nodes[cluster.leader()]._inner.state_machine
-    assert leader._lock.is_held_by(stray._channel._name)
+    assert leader._dispatcher.writers.lock.is_held_by(stray._channel._name)
     stray.commit()
 
 
@@ -155,7 +155,7 @@ def test_idle_and_closed_connections_do_not_delay_the_writes_after_a_failover(cl
         cluster.stop_leader()
         service = cluster.nodes[cluster.leader()]._inner.state_machine
         deadline = time.monotonic() + 60
-        while service._handover.is_waiting:
+        while service._dispatcher.writers.handover.is_waiting:
             assert time.monotonic() < deadline
             time.sleep(0.01)
         assert cluster.connect(isolation_level=None).execute(INSERT, ["after"]).lastrowid == 17
@@ -170,7 +170,7 @@ def test_the_report_of_idle_connections_leaves_the_lock_with_an_open_transaction
             db.execute("UPDATE t SET v = v WHERE id = 1")
     assert old.execute(INSERT, ["old"]).lastrowid == 2
     cluster.stop_leader()
-    subject = cluster.nodes[cluster.leader()]._inner.state_machine._handover
+    subject = cluster.nodes[cluster.leader()]._inner.state_machine._dispatcher.writers.handover
     deadline = time.monotonic() + 60
     while idle._channel._name not in subject._without_lock:
         assert time.monotonic() < deadline
@@ -212,7 +212,7 @@ def test_a_slow_cursor_outlasts_a_planned_stop_although_other_rows_change(cluste
     rows = cluster.connect().execute("SELECT id, zeroblob(100000) FROM t WHERE id <= 150")
     writer.execute(INSERT, ["later"])
     with ThreadPoolExecutor(1) as pool, ExitStack() as stack:
-        stack.callback(monkeypatch.setattr, SQLService, "_drain_readers", lambda *_: False)
+        stack.callback(monkeypatch.setattr, dispatcher.Dispatcher, "drain", lambda *_: False)
         pool.submit(cluster.nodes.pop(old).stop)
         wait_until(lambda: not opened[0]._is_partial)
     assert [row[0] for row in rows] == [*range(1, 151)]
@@ -278,7 +278,9 @@ def test_an_idle_transaction_claims_the_lock_from_the_new_leader(cluster):
     db.execute(INSERT, ["idle"])
     cluster.stop_leader()
     deadline = time.monotonic() + 30
-    while not cluster.nodes[cluster.leader()]._inner.state_machine._lock.is_held_by(db._channel._name):
+    while not cluster.nodes[cluster.leader()]._inner.state_machine._dispatcher.writers.lock.is_held_by(
+        db._channel._name
+    ):
         assert time.monotonic() < deadline
         time.sleep(0.01)
     db.commit()

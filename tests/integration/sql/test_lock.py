@@ -13,7 +13,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 from replog.sqlite import protocol
 from replog.sqlite.dbapi.channel import statement_of
-from replog.sqlite.service import handover, lock, machine
+from replog.sqlite.service import handover, jobs, lock
 from tests.integration.sql.conftest import column
 
 INSERT = "INSERT INTO t (v) VALUES (1)"
@@ -21,7 +21,7 @@ INSERT = "INSERT INTO t (v) VALUES (1)"
 
 @pytest.fixture
 def service(node, monkeypatch):
-    monkeypatch.setattr(machine, "_HOLD_SECONDS", 0.01)
+    monkeypatch.setattr(jobs, "_HOLD_SECONDS", 0.01)
     monkeypatch.setattr("replog.sqlite.dbapi.renewal._INTERVAL_SECONDS", 0.01)
     return node._inner.state_machine
 
@@ -39,14 +39,14 @@ def test_a_request_for_the_lock_that_its_unlock_has_overtaken_takes_nothing(node
     late = protocol.Speculate(channel.serial(), [step], None)
     channel.unlock()
     channel.query(late)
-    assert not node._inner.state_machine._lock.is_contended
+    assert not node._inner.state_machine._dispatcher.writers.lock.is_contended
 
 
 def test_a_late_unlock_leaves_the_lock_of_the_next_transaction(node, auto):
     late = protocol.Unlock(auto._channel.serial())
     auto.execute("BEGIN IMMEDIATE")
     auto._channel.query(late)
-    assert node._inner.state_machine._lock.is_contended
+    assert node._inner.state_machine._dispatcher.writers.lock.is_contended
 
 
 @pytest.mark.parametrize("turns", [1, 3, 10, 30, 100])
@@ -66,14 +66,14 @@ async def test_a_task_that_is_cancelled_at_every_await_frees_the_lock(turns, nod
 def test_an_idle_transaction_renews_its_lock_and_waiters_learn_who_has_it(service, auto, connect):
     db = connect(isolation_level="READ COMMITTED")
     db.execute(INSERT)
-    claim, idle_since = service._lock._queue[db._channel._name], time.monotonic()
+    claim, idle_since = service._dispatcher.writers.lock._queue[db._channel._name], time.monotonic()
     until(lambda: claim.seen_at > idle_since and "process" in claim.origin.client)
     auto._channel._propose(protocol.Hello())
     auto._channel.deadline = lambda: 0
     with pytest.raises(sqlite3.OperationalError, match=f"^database is locked: process {os.getpid()} on "):
         auto.execute("BEGIN IMMEDIATE")
     db.commit()
-    assert (column(auto), service._lock.is_contended) == ([1], False)
+    assert (column(auto), service._dispatcher.writers.lock.is_contended) == ([1], False)
 
 
 def test_a_transaction_that_is_garbage_collected_frees_the_lock(service, auto, connect):
@@ -81,7 +81,7 @@ def test_a_transaction_that_is_garbage_collected_frees_the_lock(service, auto, c
     db.execute(INSERT)
     db._transaction = None
     gc.collect()
-    until(lambda: not service._lock.is_contended)
+    until(lambda: not service._dispatcher.writers.lock.is_contended)
     assert column(auto) == []
 
 

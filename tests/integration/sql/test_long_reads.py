@@ -15,7 +15,13 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from replog.cluster_version import VERSION_14
 from replog.sqlite import SQLService, protocol
 from replog.sqlite.dbapi.channel import statement_of
-from replog.sqlite.service import lanes, lock, machine, readers, speculation
+from replog.sqlite.service import (
+    jobs,
+    lanes,
+    lock,
+    readers,
+    speculation,
+)
 from tests.integration.sql.conftest import AMPLE_SECONDS, ENDLESS, column, states, wait_until
 
 pytestmark = pytest.mark.long
@@ -24,7 +30,7 @@ INSERT = "INSERT INTO t (v) VALUES (?)"
 
 @pytest.fixture(autouse=True)
 def no_statement_is_abandoned(monkeypatch):
-    monkeypatch.setattr(machine, "_ABANDONED_SECONDS", 10 * AMPLE_SECONDS)
+    monkeypatch.setattr(jobs, "_ABANDONED_SECONDS", 10 * AMPLE_SECONDS)
 
 
 def time_out(db, sql):
@@ -95,13 +101,13 @@ async def test_a_cancelled_task_and_a_timeout_end_the_statement_of_an_async_engi
 def test_the_statement_of_a_dead_client_ends_with_its_lock(node, auto, monkeypatch):
     auto.executescript("BEGIN IMMEDIATE; ROLLBACK")
     channel, step = auto._channel, protocol.SQLStep(protocol.StepKind.READ, statement_of(ENDLESS, [[]]))
-    while node.state_machine._running is None:
+    while node.state_machine._dispatcher.speculator.running is None:
         channel._propose(protocol.Hello())
         channel._query(protocol.Speculate(1000, [step], None), "stale", AMPLE_SECONDS)
-    monkeypatch.setattr(machine, "_ABANDONED_WRITE_SECONDS", 10 * AMPLE_SECONDS)
-    monkeypatch.setattr(machine, "_ABANDONED_SECONDS", 0)
+    monkeypatch.setattr(jobs, "_ABANDONED_WRITE_SECONDS", 10 * AMPLE_SECONDS)
+    monkeypatch.setattr(jobs, "_ABANDONED_SECONDS", 0)
     monkeypatch.setattr(lock, "IDLE_SECONDS_MAX", 0)
-    wait_until(lambda: node.state_machine._running is None)
+    wait_until(lambda: node.state_machine._dispatcher.speculator.running is None)
 
 
 @pytest.mark.parametrize("processes", [2, 32])
@@ -132,7 +138,9 @@ def test_a_long_read_has_a_low_priority_that_no_later_read_inherits(node, auto, 
     monkeypatch.setattr(readers, "_NICE_AFTER_SECONDS", 0)
     wait_until(lambda: node.state_machine._cluster_version >= VERSION_14)
     rows = auto.execute(ENDLESS.replace("count(*)", "zeroblob(100000)") + " LIMIT 200")
-    (child,) = [job.reader._child for job in node.state_machine._jobs.copy().values() if job.is_streaming]
+    (child,) = [
+        job.reader._child for job in node.state_machine._dispatcher._jobs.by_query.copy().values() if job.is_streaming
+    ]
     wait_until(lambda: os.getpriority(os.PRIO_PROCESS, child.process.pid) == min(os.nice(0) + 10, 19))
     assert len(rows.fetchall()) == 200
     assert child.process.poll() is not None
@@ -153,7 +161,7 @@ def test_a_timeout_allows_for_running_the_earlier_statements_again(auto, connect
 def test_a_read_succeeds_wherever_its_time_as_a_quick_read_ends(own_statement, auto, monkeypatch):
     """The node runs statements of its own for a read, as when it empties its statement cache."""
     auto.execute("INSERT INTO t (v) VALUES ('found')")
-    monkeypatch.setattr("replog.sqlite.service.machine.QUICK_SECONDS", 1)
+    monkeypatch.setattr("replog.sqlite.service.read_jobs.QUICK_SECONDS", 1)
     monkeypatch.setattr(
         "replog.sqlite.service.reads.prepare", lambda db, _: db.internally(lambda own: own.execute(own_statement))
     )

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from replog.sqlite.dbapi import results
-from replog.sqlite.service import machine, spools, streams
+from replog.sqlite.service import read_jobs, spools, streams
 from tests.integration.sql.conftest import AMPLE_SECONDS, column
 
 
@@ -55,9 +55,9 @@ def test_explain_accepts_any_statement_and_runs_none(level, auto, connect):
     ],
 )
 def test_a_long_value_needs_a_checkpoint_only_in_a_costly_function(source, needs_checkpoint, node, auto, monkeypatch):
-    monkeypatch.setattr(machine, "QUICK_SECONDS", AMPLE_SECONDS)
+    monkeypatch.setattr(read_jobs, "QUICK_SECONDS", AMPLE_SECONDS)
     auto.execute("CREATE VIEW searched AS SELECT v FROM other WHERE instr(v, v)")
     auto.execute("INSERT INTO other VALUES (?)", [text := "a" * 40_000])
     service = node.state_machine
     assert column(auto, f"SELECT v FROM {source}") == [text]
-    assert (service._flushed == service._changes) == needs_checkpoint
+    assert (service._flushes.flushed == service._flushes.changes) == needs_checkpoint

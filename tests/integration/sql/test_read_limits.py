@@ -55,7 +55,7 @@ def test_the_nodes_setting_ends_a_read_and_keeps_its_transaction(has_lock, tmp_p
             with pytest.raises(sqlite3.OperationalError, match="sql_read_seconds_max"):
                 db.execute(ENDLESS)
 
-        node.state_machine._read_seconds_max = 0
+        node.state_machine._dispatcher._worker._read_seconds_max = 0
         assert column(db) == [1] * has_lock
 
 
@@ -65,7 +65,9 @@ def test_a_runaway_statement_under_the_lock_does_not_hold_up_a_stop(sql, node, a
     db.execute("INSERT INTO other VALUES (1)")
     with ThreadPoolExecutor() as threads:
         threads.submit(db.execute, sql)
-        wait_until(lambda: (job := service._running) and time.monotonic() - job.running_since > 0.2)
+        wait_until(
+            lambda: (job := service._dispatcher.speculator.running) and time.monotonic() - job.running_since > 0.2
+        )
         try:
             threads.submit(node.stop).result(30)
         finally:
@@ -74,10 +76,10 @@ def test_a_runaway_statement_under_the_lock_does_not_hold_up_a_stop(sql, node, a
 
 
 def test_the_time_between_fetches_does_not_count(node, auto):
-    node.state_machine._read_seconds_max = 1000
+    node.state_machine._dispatcher._worker._read_seconds_max = 1000
     rows = auto.execute(ENDLESS.replace("count(*)", "zeroblob(10000)"))
     wait_until(lambda: states(node) == ["paused"])
-    (job,) = [each for each in node.state_machine._jobs.copy().values() if each.is_streaming]
+    (job,) = [each for each in node.state_machine._dispatcher._jobs.by_query.copy().values() if each.is_streaming]
 
     assert not job.is_overdue(time.monotonic() + 2000)
     rows.close()

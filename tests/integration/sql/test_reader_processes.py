@@ -12,7 +12,7 @@ import pytest
 
 from replog.node.services.session import Shared
 from replog.sqlite.memory import Measurement
-from replog.sqlite.service import machine, readers, reads
+from replog.sqlite.service import jobs, readers, reads
 from replog.system.memory import MemoryMeter
 from tests.integration.sql.conftest import column
 
@@ -33,7 +33,7 @@ def children(monkeypatch):
     ("end", "message"),
     [
         (lambda _, patch: patch.setattr(reads, "WAL_BYTES_MAX", -1), "were written"),
-        (lambda _, patch: patch.setattr(machine, "free_bytes_in", lambda _: -100), "temporary directory"),
+        (lambda _, patch: patch.setattr(jobs, "free_bytes_in", lambda _: -100), "temporary directory"),
         (lambda child, _: child.process.kill(), "ended with status"),
         (lambda child, _: child.requests.close(), "ended with status 0"),  # as when the node is killed
     ],
@@ -90,7 +90,7 @@ def test_reads_that_lacked_memory_do_not_wait_for_the_one_with_priority(leave, n
     failed, run = SimpleQueue(), readers.IsolatedRead.run
     monkeypatch.setattr(readers.IsolatedRead, "run", lambda self: run(self) or failed.put(self))
     leave(20)
-    with ThreadPoolExecutor(6) as pool, node.state_machine._children.priority:
+    with ThreadPoolExecutor(6) as pool, node.state_machine._dispatcher.reads._children.priority:
         waiting, seen = [pool.submit(column, connect(timeout=60), SLOW) for _ in range(6)], set()
         while len(seen) < len(waiting):  # more than there are threads
             seen.add(failed.get(timeout=60))
@@ -101,7 +101,7 @@ def test_reads_that_lacked_memory_do_not_wait_for_the_one_with_priority(leave, n
 def test_a_read_is_capped_beside_others_and_runs_again_with_its_whole_share(leave, node, auto, monkeypatch):
     limits, send = [], readers.send
     monkeypatch.setattr(readers, "send", lambda *message: limits.append(message[-1]) or send(*message))
-    node.state_machine._children.memory.evictable.update(range(19))  # their memory is hidden
+    node.state_machine._dispatcher.reads._children.memory.evictable.update(range(19))  # their memory is hidden
     assert column(auto, "SELECT length(hex(zeroblob(15e6)))") == [30_000_000]
     assert limits == [(600 << 20) / 21, 300 << 20]
 
@@ -115,14 +115,14 @@ def test_a_child_ends_if_the_node_needs_its_memory_to_send_the_row(mib, stays, l
 
 
 def test_a_delivered_result_is_freed_without_the_garbage_collector(auto, monkeypatch):
-    freed, deliver = threading.Event(), machine._Job.deliver
+    freed, deliver = threading.Event(), jobs.Job.deliver
 
     def watched(job, work):
         if work.result():
             weakref.finalize(work, freed.set)
         deliver(job, work)
 
-    monkeypatch.setattr(machine._Job, "deliver", watched)
+    monkeypatch.setattr(jobs.Job, "deliver", watched)
     gc.disable()
     try:
         assert column(auto, SLOW) == [50_000]

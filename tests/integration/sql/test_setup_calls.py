@@ -10,7 +10,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 from replog.sqlite import dbapi
 from replog.sqlite.dbapi import settings
-from replog.sqlite.service import machine
+from replog.sqlite.service import jobs
 from tests.integration.sql.conftest import column
 
 ENDLESS = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
@@ -85,7 +85,7 @@ def test_recursive_triggers_fail_only_the_writes_that_they_would_change(auto):
 
 @pytest.mark.parametrize("interrupts", [False, True])
 def test_a_running_statement_can_be_interrupted(interrupts, auto, connect, monkeypatch):
-    monkeypatch.setattr(machine, "_HOLD_SECONDS", 0.01)
+    monkeypatch.setattr(jobs, "_HOLD_SECONDS", 0.01)
     db = connect()
     db.execute("INSERT INTO t (v) VALUES (1)")
     db.set_progress_handler(db.interrupt if interrupts else lambda: True, 1000)

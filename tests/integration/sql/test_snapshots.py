@@ -9,7 +9,12 @@ import pytest
 
 from replog.sqlite import dbapi
 from replog.sqlite.dbapi import transaction
-from replog.sqlite.service import commands, machine, readers, snapshots
+from replog.sqlite.service import (
+    commands,
+    read_jobs,
+    readers,
+    snapshots,
+)
 from tests.integration.sql.conftest import AMPLE_SECONDS, column, sql_node, wait_until
 
 INSERT = "INSERT INTO t (v) VALUES (?)"
@@ -36,7 +41,7 @@ def test_a_read_transaction_keeps_its_version_and_commits(service, auto, connect
     assert (column(first), column(second)) == ([], [1])
     first.commit()
     second.rollback()
-    wait_until(lambda: not service._snapshots._by_owner)
+    wait_until(lambda: not service._dispatcher.reads.snapshots._by_owner)
 
 
 def overlap(reader, writer, value):
@@ -49,12 +54,16 @@ def overlap(reader, writer, value):
 
 def test_a_write_beside_a_read_transaction_costs_only_a_commit(node, service, auto, connect, monkeypatch):
     monkeypatch.setattr(snapshots, "_REUSE_SECONDS", AMPLE_SECONDS)
-    monkeypatch.setattr(machine, "QUICK_SECONDS", AMPLE_SECONDS)
+    monkeypatch.setattr(read_jobs, "QUICK_SECONDS", AMPLE_SECONDS)
     reader, used, taken = connect(), set(), node.status().snapshot_index
     for value in range(5):
         overlap(reader, auto, value)
-        wait_until(lambda: not service._snapshots._by_owner and service._snapshots._pool._idle)
-        used.update(service._snapshots._pool._idle)
+        wait_until(
+            lambda: (
+                not service._dispatcher.reads.snapshots._by_owner and service._dispatcher.reads.snapshots._pool._idle
+            )
+        )
+        used.update(service._dispatcher.reads.snapshots._pool._idle)
     assert (node.status().snapshot_index, len(used)) == (taken, 1)
     assert service._file.wal_bytes > 0
     monkeypatch.setattr(snapshots, "_SMALL_WAL_BYTES", 1)
@@ -81,10 +90,10 @@ def test_the_log_is_compacted_although_every_write_meets_a_read_transaction(tmp_
 
 
 def test_a_transaction_needs_no_checkpoint_for_its_own_write(service, auto, connect):
-    flushed = service._flushed
+    flushed = service._flushes.flushed
     with connect() as db:
         db.execute(INSERT, [len(column(db))])
-    assert service._flushed == flushed
+    assert service._flushes.flushed == flushed
 
 
 @pytest.mark.parametrize(
@@ -98,7 +107,7 @@ def test_a_lost_snapshot_is_an_error_only_if_a_result_may_have_changed(
     assert column(db) == column(db) == []
     with monkeypatch.context() as patch:
         patch.setattr(snapshots, "SECONDS_MAX", 0)
-        wait_until(lambda: not service._snapshots._by_owner)
+        wait_until(lambda: not service._dispatcher.reads.snapshots._by_owner)
     auto.execute(f"INSERT INTO {table} (v) VALUES (1)")
     if conflicts:
         with pytest.raises(dbapi.SerializationError, match="snapshot is gone"):
@@ -129,7 +138,7 @@ def test_a_forgotten_snapshot_does_not_let_the_wal_grow(service, auto, connect, 
             seen = column(busy)
             auto.execute(INSERT, [number])
             assert column(busy) == seen
-        wait_until(lambda: len(service._snapshots._by_owner) < 2)
+        wait_until(lambda: len(service._dispatcher.reads.snapshots._by_owner) < 2)
     assert service._file.wal_bytes == 0
     with pytest.raises(dbapi.SerializationError):
         column(forgotten)
@@ -144,7 +153,7 @@ def test_a_slow_read_that_a_write_overtakes_returns_to_its_snapshot(node, auto, 
         node.take_snapshot()
         return read(self)
 
-    monkeypatch.setattr(machine, "QUICK_SECONDS", 100)
+    monkeypatch.setattr(read_jobs, "QUICK_SECONDS", 100)
     assert column(db) == []
     monkeypatch.setattr(readers.IsolatedRead, "_read", overtaken)
     assert column(db, "SELECT printf('%s', v) FROM t") == []

@@ -86,7 +86,7 @@ async def test_a_task_that_is_cancelled_while_it_waits_for_the_lock_leaves_nothi
 
     auto.execute("BEGIN IMMEDIATE")
     task = asyncio.create_task(insert(1))
-    while len(node._inner.state_machine._lock._queue) < 2:
+    while len(node._inner.state_machine._dispatcher.writers.lock._queue) < 2:
         await asyncio.sleep(0.005)
     task.cancel()
     with pytest.raises(asyncio.CancelledError):

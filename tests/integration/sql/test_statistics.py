@@ -9,7 +9,7 @@ import sqlalchemy as sa
 
 from replog.cluster_version import VERSION_13
 from replog.sqlite import dbapi, planner
-from replog.sqlite.service import machine
+from replog.sqlite.service import read_jobs
 from replog.sqlite.transfer import import_file
 from tests.integration.sql.conftest import ENDLESS, column, sql_node
 from tests.integration.sql.test_scripts import shell_dump
@@ -55,7 +55,7 @@ def test_optimize_works_on_tables_that_take_long_to_count(auto, monkeypatch):
     auto.executescript(ORDERS)
     outdated = planner._outdated
     monkeypatch.setattr(planner, "_outdated", count_slowly)
-    monkeypatch.setattr(machine, "QUICK_SECONDS", 2)
+    monkeypatch.setattr(read_jobs, "QUICK_SECONDS", 2)
     auto.execute("PRAGMA optimize")
     assert column(auto, FIRST_FOUND) == [BY_DAY]
 

@@ -10,7 +10,12 @@ from replog.cluster_version import VERSION_14
 from replog.sqlite import dbapi
 from replog.sqlite.dbapi import results
 from replog.sqlite.memory import Measurement
-from replog.sqlite.service import machine, readers, snapshots, streams
+from replog.sqlite.service import (
+    read_jobs,
+    readers,
+    snapshots,
+    streams,
+)
 from tests.integration.sql.conftest import AMPLE_SECONDS, column, states, wait_until
 
 pytestmark = pytest.mark.long
@@ -38,7 +43,7 @@ def test_an_endless_result_pauses_and_ends_with_its_cursor(is_embedded, node):
         assert numbers(cursor.fetchmany(100)) == NUMBERS
         wait_until(lambda: states(node) == ["paused"])
         del cursor
-        wait_until(lambda: not states(node) and not node.state_machine._spools.idle(0))
+        wait_until(lambda: not states(node) and not node.state_machine._dispatcher.results.spools.idle(0))
 
 
 def test_a_paused_read_ends_when_its_client_dies(node, auto, monkeypatch):
@@ -110,7 +115,7 @@ def test_a_result_that_a_write_overtakes_returns_to_its_snapshot(node, auto, con
         node.take_snapshot()
         return read(self)
 
-    monkeypatch.setattr(machine, "QUICK_SECONDS", AMPLE_SECONDS)
+    monkeypatch.setattr(read_jobs, "QUICK_SECONDS", AMPLE_SECONDS)
     assert column(db) == []
     monkeypatch.setattr(readers.IsolatedRead, "_read", overtaken)
     assert db.execute(ENDLESS_ROWS).fetchone()[1] is None
@@ -132,8 +137,8 @@ def test_a_lost_result_continues_only_if_it_is_the_same(is_partial, changed, con
     first = cursor.fetchmany(30)
     if changed:
         auto.execute("INSERT INTO t VALUES (?, 'new')", [changed])
-    for name in service._spools.idle(0):
-        service._spools.delete(name)
+    for name in service._dispatcher.results.spools.idle(0):
+        service._dispatcher.results.spools.delete(name)
     if continues:
         assert numbers(first + cursor.fetchall()) == NUMBERS
     else:

@@ -18,7 +18,7 @@ from replog.node.driver.snapshot_threads import SnapshotThreads
 from replog.replica.snapshots.policy import Snapshots
 from replog.sqlite import SQLService, protocol
 from replog.sqlite.protocol import SQLStep, Statement, StepKind
-from replog.sqlite.service import handover, lock, snapshots
+from replog.sqlite.service import deferred, dispatcher, handover, jobs, lock, read_jobs, snapshots, speculator
 from replog.sqlite.service import machine as service
 from replog.sqlite.transaction import OpenTransaction
 from replog.testing.mutants.planting import edit, edited
@@ -47,10 +47,11 @@ def virtual_service(monkeypatch):
         return future
 
     monkeypatch.setattr(ThreadPoolExecutor, "submit", submit_and_wait)
-    monkeypatch.setattr(service, "QUICK_SECONDS", 600.0)
+    monkeypatch.setattr(read_jobs, "QUICK_SECONDS", 600.0)
     clock = SimpleNamespace(monotonic=lambda: NOW.loop.time(), sleep=pause)
-    for module, name in ((lock, "time"), (handover, "time"), (snapshots, "time"), (service, "clock")):
-        monkeypatch.setattr(module, name, clock)
+    monkeypatch.setattr(service, "clock", clock)
+    for module in (lock, handover, snapshots, deferred, dispatcher, jobs, read_jobs, speculator):
+        monkeypatch.setattr(module, "time", clock)
 
 
 async def next_flush():

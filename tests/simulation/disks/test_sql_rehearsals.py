@@ -16,7 +16,7 @@ from replog.errors import ReplayDiverged
 from replog.replica.audit.digester import Digester
 from replog.sqlite import SQLiteStateMachine, SQLService, protocol
 from replog.sqlite.protocol import SQLStep, Statement, Status, StepKind
-from replog.sqlite.service import handover, lock
+from replog.sqlite.service import deferred, dispatcher, handover, jobs, lock, read_jobs, speculator
 from replog.sqlite.service import machine as service
 from replog.sqlite.service.speculation import Rehearsal, Speculation
 from replog.sqlite.transaction import OpenTransaction
@@ -54,8 +54,9 @@ def adoptions(monkeypatch):
     # Work takes no virtual time, so a digest or the early checkpoint would end each rehearsal.
     monkeypatch.delattr(SQLService, "needs_checkpoint")
     monkeypatch.setattr(Digester, "is_spare", lambda _: False)
-    for module, name in ((lock, "time"), (handover, "time"), (service, "clock")):
-        monkeypatch.setattr(module, name, CLOCK)
+    monkeypatch.setattr(service, "clock", CLOCK)
+    for module in (lock, handover, deferred, dispatcher, jobs, read_jobs, speculator):
+        monkeypatch.setattr(module, "time", CLOCK)
     return adopted
 
 

@@ -94,7 +94,10 @@ def test_a_speculation_is_undone_in_little_memory(tmp_path):
         service.apply(Entry(1, 1, 0, protocol.pack(protocol.public_name(secret), protocol.Hello()), 0))
         with little_memory():
             request = Speculate(1, [SQLStep(StepKind.WRITE, statement(REWRITE))], None)
-            assert protocol.REPLIES.decode(service._respond(protocol.pack(secret, request)).result(60)).rowcount == 128
+            assert (
+                protocol.REPLIES.decode(service._dispatcher.respond(protocol.pack(secret, request)).result(60)).rowcount
+                == 128
+            )
             assert write(STATE).rows == [(65000, 1)]
 
 

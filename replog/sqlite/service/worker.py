@@ -1,0 +1,63 @@
+"""`Worker`: what the parts of the service may ask of the state machine and its thread."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from concurrent.futures import Future
+from functools import partial
+from typing import Any, TypeVar
+
+from replog.sqlite import protocol
+from replog.sqlite.budget import Budget
+from replog.sqlite.engine import Engine
+from replog.sqlite.machine import SQLiteStateMachine
+from replog.sqlite.protocol import SQLReply
+from replog.sqlite.service.jobs import encoded
+from replog.sqlite.service.read_limits import ReadLimit, limit_for
+
+_T = TypeVar("_T")
+
+
+class Worker:
+    """`SQLiteStateMachine` keeps these methods private, because applications subclass it."""
+
+    def __init__(self, machine: SQLiteStateMachine, read_seconds_max: float) -> None:
+        self._machine, self._read_seconds_max = machine, read_seconds_max
+        self.file, self.memory = machine._file, machine._replog_memory
+
+    @property
+    def cluster_version(self) -> int:
+        return self._machine._cluster_version
+
+    @property
+    def has_batch(self) -> bool:
+        """Whether the thread has commands whose results the node has not taken yet."""
+        return self._machine._batch is not None
+
+    def limit_for(self, query: protocol.Read | protocol.Speculate) -> ReadLimit:
+        return limit_for(query, self._read_seconds_max, self._machine.query_seconds_max)
+
+    def submit(self, work: Callable[..., SQLReply | None], *arguments: Any) -> Future[bytes | None]:
+        """Queue work for the thread. Unlike the node's own, it does not end the speculation."""
+        return SQLiteStateMachine._submit(self._machine, partial(encoded, work, *arguments))
+
+    def interrupt(self) -> None:
+        """End the `call` in flight, from any thread."""
+        self._machine._replog_interrupt()
+
+    # -- in the thread --
+
+    def call(
+        self, work: Callable[[Engine], _T], seconds: float, budget: Budget | None = None, bytes_max: float = math.inf
+    ) -> _T:
+        """Run SQL that is not logged, within limits of time and memory. A write needs a budget."""
+        return self._machine._replog_call(work, seconds, budget, bytes_max)
+
+    def contain(self, work: Callable[[], _T], *, trims: bool = True) -> _T:
+        """Run `work`, and redo the applied commands if it aborts their transaction."""
+        return self._machine._replog_contain(work, trims=trims)
+
+    def discard_changes(self) -> None:
+        """Take back all but the applied commands, in constant memory."""
+        self._machine._replog_discard_changes()
