@@ -216,6 +216,11 @@ def read_quickly(spools: Spools, steps: Sequence[SQLStep], db: Engine) -> SQLRep
 
 def _select_quickly(spools: Spools, db: Engine, step: SQLStep) -> SQLReply:
     """Only a read that meets a long value pays for the examination of its program."""
+
+    def leave_to_stream(progress: SQLReply) -> None:
+        if progress.more and spools.size(progress.more[0]) > 4 * PART_BYTES:
+            raise NotQuick
+
     try:
         return select(spools, step, db, _QUICK_BYTES_MAX)
     except NotQuick as error:
@@ -227,7 +232,7 @@ def _select_quickly(spools: Spools, db: Engine, step: SQLStep) -> SQLReply:
             raise
     limit = db.set_limit(sqlite3.SQLITE_LIMIT_LIKE_PATTERN_LENGTH, _PATTERN_BYTES_MAX)
     try:
-        return select(spools, step, db, _LINEAR_BYTES_MAX, db.memory_bytes)
+        return select(spools, step, db, _LINEAR_BYTES_MAX, db.memory_bytes, leave_to_stream)
     finally:
         db.set_limit(sqlite3.SQLITE_LIMIT_LIKE_PATTERN_LENGTH, limit)
 

@@ -256,14 +256,16 @@ def test_commands_do_not_wait_for_an_endless_read(auto, connect, monkeypatch):
         assert "the test is over" in str(endless.exception())
 
 
-def test_reads_of_long_values_leave_the_thread_of_commands(auto, monkeypatch):
+def test_costly_functions_of_long_values_leave_the_thread_of_commands(auto, monkeypatch):
     monkeypatch.setattr(read_jobs, "QUICK_SECONDS", 100)
     moved, run = [], reads.SlowRead.run
     monkeypatch.setattr(reads.SlowRead, "run", lambda self: moved.append(1) or run(self))
     auto.execute(INSERT, ["x" * 50_000])
     assert (column(auto, "SELECT id FROM t NOT INDEXED"), moved) == ([1], [])
     for value in ("v", "randomblob(50000)", "hex(zeroblob(25000))", "printf('%50000d', 1)", ":v"):
-        assert auto.execute(f"SELECT length({value}) FROM t", {"v": "x" * 50_000}).fetchone() == (50_000,)
+        assert auto.execute(f"SELECT length({value}) FROM t WHERE trim(id)", {"v": "x" * 50_000}).fetchone() == (
+            50_000,
+        )
     assert len(moved) == 5
     auto.execute("CREATE VIEW padded AS SELECT printf('%50000d', 1) AS v")
     moved.clear()  # the driver has read the schema

@@ -113,7 +113,7 @@ def test_the_statement_of_a_dead_client_ends_with_its_lock(node, auto, monkeypat
 @pytest.mark.parametrize("processes", [2, 32])
 def test_a_short_read_does_not_wait_for_reports(processes, node, auto, connect, monkeypatch):
     monkeypatch.setattr(lanes, "_PROCESSES_MAX", processes)
-    auto.execute(INSERT, [large := "x" * 40_000])
+    auto.execute(INSERT, [large := "x" * 1_100_000])
     with ThreadPoolExecutor(5) as pool, ExitStack() as stack:
         reports = []
         for db in [connect() for _ in range(5)]:

@@ -16,7 +16,7 @@ from replog.sqlite.service import jobs, readers, reads
 from replog.system.memory import MemoryMeter
 from tests.integration.sql.conftest import column
 
-SLOW = "SELECT length(zeroblob(50000))"
+SLOW = "SELECT length(trim(hex(zeroblob(25000))))"
 ONE_ENDLESS_CALL = "SELECT instr(printf('%.*c', 30000000, 'a'), printf('%.*cb', 15000000, 'a'))"
 
 
