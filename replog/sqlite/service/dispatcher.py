@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import sqlite3
 import time
+from collections import deque
 from concurrent.futures import Future
+from functools import partial
+from typing import NamedTuple
 
 from replog.cluster_version import VERSION_14
 from replog.sqlite import protocol
@@ -20,6 +23,15 @@ from replog.sqlite.service.worker import Worker
 from replog.sqlite.service.writers import Writers
 
 
+class _Poll(NamedTuple):
+    """One arrival of a query."""
+
+    connection: bytes
+    query: protocol.Query
+    size_bytes: int
+    reply: Future[bytes]
+
+
 class Dispatcher:
     """It lives while the database is open. All methods run on the event loop."""
 
@@ -29,26 +41,48 @@ class Dispatcher:
         self.speculator = Speculator(worker, self.results.spools, flushes)
         self.writers = Writers(worker, self.speculator, handover, self._jobs, flushes)
         self.reads = ReadJobs(worker, self.speculator, self.results, self._jobs, flushes)
+        self._granted: deque[_Poll] = deque()
+        """The polls that have been given the write lock while they were held."""
 
     def respond(self, request: bytes) -> bytes | Future[bytes]:
         query = protocol.unpack(protocol.QUERIES, request)
         connection = protocol.public_name(connection_of(request))
         self.writers.lock.touch(connection)
-        if done := self._reply_at_once(connection, query):
-            return encode(done)
-        reply: Future[bytes] = Future()
-        job = self._jobs.by_query.get((connection, query.serial)) or self._start(connection, query, reply, len(request))
+        poll = _Poll(connection, query, len(request), Future())
+        done = self._serve(poll)
+        self.serve_granted()
+        return poll.reply if done is None else encode(done)
+
+    def serve_granted(self) -> None:
+        """Continue the polls whose turn has come, so that the lock is not idle for a round trip.
+
+        They need no second read barrier: the state has only become newer since their first.
+        """
+        while self._granted:
+            poll = self._granted.popleft()
+            try:
+                if not poll.reply.done() and (done := self._serve(poll)):
+                    resolve(poll.reply, done.status)
+            except protocol.SQLFailed:
+                resolve(poll.reply, Status.RUNNING)  # its next poll gets the error
+
+    def _serve(self, poll: _Poll) -> SQLReply | None:
+        """Return the reply, or None if `poll.reply` will get it."""
+        if done := self._reply_at_once(poll.connection, poll.query):
+            return done
+        key = poll.connection, poll.query.serial
+        job = self._jobs.by_query.get(key) or self._start(poll)
         if isinstance(job, Status):
-            return encode(SQLReply(job))
+            return SQLReply(job)
         if job is not None:
             resolve(job.reply, Status.RUNNING)  # an earlier poll may still wait
-            self._jobs.by_query[connection, query.serial] = job
-            job.reply, job.polled_at, job.size_bytes = reply, time.monotonic(), len(request)
+            self._jobs.by_query[key] = job
+            job.reply, job.polled_at, job.size_bytes = poll.reply, time.monotonic(), poll.size_bytes
             if work := job.work:
                 job.reply_after(work)
             elif job.reader:
                 self.reads.advance(job, job.reader)
-        return reply
+        return None
 
     def _reply_at_once(self, connection: bytes, query: protocol.Query) -> SQLReply | None:
         match query:
@@ -63,13 +97,12 @@ class Dispatcher:
                 return self._list_activity()
         return None
 
-    def _start(
-        self, connection: bytes, query: protocol.Query, reply: Future[bytes], size_bytes: int
-    ) -> Job | Status | None:
-        """Return the query's job or its outcome, or None if `reply` is held."""
+    def _start(self, poll: _Poll) -> Job | Status | None:
+        """Return the query's job or its outcome, or None if its reply is held."""
+        connection, query, size_bytes, reply = poll
         if isinstance(query, protocol.Speculate | protocol.Share):
             self.reads.snapshots.release(connection)
-            return self.writers.admit(connection, query, reply)
+            return self.writers.admit(connection, query, reply, partial(self._granted.append, poll))
         if isinstance(query, protocol.Read) and not self.reads.may_hold(size_bytes):
             self._jobs.hold(reply, Status.RUNNING)
             return None
@@ -84,6 +117,7 @@ class Dispatcher:
     def tick(self) -> None:
         now = time.monotonic()
         self.writers.tick(now)
+        self.serve_granted()
         self.reads.tick()
         self.results.tick()
         self._jobs.answer_overdue(now)

@@ -162,6 +162,7 @@ class SQLService(SQLiteStateMachine):
         for payload in payloads[: len(outcomes)]:
             self._flushes.changes += not protocol.is_hello(payload)
             self._dispatcher.writers.on_applied(payload, term)
+        self._dispatcher.serve_granted()
         return [each if isinstance(each, bytes) else _unlogged(each) for each in outcomes]
 
     def _submit(self, work: Callable[[], _T]) -> Future[_T]:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future
-from functools import partial
 
 from replog.cluster_version import VERSION_11, VERSION_14, VERSION_15
 from replog.sqlite import protocol
@@ -108,10 +107,14 @@ class Writers:
         return True
 
     def admit(
-        self, connection: bytes, query: protocol.Speculate | protocol.Share, reply: Future[bytes]
+        self,
+        connection: bytes,
+        query: protocol.Speculate | protocol.Share,
+        reply: Future[bytes],
+        wake: Callable[[], None],
     ) -> Job | Status | None:
         """Queue for the lock. Return the query's job or its outcome, or None if `reply` is held."""
-        is_exclusive, wake = isinstance(query, protocol.Speculate), partial(resolve, reply, Status.RUNNING)
+        is_exclusive = isinstance(query, protocol.Speculate)
         if not self.lock.is_writer(connection) or (is_exclusive and self.handover.redirects(connection)):
             return Status.UNKNOWN_WRITER
         if not self._may_queue(connection, query):
