@@ -93,6 +93,7 @@ Mode = Literal["command", "query", ""]
 _T = TypeVar("_T")
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_SCHEMA_RELOADS_MAX: Final = 16
 _BLOB_BYTES_MAX: Final = 10**9
 _READS: Final = {sqlite3.SQLITE_SELECT, sqlite3.SQLITE_READ, sqlite3.SQLITE_FUNCTION, sqlite3.SQLITE_RECURSIVE}
 _WRITES: Final = {sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE}
@@ -275,6 +276,8 @@ class Engine:
         """From cluster version 8 on, it is up to date during a command's statement."""
         self._is_schema_changed = False
         """In this batch, so that a rollback outdates the catalog."""
+        self._schema_reloads: int | None = None
+        """The rollbacks since the last schema change; None once that is committed."""
         self._limits_recursion = limits_recursion
         self._may_recurse = False
         """Whether the current statement may need a trial."""
@@ -339,6 +342,7 @@ class Engine:
         if (self.cluster_version >= VERSION_11) != (cluster_version >= VERSION_11):
             self.internally(unguard_rowids)
         self.cluster_version, self.catalog = cluster_version, None
+        self._schema_reloads = 0
         self.internally(self._guard_rowids)
 
     def current_catalog(self) -> SchemaInfo:
@@ -382,7 +386,17 @@ class Engine:
         self.internally(partial(self._settings.begin_batch, reloads=self.cluster_version >= VERSION_5))
         self._is_schema_changed = self._statistics.is_changed_in_batch = False
 
+    @property
+    def keeps_reloading_schema(self) -> bool:
+        """Until a schema change is committed, each rollback makes SQLite compile all SQL again."""
+        return (self._schema_reloads or 0) > _SCHEMA_RELOADS_MAX
+
+    def after_commit(self) -> None:
+        self._schema_reloads = None
+
     def after_rollback(self) -> None:
+        if self._schema_reloads is not None:
+            self._schema_reloads += 1
         if self._is_schema_changed:
             self.catalog = None
         self.internally(self._settings.after_rollback)
@@ -809,6 +823,7 @@ class Engine:
 
     def _check_definition(self) -> None:
         """Abort if the statement has made a virtual table unsafe. Even a savepoint could crash."""
+        self._schema_reloads = 0
         if (before := self.catalog) is not None:
             self.catalog, self._is_schema_changed = self.internally(SchemaInfo), True
             for table, cause in self.catalog.hazards.items():

@@ -324,6 +324,7 @@ class DatabaseFile:
             self.pages.check_commit(self.path)
             self.run(f"REPLACE INTO {RECORD_TABLE} (rowid, record) VALUES (1, ?)", record)  # noqa: S608 - a constant
             self.run("COMMIT")
+            self.engine.after_commit()
             self._has_batch, self._is_new, self._record = False, False, record
             self.has_restored_pages = False
 

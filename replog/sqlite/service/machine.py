@@ -268,12 +268,18 @@ class SQLService(SQLiteStateMachine):
         is_restart = self._batch is not None and self._is_committed
         # The pages of a large speculation also grow the WAL, and a checkpoint would only end it.
         is_useless = self._flushes.changes == self._flushes.flushed and self._dispatcher.writers.lock.is_contended
-        wanted = self._flushes.changes if self._dispatcher.reads.snapshots.need_checkpoint else self._flushes.wanted
+        wanted = self._flushes.changes if self._wants_flush else self._flushes.wanted
         return (super().needs_checkpoint() and not is_useless) or (wanted > self._flushes.flushed and not is_restart)
+
+    @property
+    def _wants_flush(self) -> bool:
+        if self._file.engine.keeps_reloading_schema and not self._speculation.is_costly:
+            return True  # each transaction ends with the rollback of its speculation
+        return self._dispatcher.reads.snapshots.need_checkpoint
 
     def _replog_needs_only_flush(self) -> bool:
         """Under load a snapshot may need one for each write, so it must be cheap."""
-        return self._dispatcher.reads.snapshots.need_checkpoint and not super().needs_checkpoint()
+        return self._wants_flush and not super().needs_checkpoint()
 
     def checkpoint(self, checkpoint: Checkpoint) -> Callable[[], None]:
         """Commit the commands since the last checkpoint, which shows them to slow reads."""

@@ -22,3 +22,15 @@ def test_a_waiting_statement_runs_when_the_lock_is_free_without_another_poll(
         patch.setattr(waiter._channel, "_query", None)
         auto.execute(ending)
         assert rows.result() == seen
+
+
+def test_transactions_after_a_schema_change_soon_stop_compiling_their_statements(auto, monkeypatch):
+    compiled = []
+    monkeypatch.setattr("replog.sqlite.engine.Engine._objection", lambda *_: compiled.append(1) or "")
+
+    def compiles():
+        compiled.clear()
+        auto.executescript("BEGIN; INSERT INTO other VALUES (1); COMMIT")
+        return bool(compiled)
+
+    assert not all(compiles() for _ in range(300))
