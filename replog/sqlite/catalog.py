@@ -51,6 +51,10 @@ class SchemaInfo:
         """By statement, so that it need not be compiled again."""
         self.has_printf: bool | None = None
         """Whether any definition may call it. None until a read needs to know."""
+        self.uses: dict[str, int] = {}
+        self.brief_reads: set[str] = set()
+        self.brief_writes: set[str] = set()
+        """What `service.inline` has learnt about the statements that run on this schema."""
         self._sizes: dict[Columns, tuple[int, int]] = {}
 
     def measure(self, columns: Columns, connection: sqlite3.Connection) -> tuple[int, int]:

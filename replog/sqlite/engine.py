@@ -15,7 +15,8 @@ from contextlib import closing, contextmanager
 from copy import copy
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache, partial
-from itertools import chain, islice
+from itertools import chain, islice, repeat
+from operator import length_hint
 from typing import Any, Final, Literal, NamedTuple, NoReturn, TypeVar
 
 from replog.cluster_version import (
@@ -94,6 +95,7 @@ _T = TypeVar("_T")
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _SCHEMA_RELOADS_MAX: Final = 16
+_BRIEF_BYTES_MAX: Final = 32 << 10
 _BLOB_BYTES_MAX: Final = 10**9
 _READS: Final = {sqlite3.SQLITE_SELECT, sqlite3.SQLITE_READ, sqlite3.SQLITE_FUNCTION, sqlite3.SQLITE_RECURSIVE}
 _WRITES: Final = {sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE}
@@ -446,6 +448,27 @@ class Engine:
     def opcodes_of(self, sql: str, parameters: Parameters) -> set[bytes]:
         return opcodes(self._connection, sql, parameters)
 
+    def read_briefly(self, sql: str, parameters: Parameters) -> Rows | None:
+        """Run a query that calls no function. None if it fails, or is neither short nor small."""
+        connection, rows, size = self._connection, Rows(), 0
+        self._prepare(sql, _QUERY)
+        cursor, limit = connection.cursor(), connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, _BRIEF_BYTES_MAX)
+        # The first tick may come at once, since a cached statement carries its steps over.
+        connection.set_progress_handler(chain([False], repeat(True)).__next__, FINE_TICK_STEPS)
+        try:
+            for row in cursor.execute(f"/* brief */ {sql}", parameters):
+                if (size := size + sum(map(length_hint, row))) > _BRIEF_BYTES_MAX:
+                    return None
+                rows.append(row)
+            rows.columns = tuple([column[0] for column in cursor.description or ()])
+        except Exception:  # noqa: BLE001 - an ordinary run decides what it means
+            return None
+        finally:
+            cursor.close()
+            connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, limit)
+            self.set_tick()
+        return rows
+
     def copy_to(self, target: sqlite3.Connection, progress: Callable[[int, int, int], None]) -> None:
         self._connection.backup(target, pages=1024, progress=progress)
 
@@ -605,6 +628,10 @@ class Engine:
         if not recursion.hides_limit:
             budget.drift += trials.tick
         return None
+
+    def read_own(self, sql: str) -> list[Any]:
+        """Read one of replog's tables, without the checks and the charge for a statement."""
+        return self.internally(lambda connection: connection.execute(sql).fetchall())
 
     def update_own(self, sql: str, parameters: Parameters) -> None:
         """Update one of replog's rows. Its few steps matter only to an exact run."""

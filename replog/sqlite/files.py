@@ -1,4 +1,4 @@
-"""The database file and its connection. Everything but `Copy` runs in the state machine's thread.
+"""The database file and its connection. Everything but `Copy` runs under the state machine's mutex.
 
 One transaction spans all commands since the last checkpoint, so the file is always exactly at a
 checkpoint after a crash. Within it, each batch and each command has a savepoint.
@@ -130,7 +130,7 @@ class DatabaseFile:
             self.path.touch(mode=0o600)
             OS_FILE_SYSTEM.sync_dir(str(self.path.parent))
         self._connection = connection = sqlite3.connect(
-            self.path, isolation_level=None, cached_statements=CACHED_STATEMENTS
+            self.path, isolation_level=None, cached_statements=CACHED_STATEMENTS, check_same_thread=False
         )
         self._cursor = connection.cursor()
         self.engine = Engine(

@@ -125,7 +125,8 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         if self._failure is not None:
             raise self._failure
         try:
-            return work()
+            with self._replog_mutex:
+                return work()
         except LocalFailure as error:
             self._failure = error
             raise
@@ -340,6 +341,8 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         self._batch = self._failure = self.__stall = None
         self._deadline, self._is_committed = math.inf, False
         self.__interrupting = Lock()
+        self._replog_mutex = Lock()
+        """Held while the connection is in use."""
         self._replog_memory: SpareMemory = SpareMemory(self._replog_meter)
         self._file = DatabaseFile(
             directory,

@@ -59,7 +59,7 @@ class _AppliedBatch(NamedTuple):
 
 
 class OpenTransaction:
-    """All methods raise `LocalFailure`, and run in the state machine's thread."""
+    """All methods raise `LocalFailure`, and run under the state machine's mutex."""
 
     def __init__(self, file: DatabaseFile, execute: Callable[[Entry, Engine], bytes]) -> None:
         self._file = file
@@ -98,16 +98,44 @@ class OpenTransaction:
         self.was_checkpoint_due = False
         self._file.begin(kept_wal_bytes)  # after an error here, a redo would repeat committed commands
 
-    def apply(self, entries: Sequence[Entry], cluster_version: int) -> list[bytes | CommandError]:
-        """Run a batch of commands, which `undo` can take back. Raises `NoSpace`."""
+    def _begin_batch(self, cluster_version: int) -> _AppliedBatch:
         if not self._is_undone:
             self._aborted.clear()
         self._is_undone = self._is_adopted = False
-        self.was_checkpoint_due, began = self.needs_checkpoint, time.monotonic()
+        self.was_checkpoint_due, self._batch_seconds = self.needs_checkpoint, 0.0
         self._file.begin_batch(cluster_version)
         if self._batches and not self._batches[-1].succeeded:
             self._batches.pop()
         self._batches.append(batch := _AppliedBatch(cluster_version, []))
+        return batch
+
+    def apply_together(
+        self, entries: Sequence[Entry], cluster_version: int, finish: Callable[[Engine], object]
+    ) -> list[bytes | CommandError] | None:
+        """Like `apply`, without a savepoint for each command, on a schema without virtual tables.
+
+        It decides no failure. After None, the caller must call `undo` and then `apply`.
+        """
+        batch, db = self._begin_batch(cluster_version), self._file.engine
+        results: list[bytes | CommandError] = []
+        try:
+            self._file.trim_statements()
+            for entry in entries:
+                try:
+                    results.append(result := db.call("command", partial(self._execute, entry), Budget(STEPS_MAX)))
+                    db.check_command()
+                finally:
+                    db.reset()
+                batch.succeeded.append((entry, crc32(result)))
+                self._kept_bytes += _ENTRY_BYTES + len(entry.payload)
+            db.call("command", finish)
+        except Exception:  # noqa: BLE001 - `apply` meets it again
+            return None
+        return results
+
+    def apply(self, entries: Sequence[Entry], cluster_version: int) -> list[bytes | CommandError]:
+        """Run a batch of commands, which `undo` can take back. Raises `NoSpace`."""
+        began, batch = time.monotonic(), self._begin_batch(cluster_version)
         allowed = STEPS_MAX if cluster_version >= VERSION_6 else math.inf
         results: list[bytes | CommandError] = []
         for entry in entries:

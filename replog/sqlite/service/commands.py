@@ -39,7 +39,12 @@ _DISCARD: Final = """
 
 def version_of(db: Engine) -> str:
     """It changes with every write, and does not repeat after a restore."""
-    return str(db.execute("SELECT version FROM _replog_sql_version")[0][0])
+    read = db.execute if db.is_exact else db.read_own  # its few steps matter only to an exact run
+    return str(read("SELECT version FROM _replog_sql_version")[0][0])
+
+
+def has_uploads(db: Engine) -> bool:
+    return bool(db.read_own("SELECT 1 FROM _replog_sql_parts LIMIT 1"))
 
 
 def version_after(index: int, payload: bytes) -> str:
@@ -91,10 +96,12 @@ def _write(db: Engine, write: RunStatements, entry: Entry, *, defers_version: bo
 
 def finish(db: Engine, entry: Entry, *, is_commit: bool, defers_version: bool = False) -> None:
     """The only part of a write that depends on its entry's index and time. It may be repeated."""
-    if is_commit or not entry.index % 64:  # rarely for single statements, which it would slow down
+    # These statements count towards the steps of an exact run, and make a full-text index flush.
+    may_skip = not db.is_exact and db.catalog and not db.catalog.has_virtual_tables
+    is_due = is_commit or not entry.index % 64  # rarely for single statements, which it would slow down
+    if is_due and (not may_skip or has_uploads(db)):
         _discard(db, None, entry)
-    # The update counts towards the steps of an exact run, and makes a full-text index flush.
-    if defers_version and not db.is_exact and db.catalog and not db.catalog.has_virtual_tables:
+    if defers_version and may_skip:
         db.forget_key_pragma()
     else:
         set_version(entry, db)

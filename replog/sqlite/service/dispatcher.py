@@ -15,6 +15,7 @@ from replog.sqlite.protocol import SQLReply, Status, connection_of, encode
 from replog.sqlite.service.activity import Activity
 from replog.sqlite.service.flushes import Flushes
 from replog.sqlite.service.handover import Handover
+from replog.sqlite.service.inline import BYTES_MAX, Inline
 from replog.sqlite.service.jobs import JOBS_MAX, Job, Jobs, resolve
 from replog.sqlite.service.read_jobs import ReadJobs
 from replog.sqlite.service.results import Results
@@ -38,9 +39,10 @@ class Dispatcher:
     def __init__(self, worker: Worker, handover: Handover, flushes: Flushes) -> None:
         self._worker, self._jobs = worker, Jobs()
         self.results = Results(worker.memory)
-        self.speculator = Speculator(worker, self.results.spools, flushes)
+        self.inline = Inline(worker, self.results.spools)
+        self.speculator = Speculator(worker, self.inline, self.results.spools, flushes)
         self.writers = Writers(worker, self.speculator, handover, self._jobs, flushes)
-        self.reads = ReadJobs(worker, self.speculator, self.results, self._jobs, flushes)
+        self.reads = ReadJobs(worker, self.inline, self.speculator, self.results, self._jobs, flushes)
         self._granted: deque[_Poll] = deque()
         """The polls that have been given the write lock while they were held."""
 
@@ -48,6 +50,9 @@ class Dispatcher:
         query = protocol.unpack(protocol.QUERIES, request)
         connection = protocol.public_name(connection_of(request))
         self.writers.lock.touch(connection)
+        is_small_read = isinstance(query, protocol.Read) and len(request) <= BYTES_MAX
+        if is_small_read and (done := self.reads.try_inline(connection, query)):
+            return encode(done)
         poll = _Poll(connection, query, len(request), Future())
         done = self._serve(poll)
         self.serve_granted()
@@ -62,7 +67,7 @@ class Dispatcher:
             poll = self._granted.popleft()
             try:
                 if not poll.reply.done() and (done := self._serve(poll)):
-                    resolve(poll.reply, done.status)
+                    poll.reply.set_result(encode(done))
             except protocol.SQLFailed:
                 resolve(poll.reply, Status.RUNNING)  # its next poll gets the error
 
@@ -72,8 +77,8 @@ class Dispatcher:
             return done
         key = poll.connection, poll.query.serial
         job = self._jobs.by_query.get(key) or self._start(poll)
-        if isinstance(job, Status):
-            return SQLReply(job)
+        if isinstance(job, SQLReply):
+            return job
         if job is not None:
             resolve(job.reply, Status.RUNNING)  # an earlier poll may still wait
             self._jobs.by_query[key] = job
@@ -97,7 +102,7 @@ class Dispatcher:
                 return self._list_activity()
         return None
 
-    def _start(self, poll: _Poll) -> Job | Status | None:
+    def _start(self, poll: _Poll) -> Job | SQLReply | None:
         """Return the query's job or its outcome, or None if its reply is held."""
         connection, query, size_bytes, reply = poll
         if isinstance(query, protocol.Speculate | protocol.Share):

@@ -26,16 +26,19 @@ from prometheus_client.metrics_core import Metric
 
 from replog.cluster_version import VERSION_8
 from replog.config import check_range
+from replog.errors import LocalFailure
 from replog.service import HasServices, Service, ServiceContext
 from replog.sqlite import protocol, unsupported
 from replog.sqlite.database import Database
-from replog.sqlite.failures import Aborted
+from replog.sqlite.engine import Engine
+from replog.sqlite.failures import Aborted, as_local_failure
 from replog.sqlite.machine import SQLiteStateMachine, is_done_soon
 from replog.sqlite.protocol import connection_of, describe
 from replog.sqlite.service import activity, commands
 from replog.sqlite.service.dispatcher import Dispatcher
 from replog.sqlite.service.flushes import Flushes
 from replog.sqlite.service.handover import Handover
+from replog.sqlite.service.inline import few_statements_of
 from replog.sqlite.service.on_node import SQLOnNode
 from replog.sqlite.service.speculation import Speculation
 from replog.sqlite.service.worker import Worker
@@ -53,6 +56,13 @@ _LONG_COMMIT_SECONDS: Final = 0.25
 def _unlogged(error: CommandError) -> CommandError:
     """An SQL error is the client's to handle, and no fault of the node."""
     return Declined(error.kind, error.message) if isinstance(error.cause, protocol.SQLFailed) else error
+
+
+def _are_single_writes(entries: list[Entry]) -> bool:
+    """Whether there are several commands, and none of them reads the version of the database."""
+    return len(entries) > 1 and all(
+        protocol.is_single_write(each.payload) or protocol.is_hello(each.payload) for each in entries
+    )
 
 
 @final
@@ -178,17 +188,52 @@ class SQLService(SQLiteStateMachine):
     def _replog_submit_batch(
         self, transaction: OpenTransaction, entries: list[Entry]
     ) -> Future[list[bytes | CommandError]]:
+        inline, statements = self._dispatcher.inline, few_statements_of(entries)
         speculation, version = self._speculation, self._cluster_version
+        if attempt := inline.run(self._apply_inline, transaction, entries, statements):
+            self._last = Future()
+            self._last.set_result(attempt)
+            return self._last
 
         def apply() -> list[bytes | CommandError]:
+            if attempt is not None:
+                transaction.undo(is_aborted=self._file.engine.has_failed)
             if rehearsal := speculation.keep(entries, version):
                 return transaction.adopt(entries[0], version, partial(rehearsal.finish, entries[0]), rehearsal.budget)
-            payloads = (each.payload for each in entries)
-            if len(entries) > 1 and all(protocol.is_single_write(each) or protocol.is_hello(each) for each in payloads):
-                return self._apply_single_statements(transaction, entries, version)
-            return transaction.apply(entries, version)
+            if _are_single_writes(entries):
+                results = self._apply_single_statements(transaction, entries, version)
+            else:
+                results = transaction.apply(entries, version)
+            if statements and all(isinstance(each, bytes) for each in results):
+                with suppress(sqlite3.Error, MemoryError):
+                    transaction.read(partial(inline.learn, statements), trims=False)
+            return results
 
         return super()._submit(apply)
+
+    def _apply_inline(
+        self, transaction: OpenTransaction, entries: list[Entry], statements: list[protocol.Statement]
+    ) -> list[bytes | CommandError] | None:
+        """Return None if the batch was not tried, and no results if the attempt must be undone."""
+        inline, db = self._dispatcher.inline, self._file.engine
+        if not (self._speculation.ends_quickly and inline.accepts_writes(statements)):
+            return None
+        finish: Callable[[Engine], object] = bool
+        try:
+            with as_local_failure(self._file.path):
+                self._speculation.end()
+                if db.catalog is None or commands.has_uploads(db):  # a write may delete an abandoned upload
+                    return None
+            if _are_single_writes(entries):
+                last = next(each for each in reversed(entries) if protocol.is_write(each.payload))
+                self._defers_version_from, finish = entries[0].index, partial(commands.set_version, last)
+            results = transaction.apply_together(entries, self._cluster_version, finish)
+        except LocalFailure as error:
+            self._failure = error
+            return None
+        finally:
+            self._defers_version_from = math.inf
+        return results or []
 
     def _apply_single_statements(
         self, transaction: OpenTransaction, entries: list[Entry], cluster_version: int
@@ -232,6 +277,8 @@ class SQLService(SQLiteStateMachine):
     def _is_cancelled(self) -> bool:
         if self._is_open:
             self._dispatcher.speculator.poll()
+            if self._dispatcher.inline.is_overdue():
+                return True
         return super()._is_cancelled()
 
     def _run_background_step(self) -> None:

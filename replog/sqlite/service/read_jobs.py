@@ -18,7 +18,9 @@ from replog.sqlite.machine import is_done_soon
 from replog.sqlite.protocol import SQLReply, connection_of
 from replog.sqlite.service import reads, snapshots
 from replog.sqlite.service.activity import Origin
+from replog.sqlite.service.commands import version_of
 from replog.sqlite.service.flushes import Flushes
+from replog.sqlite.service.inline import Inline
 from replog.sqlite.service.jobs import JOBS_MAX, SMALL_READ_BYTES, Job, Jobs, encoded
 from replog.sqlite.service.readers import IsolatedRead, ReaderPool
 from replog.sqlite.service.reads import WAL_BYTES_MAX, SlowRead
@@ -38,9 +40,11 @@ _EXPORTS_MAX: Final = 4
 class ReadJobs:
     """All public methods run on the event loop."""
 
-    def __init__(self, worker: Worker, speculator: Speculator, results: Results, jobs: Jobs, flushes: Flushes) -> None:
+    def __init__(
+        self, worker: Worker, inline: Inline, speculator: Speculator, results: Results, jobs: Jobs, flushes: Flushes
+    ) -> None:
         self._worker, self._speculator, self._results = worker, speculator, results
-        self._jobs, self._flushes = jobs, flushes
+        self._inline, self._jobs, self._flushes = inline, jobs, flushes
         self.snapshots = Snapshots(worker.file.path)
         self._children = ReaderPool(results.spools, worker.memory)
         self._start_readers()
@@ -62,6 +66,29 @@ class ReadJobs:
     def start_export(self, connection: bytes) -> Job:
         export = reads.LocalRead(self._worker.file.path, partial(reads.export, self._results.spools))
         return Job(None, export, self._flushes.changes, origin=Origin(connection, sql="-- export"))
+
+    def try_inline(self, connection: bytes, query: protocol.Read) -> SQLReply | None:
+        if len(query.steps) != 1 or (connection, query.serial) in self._jobs.by_query:
+            return None
+        try:
+            return self._inline.run(self._read_inline, connection, query)
+        except Exception:  # noqa: BLE001 - any call in the thread redoes a transaction that has aborted
+            self._worker.submit(self._worker.contain, partial(self._worker.file.call, "", lambda _: None))
+            return None
+
+    def _read_inline(self, connection: bytes, query: protocol.Read) -> SQLReply | None:
+        (step,) = query.steps
+        if (
+            self._speculator.speculation.is_open
+            or step.kind is not protocol.StepKind.READ
+            or not self._inline.accepts(step)
+        ):
+            return None
+        if query.snapshot and self.snapshots.use(connection, query.snapshot).is_pinned:
+            return None
+        if (reply := self._inline.select(step)) is None:
+            return None
+        return reads.run_steps(query.steps, version_of(self._worker.file.engine), lambda _: reply)
 
     def start(self, connection: bytes, query: protocol.Read) -> Job:
         job, path = Job(None, changes=self._flushes.changes, origin=Origin(connection)), self._worker.file.path
@@ -97,7 +124,9 @@ class ReadJobs:
             # Reports that were queued ahead may have used up its time. A point read needs little,
             # and would otherwise wait while their processes start.
             seconds = max(deadline - time.monotonic(), QUICK_SECONDS / 4)
-            return self._worker.contain(partial(self._worker.call, work, seconds, bytes_max=_QUICK_HEAP_BYTES))
+            reply = self._worker.contain(partial(self._worker.call, work, seconds, bytes_max=_QUICK_HEAP_BYTES))
+            if reply.columns:
+                self._worker.contain(partial(self._inline.learn, [query.steps[-1].statement]), trims=False)
         except (QueryFailed, reads.NotQuick, MemoryError):
             return None
         except sqlite3.OperationalError as error:
@@ -105,6 +134,7 @@ class ReadJobs:
             if getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_INTERRUPT:
                 return None
             raise
+        return reply
 
     def advance(self, job: Job, reader: SlowRead) -> None:
         reader.poll(self._worker.file.wal_bytes)

@@ -40,7 +40,6 @@ _DRAIN_SECONDS: Final = 1.0
 _CHECKPOINT_SECONDS_MAX: Final = 2.0
 """A write waits no longer for its checkpoint, which may be impossible on a full disk."""
 _GRACE_SECONDS_MAX: Final = 0.1
-_VERSION_QUERY: Final = "SELECT version FROM _replog_sql_version"
 _AVAILABLE_BYTES_MIN: Final = 32 << 20
 
 
@@ -277,7 +276,7 @@ class SnapshotRead(IsolatedRead):
     def _may_stream(self, version: str) -> bool:
         if not self._is_in_thread:
             with self._snapshot.database() as db:
-                if db is not None and db.internally(lambda own: own.execute(_VERSION_QUERY).fetchall()) != [(version,)]:
+                if db is not None and version_of(db) != version:
                     raise RunAgain  # the child has opened a later checkpoint
         return super()._may_stream(version)
 

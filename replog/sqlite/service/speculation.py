@@ -41,6 +41,8 @@ from replog.sqlite.service.worker import Worker
 from replog.types import Entry, EntryKind
 
 _CHEAP_SECONDS: Final = 0.005
+_BRIEF_READ_SECONDS: Final = 0.0001
+"""Roughly what it takes to run such a read again."""
 _STATEMENT_SECONDS: Final = 1e9
 """A statement runs for as long as its client waits."""
 _UNCHECKED_PAGES: Final = 256
@@ -61,7 +63,7 @@ class Rehearsal(NamedTuple):
 
 
 class Speculation:
-    """All methods run in the state machine's thread."""
+    """All methods need the connection: they run in the thread, or `inline`."""
 
     def __init__(self, worker: Worker, spools: Spools, gate: WriteGate) -> None:
         self._worker, self._file, self._spools, self._gate = worker, worker.file, spools, gate
@@ -80,7 +82,24 @@ class Speculation:
     @property
     def is_costly(self) -> bool:
         """Whether running it again would take long. Any thread may read it."""
-        return self._db is self._file.engine and self.seconds > _CHEAP_SECONDS
+        return self.is_open and self.seconds > _CHEAP_SECONDS
+
+    @property
+    def is_open(self) -> bool:
+        return self._db is self._file.engine
+
+    @property
+    def ends_quickly(self) -> bool:
+        return not self.is_open or not (self.rehearsal or self.is_costly or self._file.may_be_large(self.seconds))
+
+    def is_continued_by(self, owner: bytes, request: Speculate) -> bool:
+        return self.is_open and owner == self._owner and request.after == (self._serial, self._version)
+
+    def add_read(self, request: Speculate, reply: SQLReply) -> SQLReply:
+        """Continue with a read that the caller has run."""
+        self._serial, self.rehearsal = request.serial, None
+        self.seconds += _BRIEF_READ_SECONDS
+        return run_steps(request.steps, self._version, lambda _: reply)
 
     def has_long_writes(self, owner: bytes) -> bool:
         """Whether the last speculation had them, even if it has ended. Any thread may call this."""
@@ -102,14 +121,14 @@ class Speculation:
         if owner not in (None, self._owner):
             return
         self.rehearsal = None
-        if self._db is self._file.engine:
+        if self.is_open:
             if self._file.may_be_large(self.seconds):
                 self._worker.discard_changes()
             else:
                 with as_local_failure(self._file.path):
                     self._file.roll_back("speculation")
                     self._file.run("RELEASE speculation")
-                self._db.reset()
+                self._file.engine.reset()
             self._db = None
 
     def run(
@@ -134,7 +153,7 @@ class Speculation:
             self._checked_pages = file.count_pages()
             if self._version in self._counted:
                 self._db.forget_catalog()  # only an exact run measures the tables of a recursion
-        elif self._db is not file.engine or (owner, *request.after) != (self._owner, self._serial, self._version):
+        elif not self.is_continued_by(owner, request):
             return SQLReply(Status.STALE)
         self._serial, self.rehearsal = request.serial, None
         try:

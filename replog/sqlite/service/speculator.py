@@ -14,6 +14,7 @@ from replog.sqlite.failures import temporary_directory
 from replog.sqlite.protocol import SQLReply, Status
 from replog.sqlite.service.flushes import Flushes
 from replog.sqlite.service.gate import WriteGate
+from replog.sqlite.service.inline import BYTES_MAX, Inline
 from replog.sqlite.service.jobs import SMALL_READ_BYTES, Job, patience_seconds
 from replog.sqlite.service.speculation import Speculation
 from replog.sqlite.service.spools import Spools
@@ -28,8 +29,8 @@ _LONG_SECONDS: Final = 0.1
 class Speculator:
     """`run` and `poll` run in the state machine's thread, and the rest on the event loop."""
 
-    def __init__(self, worker: Worker, spools: Spools, flushes: Flushes) -> None:
-        self._worker, self._spools, self._flushes = worker, spools, flushes
+    def __init__(self, worker: Worker, inline: Inline, spools: Spools, flushes: Flushes) -> None:
+        self._worker, self._inline, self._spools, self._flushes = worker, inline, spools, flushes
         self.running: Job | None = None
         self.is_stopping = False
         self._restarted_for = 0
@@ -41,13 +42,39 @@ class Speculator:
         self.gate = WriteGate(self._worker.file, self._worker.memory)
         self.speculation = Speculation(self._worker, self._spools, self.gate)
 
-    def start(self, connection: bytes, query: protocol.Speculate) -> Job:
+    def start(self, connection: bytes, query: protocol.Speculate) -> Job | SQLReply:
         worker = self._worker
-        job = Job(None, is_speculation=True, may_restart=True, limit=worker.limit_for(query))
-        job.work = worker.submit(
-            self.run, job, Speculation.run, connection, query, worker.cluster_version, job.limit.seconds
-        )
+        limit, version = worker.limit_for(query), worker.cluster_version
+        failure: Exception | None = None
+        try:
+            if len(query.steps) <= 1 and (reply := self._inline.run(self._run_inline, connection, query)):
+                return reply
+        except Exception as error:  # noqa: BLE001 - the thread recovers from it
+            failure = error
+
+        def run(speculation: Speculation) -> SQLReply:
+            if failure is not None:
+                raise failure
+            reply = speculation.run(connection, query, version, limit.seconds)
+            if reply.status is Status.DONE and not reply.error:
+                self._inline.learn(step.statement for step in query.steps[-1:])
+            return reply
+
+        job = Job(None, is_speculation=True, may_restart=True, limit=limit)
+        job.work = worker.submit(self.run, job, run)
         return job
+
+    def _run_inline(self, connection: bytes, query: protocol.Speculate) -> SQLReply | None:
+        """It leaves no job. If the client repeats the query, its transaction starts over."""
+        speculation, version, steps = self.speculation, self._worker.cluster_version, query.steps
+        continues = speculation.is_continued_by(connection, query)
+        begins = query.after is None and not speculation.is_open and self._worker.file.engine.cluster_version == version
+        if not ((begins or continues) and all(map(self._inline.accepts, steps))):
+            return None
+        if steps and steps[0].kind is protocol.StepKind.READ:
+            reply = self._inline.select(steps[0]) if continues else None
+            return reply and speculation.add_read(query, reply)
+        return speculation.run(connection, query, version) if len(protocol.encode(steps)) <= BYTES_MAX else None
 
     def end(self, connection: bytes) -> None:
         """Roll the speculation back if it is this connection's."""

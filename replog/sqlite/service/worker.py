@@ -42,11 +42,19 @@ class Worker:
         """Queue work for the thread. Unlike the node's own, it does not end the speculation."""
         return SQLiteStateMachine._submit(self._machine, partial(encoded, work, *arguments))
 
+    def borrow(self) -> bool:
+        """Take the connection if the thread has no work. If so, the caller must `give_back`."""
+        machine = self._machine
+        return machine._last.done() and machine._failure is None and machine._replog_mutex.acquire(blocking=False)
+
+    def give_back(self) -> None:
+        self._machine._replog_mutex.release()
+
     def interrupt(self) -> None:
         """End the `call` in flight, from any thread."""
         self._machine._replog_interrupt()
 
-    # -- in the thread --
+    # -- in the thread, or after `borrow` --
 
     def call(
         self, work: Callable[[Engine], _T], seconds: float, budget: Budget | None = None, bytes_max: float = math.inf

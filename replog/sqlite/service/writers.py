@@ -7,7 +7,7 @@ from concurrent.futures import Future
 
 from replog.cluster_version import VERSION_11, VERSION_14, VERSION_15
 from replog.sqlite import protocol
-from replog.sqlite.protocol import Status, connection_of, describe
+from replog.sqlite.protocol import SQLReply, Status, connection_of, describe
 from replog.sqlite.service import kills
 from replog.sqlite.service.deferred import DeferredWrites
 from replog.sqlite.service.flushes import Flushes
@@ -112,11 +112,11 @@ class Writers:
         query: protocol.Speculate | protocol.Share,
         reply: Future[bytes],
         wake: Callable[[], None],
-    ) -> Job | Status | None:
+    ) -> Job | SQLReply | None:
         """Queue for the lock. Return the query's job or its outcome, or None if `reply` is held."""
         is_exclusive = isinstance(query, protocol.Speculate)
         if not self.lock.is_writer(connection) or (is_exclusive and self.handover.redirects(connection)):
-            return Status.UNKNOWN_WRITER
+            return SQLReply(Status.UNKNOWN_WRITER)
         if not self._may_queue(connection, query):
             self._held_for_handover.append(reply)
             self._hold(reply, Status.RUNNING, protocol.AWAITS_HANDOVER)
@@ -132,9 +132,9 @@ class Writers:
             self._hold(reply, Status.LOCKED, self.lock.describe_holder())
             return None
         if isinstance(query, protocol.Share):
-            return dry_run or Status.DONE
+            return dry_run or SQLReply()
         if not self.handover.is_announced(connection):
-            return Status.UNKNOWN_WRITER
+            return SQLReply(Status.UNKNOWN_WRITER)
         return self._speculator.start(connection, query)
 
     def _hold(self, reply: Future[bytes], status: Status, cause: str) -> None:

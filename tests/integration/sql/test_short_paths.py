@@ -1,10 +1,20 @@
 """The shortcuts of frequent statements change no result."""
 
+import sqlite3
+import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from random import Random
 
 import pytest
 
-from replog.sqlite.service import jobs
+from replog.cluster_version import NEWEST_VERSION
+from replog.errors import LocalFailure
+from replog.sqlite import SQLService, protocol
+from replog.sqlite.engine import Engine
+from replog.sqlite.service import commands, inline, jobs, read_jobs
+from replog.sqlite.transaction import OpenTransaction
+from replog.testing.mutants.planting import edit, edited
 from tests.integration.sql.conftest import AMPLE_SECONDS, column, states, wait_until
 
 
@@ -34,3 +44,127 @@ def test_transactions_after_a_schema_change_soon_stop_compiling_their_statements
         return bool(compiled)
 
     assert not all(compiles() for _ in range(300))
+
+
+@pytest.fixture
+def eager(monkeypatch):
+    """A statement may run inline from its second use on, however busy the machine is."""
+    monkeypatch.setattr(inline, "USES_MIN", 1)
+    monkeypatch.setattr(inline, "_SLOW_SECONDS", AMPLE_SECONDS)
+    monkeypatch.setattr(read_jobs, "QUICK_SECONDS", AMPLE_SECONDS)
+
+
+def is_inline():
+    return not threading.current_thread().name.startswith("replog-sqlite")
+
+
+SCHEMA = [
+    "CREATE TABLE p (id INTEGER PRIMARY KEY AUTOINCREMENT, v UNIQUE, noise DEFAULT (random()))",
+    "CREATE TABLE c (id INTEGER PRIMARY KEY, p REFERENCES p DEFERRABLE INITIALLY DEFERRED)",
+]
+WRITES = [
+    "INSERT INTO p (v) VALUES (?) RETURNING *",
+    "INSERT INTO c (p) VALUES (?)",
+    "UPDATE p SET v = v + 30 WHERE id = ?",
+    "DELETE FROM c WHERE id = ?",
+]
+
+
+def outcome_of_random_batches(directory):
+    chance, results = Random(1), []
+
+    def write(texts, version=""):
+        statements = [
+            protocol.Statement(sql, [[chance.randrange(30)] * sql.count("?")], 0, chance.randbytes(16)) for sql in texts
+        ]
+        return protocol.pack(bytes(16), protocol.RunStatements(statements, version))
+
+    directory.mkdir()
+    with closing(SQLService()) as service:
+        service.open(str(directory))
+        service.set_cluster_version(NEWEST_VERSION)
+        batch = [write(SCHEMA)]
+        for number in range(120):
+            results += map(repr, service.apply_batch(len(results) + 1, 1, 0, batch))
+            if number % 50 == 49:
+                service._submit(service._replog_discard_changes).result()
+            version = service._submit(lambda: commands.version_of(service._file.engine)).result()
+            results.append(version)
+            batch = [
+                write(chance.choices(WRITES, k=chance.randint(1, 2)), chance.choice(["", "", version]))
+                for _ in range(chance.randint(1, 3))
+            ]
+        return results, service._digest_rows()
+
+
+@pytest.mark.usefixtures("eager")
+@pytest.mark.parametrize("aborts", [False, True])
+def test_a_batch_has_the_same_outcome_inline_and_in_the_thread(aborts, tmp_path, monkeypatch):
+    attempts, apply = [], OpenTransaction.apply_together
+    monkeypatch.setattr(
+        OpenTransaction, "apply_together", lambda *given: attempts.append(apply(*given)) or attempts[-1]
+    )
+    monkeypatch.setattr(inline.Inline, "is_overdue", lambda _: aborts and is_inline() and len(attempts) % 9 == 8)
+    found = outcome_of_random_batches(tmp_path / "inline")
+    assert 5 < attempts.count(None) < len(attempts) - 5
+    monkeypatch.setattr(inline, "USES_MIN", 0)
+    assert outcome_of_random_batches(tmp_path / "thread") == found
+
+
+@pytest.mark.usefixtures("eager")
+def test_a_failure_to_examine_a_statement_fails_nothing(auto, monkeypatch):
+    monkeypatch.setattr(inline, "_examine", lambda *_: 1 / 0)
+    auto.execute("INSERT INTO t (v) VALUES (1)")
+    assert column(auto) == [1]
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("eager")
+@pytest.mark.parametrize("lost", ['db.call("command", finish)', "batch.succeeded.append((entry, crc32(result)))"])
+def test_that_comparison_notices_a_faulty_inline_batch(lost, tmp_path):
+    expected = outcome_of_random_batches(tmp_path / "right")
+    with edited(edit(OpenTransaction.apply_together, lost, "pass")), pytest.raises((AssertionError, LocalFailure)):
+        assert outcome_of_random_batches(tmp_path / "wrong") == expected
+
+
+@pytest.mark.usefixtures("eager")
+def test_an_inline_read_sees_neither_uncommitted_rows_nor_rows_after_its_snapshot(auto, connect):
+    reader, writer = connect(), connect()
+    assert column(reader) == column(reader) == []
+    for value in (1, 2, 3):
+        writer.execute("INSERT INTO t (v) VALUES (?)", [value])
+        assert (column(writer)[-1], column(auto)) == (value, [])
+    writer.commit()
+    assert (column(reader), column(auto)) == ([], [1, 2, 3])
+
+
+@pytest.mark.usefixtures("eager")
+def test_a_read_that_may_take_long_stays_off_the_event_loop(node, auto):
+    auto.executemany("INSERT INTO t (v) VALUES (?)", [[number] for number in range(3000)])
+    catalog, growing = node.state_machine._file.engine.catalog, "SELECT sum(v) FROM t WHERE id <= ?"
+    for sql in (growing, "SELECT instr(v, v) FROM t WHERE id = ?", "SELECT (SELECT count(*) FROM t), ?"):
+        auto.execute(sql, [1])
+    assert catalog.brief_reads == {growing}
+    while catalog.brief_reads:
+        assert auto.execute(growing, [3000]).fetchall() == [(sum(range(3000)),)]
+
+
+@pytest.mark.usefixtures("eager")
+@pytest.mark.parametrize("method", ["read_briefly", "execute"])
+def test_the_thread_recovers_from_an_inline_statement_that_loses_the_open_transaction(
+    method, auto, connect, monkeypatch
+):
+    original, faults, db, expected = getattr(Engine, method), [], connect(), []
+
+    def fail_once(engine, *arguments):
+        if is_inline() and not faults:
+            faults.append(engine.internally(lambda own: own.execute("ROLLBACK")))
+            raise sqlite3.OperationalError("disk I/O error")
+        return original(engine, *arguments)
+
+    monkeypatch.setattr(Engine, method, fail_once)
+    while not faults:
+        with db:
+            db.execute("INSERT INTO t (v) VALUES (?)", [len(expected)])
+        expected.append(len(expected))
+        assert column(auto) == expected
