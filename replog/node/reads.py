@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
+
+from replog.client.futures import set_error
 from replog.errors import ReplogError
-from replog.node.deadlines import within
+from replog.node.deadlines import too_late, within
 from replog.node.driver.owner import Owner
 from replog.node.driver.read_batches import EmbeddedQueries
 from replog.node.forwarded_reads import ForwardedReads
@@ -48,6 +51,21 @@ class Reads:
         return await self._group.request(
             lambda inputs, waiter: (inputs.lease_reads if by_lease else inputs.reads).append(waiter)
         )
+
+    async def client_barrier(self, timeout: float) -> None:
+        """Like `read_barrier`, but a lone read starts its round without waiting for a turn."""
+        if self._group.running().replica.core.leader is None:
+            await self.read_barrier(timeout=timeout)
+            return
+        owner, loop = self._group.writable(), asyncio.get_running_loop()
+        owner.gate.admit(is_embedded=True)
+        confirmed: asyncio.Future[Index] = loop.create_future()
+        owner.read(confirmed)
+        timer = loop.call_later(timeout, lambda: set_error(confirmed, too_late(timeout, reads=True)))
+        try:
+            await confirmed
+        finally:
+            timer.cancel()
 
     async def query_anywhere(self, request: bytes, timeout: float | None = None) -> bytes:
         """Run a linearizable query while this node's code may not be in force."""

@@ -120,6 +120,9 @@ class ServedNode:
         self.propose_for(future, commands, numbers)
         return await future
 
+    async def client_barrier(self, timeout: float) -> None:
+        await self.read_barrier(timeout=timeout)
+
     async def read_barrier(self, *, timeout: float | None = None, by_lease: bool = False) -> Index:
         self._check_leads()
         if by_lease:

@@ -226,7 +226,7 @@ class ServedStream:
             self._begin(request, share)
 
     def _take_at_once(self, data: bytes) -> bool:
-        """Fast path: start a single command without waking the reader. Returns whether it did.
+        """Fast path: start a lone command or query without waking the reader, if possible.
 
         Several commands are better started an iteration later, to share a sync with later ones.
         """
@@ -234,9 +234,9 @@ class ServedStream:
             return False
         try:
             requests = parse(data).requests
-            if len(requests) != 1 or len(requests[0].propose.commands) != 1:
+            if len(requests) != 1 or len(requests[0].propose.commands or requests[0].query.requests) != 1:
                 return False
-            self._begin(requests[0])
+            self._begin(requests[0], len(data))
         except MalformedMessage:
             return False  # the reader will hit the same error, and end the session
         return True
@@ -439,7 +439,7 @@ class ServedStream:
         self._group.gate.admit()
         timeout = _read_seconds(query.timeout_ms)
         if query.consistency == pb.LINEARIZABLE:
-            await self._group.reads.read_barrier(timeout=timeout)
+            await self._group.reads.client_barrier(timeout)
         elif query.consistency == pb.LEASE:
             await self._group.reads.read_barrier(timeout=timeout, by_lease=True)
         elif query.consistency != pb.STALE:

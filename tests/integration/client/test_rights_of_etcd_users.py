@@ -85,7 +85,7 @@ async def test_a_query_is_judged_by_the_state_that_answers_it(tmp_path: Path, mo
     authority = Authority(tmp_path)
     async with etcd_nodes(authority=authority) as (cluster, _):
         node = cluster.nodes["n1"]
-        monkeypatch.setattr(node._group.reads, "read_barrier", lambda **_: give(node, *ON))  # as a node that catches up
+        monkeypatch.setattr(node._group.reads, "client_barrier", lambda _: give(node, *ON))  # as a node that catches up
         async with KeyValueClient(
             ReplogClient([node.bound_address], tls=authority.client("eve", ClientRole.READER))
         ) as eve:
