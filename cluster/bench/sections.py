@@ -14,7 +14,18 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final, TypeVar
 
-from cluster.bench import beside_etcd, bytecodes, compare, delays, django_admin, events, sql, sql_reports
+from cluster.bench import (
+    beside_etcd,
+    beside_postgres,
+    bytecodes,
+    compare,
+    delays,
+    django_admin,
+    events,
+    postgres_cluster,
+    sql,
+    sql_reports,
+)
 from cluster.bench.audit import digest_costs, digest_overhead
 from cluster.bench.backup import backup
 from cluster.bench.backup_growth import WEEK_SECONDS, backup_growth
@@ -207,6 +218,11 @@ async def _sql_reports(run: Run) -> Lines:
     yield await sql_reports.table(Path(run.directory), seconds=run.pick(8, 0.2))
 
 
+async def _postgres(run: Run) -> Lines:
+    seconds = beside_postgres.SECONDS * run.seconds
+    yield await asyncio.to_thread(beside_postgres.table, Path(run.directory), seconds=seconds, rounds=run.rounds)
+
+
 async def _django(run: Run) -> Lines:
     yield await django_admin.table(Path(run.directory), pages=run.pick(200, 5))
 
@@ -259,6 +275,7 @@ SECTIONS: Final = {
     "engines": Section(_engines, 210, [_recent_etcd, _disk_engine]),
     "sql": Section(_sql, 240),
     "sql-reports": Section(_sql_reports, 75),
+    "postgres": Section(_postgres, 220, [lambda _: postgres_cluster.programs(), _COMPILER]),
     "django": Section(_django, 60, [_django_installed]),
     "events": Section(_events, 90, [_nats]),
     "events-slower-disk": Section(lambda run: _events(run, sync_ms=2), 90, [_nats, _COMPILER]),
