@@ -45,6 +45,7 @@ _BRIEF_READ_SECONDS: Final = 0.0001
 """Roughly what it takes to run such a read again."""
 _STATEMENT_SECONDS: Final = 1e9
 """A statement runs for as long as its client waits."""
+_BRIEF_WRITES_PER_CHECK: Final = 16
 _UNCHECKED_PAGES: Final = 256
 _LONG_WRITE_SECONDS: Final = 0.05
 """Writes that take this much CPU time together are rehearsed before their commit."""
@@ -73,7 +74,7 @@ class Speculation:
         self.seconds = self._write_seconds = 0.0
         self.rehearsal: Rehearsal | None = None
         """If the speculation has exactly its changes. Any thread may read it."""
-        self._checked_pages = self._heap_bytes = 0
+        self._checked_pages = self._heap_bytes = self._brief_writes = 0
         self._counted: dict[str, int] = {}
         """The rows in the last version on which a write aborted. Its writes then run exactly."""
         self._budget: Budget | None = None
@@ -132,7 +133,13 @@ class Speculation:
             self._db = None
 
     def run(
-        self, owner: bytes, request: Speculate, cluster_version: int, read_seconds: float = _STATEMENT_SECONDS
+        self,
+        owner: bytes,
+        request: Speculate,
+        cluster_version: int,
+        read_seconds: float = _STATEMENT_SECONDS,
+        *,
+        is_brief: bool = False,
     ) -> SQLReply:
         """After an exception, call `end`."""
         file, began, self._budget = self._file, time.thread_time(), None
@@ -157,7 +164,9 @@ class Speculation:
             return SQLReply(Status.STALE)
         self._serial, self.rehearsal = request.serial, None
         try:
-            return run_steps(request.steps, self._version, partial(self._step, read_seconds))
+            return run_steps(
+                request.steps, self._version, self._write_briefly if is_brief else partial(self._step, read_seconds)
+            )
         finally:
             self.seconds += time.thread_time() - began
 
@@ -213,14 +222,28 @@ class Speculation:
                 self._file.control(f"{step.kind.name} level_{step.depth}")
         return SQLReply()
 
-    def _write(self, step: SQLStep) -> SQLReply:
+    def _write_briefly(self, step: SQLStep) -> SQLReply:
+        """One such write takes little memory and space, so only some of them need the checks."""
+        self._brief_writes += 1
+        if not self._brief_writes % _BRIEF_WRITES_PER_CHECK:
+            return self._step(_STATEMENT_SECONDS, step)
+        try:
+            return self._write(step, is_checked=False)
+        finally:
+            self._file.engine.end_unlogged_call()
+
+    def _write(self, step: SQLStep, *, is_checked: bool = True) -> SQLReply:
         """A failed statement leaves nothing, even with `OR FAIL`, so the commit can omit it."""
         assert step.statement is not None
         self._budget = Budget(STEPS_MAX, self._counted.get(self._version))
         self._file.control("SAVEPOINT step")
         began = time.thread_time()
         try:
-            rows = self._worker.call(partial(commands.run, statement=step.statement), _STATEMENT_SECONDS, self._budget)
+            work = partial(commands.run, statement=step.statement)
+            if is_checked:
+                rows = self._worker.call(work, _STATEMENT_SECONDS, self._budget)
+            else:
+                rows = self._file.call("command", work, self._budget)
         except sqlite3.Error as error:
             self._roll_back("step")
             reply = SQLReply(error=describe(error))
@@ -231,7 +254,8 @@ class Speculation:
         self._file.control("RELEASE step")
         self._file.engine.forget_key_pragma()
         self._budget = None
-        self._check_space()
+        if is_checked:
+            self._check_space()
         self._gate.tried_seed = step.statement.seed
         return reply
 

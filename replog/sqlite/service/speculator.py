@@ -74,7 +74,8 @@ class Speculator:
         if steps and steps[0].kind is protocol.StepKind.READ:
             reply = self._inline.select(steps[0]) if continues else None
             return reply and speculation.add_read(query, reply)
-        return speculation.run(connection, query, version) if len(protocol.encode(steps)) <= BYTES_MAX else None
+        is_small = len(protocol.encode(steps)) <= BYTES_MAX
+        return speculation.run(connection, query, version, is_brief=True) if is_small else None
 
     def end(self, connection: bytes) -> None:
         """Roll the speculation back if it is this connection's."""
