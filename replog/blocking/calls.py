@@ -28,11 +28,11 @@ class LoopCall(ABC, Generic[_R]):
 
     __slots__ = ("_begin", "_context", "is_abandoned", "task")
 
-    def __init__(self, begin: Callable[[], Coroutine[Any, Any, _R]]) -> None:
+    def __init__(self, begin: Callable[[], Coroutine[Any, Any, _R] | asyncio.Future[_R]]) -> None:
         self._begin = begin
         self._context = copy_context() if spans.active is not None else None
         """It holds the caller's current span."""
-        self.task: asyncio.Task[_R] | None = None
+        self.task: asyncio.Future[_R] | None = None
         """Set once the call has started."""
         self.is_abandoned = False
         """The caller has stopped waiting."""
@@ -40,14 +40,14 @@ class LoopCall(ABC, Generic[_R]):
     def start(self, loop: asyncio.AbstractEventLoop) -> None:
         """Must be called on the loop."""
         try:
-            coroutine = self._begin()
+            work = self._begin() if self._context is None else self._context.run(self._begin)
         except Exception as error:  # noqa: BLE001 - an invalid argument, reported to the caller
             self.fail(error)
             return
-        self.task = loop.create_task(coroutine, context=self._context)
+        self.task = work if isinstance(work, asyncio.Future) else loop.create_task(work, context=self._context)
         self.task.add_done_callback(self._done)
 
-    def _done(self, task: asyncio.Task[_R]) -> None:
+    def _done(self, task: asyncio.Future[_R]) -> None:
         if task.cancelled():
             self.fail(
                 OutcomeUnknown("the node or client was closed with this request in flight; it may have been applied")
@@ -71,7 +71,7 @@ class WaitedCall(LoopCall[_R]):
 
     __slots__ = ("_error", "_is_done", "_result", "_trace")
 
-    def __init__(self, begin: Callable[[], Coroutine[Any, Any, _R]]) -> None:
+    def __init__(self, begin: Callable[[], Coroutine[Any, Any, _R] | asyncio.Future[_R]]) -> None:
         super().__init__(begin)
         self._is_done = threading.Lock()  # looked up late, because gevent may replace it
         """Locked until there is a result. This is the cheapest way to wake one thread."""
@@ -106,7 +106,7 @@ class SubmittedCall(LoopCall[_R]):
 
     __slots__ = ("future",)
 
-    def __init__(self, begin: Callable[[], Coroutine[Any, Any, _R]]) -> None:
+    def __init__(self, begin: Callable[[], Coroutine[Any, Any, _R] | asyncio.Future[_R]]) -> None:
         super().__init__(begin)
         self.future: Future[_R] = Future()
         self.future.set_running_or_notify_cancel()  # prevents cancellation
@@ -123,7 +123,7 @@ class AwaitedCall(LoopCall[_R]):
 
     __slots__ = ("_outbox", "future")
 
-    def __init__(self, begin: Callable[[], Coroutine[Any, Any, _R]], outbox: ResultQueue) -> None:
+    def __init__(self, begin: Callable[[], Coroutine[Any, Any, _R] | asyncio.Future[_R]], outbox: ResultQueue) -> None:
         super().__init__(begin)
         self._outbox = outbox
         self.future: asyncio.Future[_R] = outbox.loop.create_future()

@@ -31,8 +31,8 @@ from replog.node.deadlines import too_late
 from replog.validation.arguments import check_seconds
 
 _R = TypeVar("_R")
-Begin = Callable[[], Coroutine[Any, Any, _R]]
-"""Creates the coroutine to run. It is called on the loop."""
+Begin = Callable[[], Coroutine[Any, Any, _R] | asyncio.Future[_R]]
+"""Creates the coroutine to run, or a future, which saves a task. It is called on the loop."""
 _GRACE_SECONDS: Final = 0.1
 """The loop enforces timeouts. If it is stalled this far past one, the caller times out itself."""
 _LAST_ANSWERS_SECONDS: Final = 0.1

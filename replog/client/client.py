@@ -173,6 +173,10 @@ class ReplogClient(ObjectAccess):
         call = self._open_proposals.get(timeout)
         return await (call.add(command) if call is not None and call.open else self._propose_first(command, timeout))
 
+    def _replog_submit_within(self, command: bytes, timeout: float) -> asyncio.Future[bytes]:
+        call = self._open_proposals.get(timeout)
+        return call.add(command) if call is not None and call.open else self._propose_first(command, timeout)
+
     def submit(self, command: bytes) -> asyncio.Future[bytes]:
         """Start proposing `command`, and return a future for its result or error.
 
@@ -302,18 +306,16 @@ class ReplogClient(ObjectAccess):
         self._attempts.begin(call)
         return await future
 
-    async def _replog_query_near(
+    def _replog_query_near(
         self, request: bytes, consistency: Consistency, node: Affinity, timeout: float
-    ) -> bytes:
+    ) -> asyncio.Future[bytes]:
         """Query the node that holds a cursor, even if this client has moved to another leader."""
         self._enter()
         call = QueryCall(timeout=timeout, on_failure=self._attempts.on_failure)
-        call.consistency = consistency
+        call.consistency, call.affinity = consistency, node
         future = call.add(request)
         self._attempts.begin(call, node.address)
-        response = await future
-        node.address = call.sent_to
-        return response
+        return future
 
     async def query_with_index(self, request: bytes, *, timeout: float | None = None) -> tuple[bytes, Index]:
         """Run a linearizable query, and return the response with the log index of its state."""

@@ -224,6 +224,8 @@ class QueryCall(BatchCall):
     may_block_node = True
     resolved_together_max = 512
     consistency: Consistency = "linearizable"
+    affinity: Affinity | None = None
+    """It learns which node has answered."""
     staleness_max_ms = 0
     waits = False
     """A long poll: the node may wait until the query returns a true value."""
@@ -238,6 +240,8 @@ class QueryCall(BatchCall):
 
     def resolve(self, reply: pb.Reply) -> bool:
         self.index = reply.results.index
+        if self.affinity is not None:
+            self.affinity.address = self.sent_to
         return super().resolve(reply)
 
     def fill(self, request: pb.Request) -> None:

@@ -154,20 +154,30 @@ class SQLChannel:
                 raise sqlite3.InterfaceError(f"{_NOT_SQL}: {error}") from cause
             raise
 
+    @property
+    def _has_plain_client(self) -> bool:
+        """The application may have replaced `propose`, which must then see each command."""
+        return getattr(self._client.propose, "__func__", None) is ReplogClient.propose
+
     def _coroutine(self, method: str, arguments: tuple[Any, ...], timeout: float) -> Callable[[], Any]:
         """The call to make on the client's event loop. A query's arguments end with its node."""
         if method == "query" and self._is_embedded:
             arguments = arguments[:-1]
         elif method == "query":
             method = "_replog_query_near"
+        elif self._has_plain_client:
+            method = "_replog_submit_within"
         return partial(getattr(self._client._inner, method), *arguments, timeout=timeout)
 
     def _send(self, method: str, arguments: tuple[Any, ...], timeout: float) -> bytes:
         """Call the client's `query` or `propose`. This is where a connection to addresses waits."""
         request: Callable[[], bytes]
-        if method == "query":
+        if method == "query" or self._has_plain_client:
             request = partial(
-                self._client._loop_thread.run, self._coroutine(method, arguments, timeout), timeout, reads=True
+                self._client._loop_thread.run,
+                self._coroutine(method, arguments, timeout),
+                timeout,
+                reads=method == "query",
             )
         else:
             request = partial(self._client.propose, *arguments, timeout=timeout)

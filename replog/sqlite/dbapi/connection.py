@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from functools import lru_cache, partial, wraps
 from itertools import chain, islice
+from types import GeneratorType
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Literal, ParamSpec, Self, TypeVar
 
 from replog.blocking.access import BlockingAccess
@@ -688,7 +689,9 @@ class Cursor:
 
     def fetchall(self) -> list[Any]:
         """All remaining rows."""
-        return [*self]
+        rows = self._open()
+        is_plain = self._convert is None and self.row_factory is None and type(self).__next__ is Cursor.__next__
+        return [*rows] if is_plain and not isinstance(rows, GeneratorType) else [*self]  # a fetch may fail
 
     def close(self) -> None:
         """Drop the remaining rows."""
