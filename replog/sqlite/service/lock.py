@@ -49,6 +49,9 @@ class WriteLock:
         self.killed: set[bytes] = set()
         """The connections whose transaction an operator has ended, until they roll back."""
 
+    def __contains__(self, connection: bytes) -> bool:
+        return connection in self._queue
+
     def is_writer(self, connection: bytes) -> bool:
         return connection in self._writers and time.monotonic() < self._writers[connection].expires_at
 

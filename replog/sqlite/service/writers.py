@@ -121,20 +121,20 @@ class Writers:
             self._held_for_handover.append(reply)
             self._hold(reply, Status.RUNNING, protocol.AWAITS_HANDOVER)
             return None
-        dry_run = None
+        dry_run, is_new = None, connection not in self.lock
         if not is_exclusive and self.deferred.needs_dry_run(connection):
             is_granted = (dry_run := self.deferred.try_dry_run(connection, wake)) is not None
         else:
             self.deferred.forget(connection)
             is_granted = self.lock.acquire(connection, is_exclusive=is_exclusive, wake=wake)
         self.lock.note(connection, query)
+        if is_exclusive and (is_new or is_granted) and not self.handover.is_announced(connection):
+            return SQLReply(Status.UNKNOWN_WRITER)  # it keeps its place, and logs a `Hello` while it waits
         if not is_granted:
             self._hold(reply, Status.LOCKED, self.lock.describe_holder())
             return None
         if isinstance(query, protocol.Share):
             return dry_run or SQLReply()
-        if not self.handover.is_announced(connection):
-            return SQLReply(Status.UNKNOWN_WRITER)
         return self._speculator.start(connection, query)
 
     def _hold(self, reply: Future[bytes], status: Status, cause: str) -> None:

@@ -34,6 +34,16 @@ def test_a_waiting_statement_runs_when_the_lock_is_free_without_another_poll(
         assert rows.result() == seen
 
 
+def test_a_writer_announces_itself_while_it_waits_for_the_lock(node, auto, connect):
+    waiter, handover = connect(), node.state_machine._dispatcher.writers.handover
+    waiter.executescript("BEGIN; INSERT INTO other VALUES (1); COMMIT")
+    assert not handover.is_announced(waiter._channel._name)
+    auto.execute("BEGIN IMMEDIATE")
+    with ThreadPoolExecutor() as pool, closing(auto):
+        pool.submit(waiter.execute, "BEGIN IMMEDIATE")
+        wait_until(lambda: handover.is_announced(waiter._channel._name))
+
+
 def test_transactions_after_a_schema_change_soon_stop_compiling_their_statements(auto, monkeypatch):
     compiled = []
     monkeypatch.setattr("replog.sqlite.engine.Engine._objection", lambda *_: compiled.append(1) or "")
