@@ -22,7 +22,8 @@ from replog.blocking.client import ReplogClient
 from replog.client import ReplogClient as AsyncClient
 from replog.sqlite import protocol
 
-_INTERVAL_SECONDS: Final = 0.05
+_INTERVAL_SECONDS: Final = 0.3
+"""How often the socket is checked. One that breaks does not wait for this."""
 _RETRY_SECONDS: Final = 0.25
 _TIMEOUT_SECONDS: Final = 2.0
 _CONNECTIONS_MAX: Final = 4096
@@ -43,6 +44,7 @@ class IdleConnections:
         self._by_secret: OrderedDict[bytes, _Idle] = OrderedDict()
         """The oldest first."""
         self._has_timer = False
+        self._timer: asyncio.TimerHandle | None = None
         self._socket: object = None
         """The client's connection to the last leader that needs no further report."""
 
@@ -66,6 +68,7 @@ class IdleConnections:
             return None
         if (connection := client._inner._connections.get(client._inner.leader_address)) is not None:
             connection.watch()  # a leader that falls silent does not close it
+            connection.when_broken = self._check_now
         return connection
 
     async def _begin_watching(self) -> None:
@@ -73,9 +76,15 @@ class IdleConnections:
         self._set_timer()
 
     def _set_timer(self, seconds: float = _INTERVAL_SECONDS) -> None:
-        asyncio.get_running_loop().call_later(seconds, self._on_timer)
+        self._timer = asyncio.get_running_loop().call_later(seconds, self._on_timer)
+
+    def _check_now(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._set_timer(0)
 
     def _on_timer(self) -> None:
+        self._timer = None
         with self._mutex:
             idle, expired = self._by_secret, time.monotonic() - protocol.CANDIDATE_SECONDS
             while idle and next(iter(idle.values())).since < expired:
