@@ -26,6 +26,7 @@ FOLDERS = ("integration", *(f"unit/{name}" for name in ("backup", "client", "kv"
 FAKES = ("tests/integration/served_node.py",)
 """Fakes of internal interfaces. They must match the new wheel, so the present ones are used."""
 MOVED: dict[str, str] = {
+    '(machine, "QUICK_SECONDS"': '("replog.sqlite.service.read_jobs.QUICK_SECONDS"',
     '(service, "_ABANDONED_WRITE_SECONDS"': '("replog.sqlite.service.jobs._ABANDONED_WRITE_SECONDS"',
     "from replog.node import objects": "from replog.objects import waiters as objects",
 }
