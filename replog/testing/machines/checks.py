@@ -10,10 +10,11 @@ from __future__ import annotations
 import io
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import count
 from random import Random
 from typing import Final, NoReturn
 
-from replog.statemachine import CommandError, SnapshotWriter, StateMachine
+from replog.statemachine import AppliesInSteps, CommandError, SnapshotWriter, StateMachine
 from replog.testing.machines import hooks
 from replog.testing.machines.determinism import cuts
 from replog.testing.machines.hooks import Result, StateMachineFault, describe, describe_command
@@ -28,6 +29,8 @@ _AFTER_CUT_MAX: Final = 300
 """Commands that a machine applies after it was restored."""
 _FROZEN_MAX: Final = 4
 """Snapshots that wait to be written. Each may hold a scarce resource, such as a reader of LMDB."""
+_STEPS_CHECKED: Final = 16
+"""After this many steps of one command, the state is compared only at powers of two."""
 _PARTITIONS: Final = 4
 _BATCH_MAX: Final = 40
 _ANY_BYTES: Final = (
@@ -180,6 +183,26 @@ class Checks:
                         )
                 position += size
                 self._check_state(machine, position, "batch", f"applied in batches up to command {position}")
+
+    def check_steps(self) -> None:
+        """`command_steps` must do what `apply` does, and change nothing before its last step."""
+        machine = self.new_machine()
+        if not isinstance(machine, AppliesInSteps) or AppliesInSteps not in type(machine).__mro__:
+            return  # the built-in machines are only registered, and pause for their own threads
+        for index, command in enumerate(self.commands, 1):
+            where = hooks.describe_command(index, command)
+            for step in count(1):
+                with hooks.must_not_raise("batch", f"apply_in_steps raised on {where}:"):
+                    if results := machine.apply_in_steps(index, 1, 0, [command], lambda: True):
+                        break
+                if step <= _STEPS_CHECKED or step.bit_count() == 1:
+                    self._check_state(machine, index - 1, "batch", f"paused after step {step} of {where}")
+            if not same(results[0], expected := self.reference.results[index - 1]):
+                raise StateMachineFault(
+                    "batch",
+                    f"{where} has the result {describe(results[0])} in steps, and {describe(expected)} in apply",
+                )
+            self._check_state(machine, index, "batch", f"applied in steps up to command {index}")
 
     # --- Snapshots
 

@@ -199,6 +199,7 @@ def check_state_machine(
         report.notes.append("determinism was not checked across processes")
     checks.check_errors()
     checks.check_batches(random)
+    checks.check_steps()
     checks.check_snapshots()
     if isinstance(first, DiskStateMachine):
         report.crashes = CrashChecks(checks).check_checkpoints()
