@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -87,10 +88,10 @@ def clones(tmp_path):
     images.run(*pip, "wheel", "--no-deps", "--wheel-dir", str(tmp_path), str(ROOT), seconds=300)
     (wheel,) = tmp_path.glob("replog-*.whl")
     download = (*pip, "download", "--only-binary=:all:", "--python-version", images.python_version(base))
-    for wanted in (["-r", str(ROOT / "cluster/requirements/image.txt")], ["setuptools", "python-slugify"]):
+    for wanted in (["-r", str(ROOT / "cluster/requirements/image.txt")], ["setuptools", "python-slugify", "lmdb"]):
         images.run(*download, "--dest", str(wheels), *wanted, seconds=300)
     images.run(sys.executable, "-m", "venv", "--without-pip", str(tmp_path / "venv"))
-    images.run(*pip, "--python", str(tmp_path / "venv/bin/python"), "install", str(wheel), seconds=600)
+    images.run(*pip, "--python", str(tmp_path / "venv/bin/python"), "install", str(wheel), "lmdb", seconds=600)
 
     inherited = {
         name: value for name, value in os.environ.items() if not name.startswith(("REPLOG_", "COMPOSE_", "PYTHON"))
@@ -167,6 +168,18 @@ def test_from_a_class_to_a_restore(clones):
     first.shell("replog compose backup create /backups/last.rbk && docker compose down --volumes")
     first.shell("replog compose restore /backups/last.rbk")
     assert first.visit("home") == 5
+
+
+def test_the_store_of_its_own_tutorial(clones):
+    clone = clones[0]
+    shutil.copytree(ROOT / "examples/lmdb_store", clone.directory, dirs_exist_ok=True)
+    write, start = commands("own-store", "Deploy it").strip().splitlines()
+
+    clone.shell(write)
+    clone.prepare()
+    clone.shell(start)
+
+    assert '{"value": "ann", "revision": 1}' in clone.shell(commands("own-store", "Deploy it", position=1))
 
 
 def check_secrets(clone):
