@@ -123,7 +123,10 @@ class KeyValueClient:
     async def compare_and_set(
         self, key: bytes, value: bytes, expected: bytes | int | None, *, timeout: float | None = None
     ) -> CasResult:
-        """Atomically set `key` if it matches `expected`: a value, a revision or None (absent)."""
+        """Atomically set `key` if it matches `expected`: a value, a revision or None (absent).
+
+        The result's `swapped` tells whether it did.
+        """
         check_bytes("key", key)
         check_bytes("value", value)
         if expected is not None and not isinstance(expected, (bytes, int)):

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from contextvars import ContextVar
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Final, Self, TypeVar, cast
 
 from replog.errors import ClientClosed, CommandFailed, LeaseLost, OutcomeUnknown, QueryFailed, ReplogError, TryLater
 from replog.kv import commands
@@ -19,7 +19,7 @@ from replog.kv.commands import Compare, Field, Found, Order, Put, Range, Relatio
 from replog.kv.errors import LeaseUnknown, RevisionCompacted
 from replog.leases.blocks import Blocks
 from replog.leases.keeper import RENEWALS, LeaseKeeper
-from replog.validation.arguments import check_number
+from replog.validation.arguments import check_bytes, check_number
 
 if TYPE_CHECKING:
     from replog.kv.client import KeyValueClient
@@ -55,6 +55,8 @@ class KeyValueLock:
 
     def __init__(self, client: KeyValueClient, name: bytes, *, ttl: int = 10) -> None:
         check_number("ttl", ttl, 1, commands.TTL_SECONDS_MAX)
+        if isinstance(cast("object", name), str):
+            check_bytes("name", name)
         self.name = commands.check_key(name)
         self.ttl = ttl
         self._client = client

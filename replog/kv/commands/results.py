@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -80,3 +81,9 @@ class CasResult(NamedTuple):
     swapped: bool
     revision: int
     """The new revision if swapped, otherwise the key's current revision (0 if absent)."""
+
+    def __bool__(self) -> bool:
+        """It is always true, as released programs may expect, so a mistaken test gets a warning."""
+        if not self.swapped:
+            warnings.warn("compare_and_set has failed, but its result is true; test `.swapped`", RuntimeWarning, 2)
+        return True

@@ -20,6 +20,7 @@ def test_the_store_uses_no_private_attribute_of_a_node(tmp_path):
     node = Node(ClusterConfig(cluster_id="test"), config, KeyValueStore())
     names = {*dir(node), *dir(FrontEndContext(node))}
     private = {name for name in names if name.startswith("_") and not name.startswith("__")}
+    private.remove("_replog_expect")  # the store's client calls it on a `ReplogClient`, which has it too
     assert {*foreign_attributes("self.node._group, context._replica, self._stop")} & private == {
         "_group",
         "_replica",
