@@ -40,7 +40,7 @@ x-node: &node
     - cluster/compose-settings.env
     - ${REPLOG_ENV_FILE:-cluster/compose-empty.env}
   restart: unless-stopped
-  stop_grace_period: 15s
+  stop_grace_period: 120s
   healthcheck:
     test: ["CMD", "python3", "/opt/replog/healthcheck.py"]
     interval: 2s

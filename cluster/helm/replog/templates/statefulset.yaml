@@ -36,6 +36,7 @@ spec:
       {{- with $constraints }}
       topologySpreadConstraints: {{ toJson . }}
       {{- end }}
+      terminationGracePeriodSeconds: 120 # the last node completes its backup
       containers:
         - name: replog
           {{- include "replog.container" . | nindent 10 }}
