@@ -35,7 +35,7 @@ class Request(Protocol):
     segments: Sequence[str]
     """The decoded segments of the path after `/v1/NAME`."""
     headers: Mapping[str, str]
-    """The headers, with names in lower case."""
+    """The headers. A lookup ignores the case of the name."""
     body: bytes
     """The whole body."""
     user: str
@@ -86,8 +86,9 @@ class Route:
     run: Callable[[Request], Awaitable[Any] | AsyncGenerator[Any, None]]
     """Returns the body of the response: bytes as they are, and any other value as JSON.
 
-    If it is or returns an async generator, the response is a stream of server-sent events. Bytes
-    are sent as they are, and any other value is the JSON data of one event.
+    If it is or returns an async generator, the response is a stream of server-sent events. Bytes,
+    and text that ends with a line break, are sent as they are. Any other value is the JSON data of
+    one event.
     """
     methods: tuple[str, ...] = ("POST",)
     """The allowed HTTP methods. Any other gets the status 405."""
@@ -105,6 +106,7 @@ class Route:
         for name in ("methods", "parameters"):
             if isinstance(only := getattr(self, name), str):  # a tuple without its comma
                 object.__setattr__(self, name, (only,))
+        object.__setattr__(self, "methods", tuple(map(str.upper, self.methods)))
 
 
 def wrong_argument(name: str, problem: str) -> HttpError:

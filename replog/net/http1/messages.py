@@ -18,6 +18,7 @@ _PROBES: Final = (
     "/readyz",
     "/readyz/data_corruption",
     "/readyz/linearizable_read",
+    "/readyz/non_learner",
     "/readyz/serializable_read",
 )
 

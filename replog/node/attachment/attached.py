@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
-from inspect import ismethod, signature
+from inspect import ismethod
 from threading import get_ident
 from typing import Any, Final, TypeVar, cast
 
@@ -23,7 +23,7 @@ from replog.statemachine import StateMachine
 
 _S = TypeVar("_S")
 DRAIN_SECONDS_MAX: Final = 8.0
-"""The Compose files allow 15 s for the whole stop."""
+"""`replog up` allows 15 s for the whole stop."""
 _CANCEL_SECONDS_MAX: Final = 1.0
 _BACKOFF_SECONDS_MIN: Final = 0.25
 _BACKOFF_SECONDS_MAX: Final = 10.0
@@ -72,6 +72,7 @@ class AttachedServices:
         if draining:
             for overdue in (await asyncio.wait(draining, timeout=DRAIN_SECONDS_MAX))[1]:
                 overdue.cancel()
+                self.failures.add("drain", None, f"it was cancelled after {DRAIN_SECONDS_MAX:g} s")
 
     async def stop(self) -> None:
         for task in (tasks := [*self._tasks]):
@@ -155,6 +156,6 @@ def _services_without_mixin(machine: StateMachine, context: ServiceContext) -> S
         return ()
     if isinstance(method.__self__, HasServices):
         return _services_of(cast("StateMachine", method.__self__), context)
-    if [*signature(method).parameters] == ["context"]:
+    if any(each is not BuiltInService for each in Service.__subclasses__()):  # no released program has one
         raise TypeError(f"{type(machine).__name__}.node_services needs the base class replog.service.HasServices")
     return ()

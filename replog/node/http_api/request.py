@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cached_property, partial
 from itertools import count
@@ -36,13 +36,27 @@ SECONDS_MAX: Final = ANSWER_SECONDS_MAX - 5
 _POLL_SECONDS: Final = 0.05
 
 
+class _Headers(Mapping[str, str]):
+    def __init__(self, in_lower_case: Mapping[str, str]) -> None:
+        self._fields = in_lower_case
+
+    def __getitem__(self, name: str) -> str:
+        return self._fields[name.lower()]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._fields)
+
+    def __len__(self) -> int:
+        return len(self._fields)
+
+
 class ServedRequest(Request):
     """Applies the checks of the native protocol, so a route cannot exceed its client's rights."""
 
     def __init__(self, node: NodeCalls, shared: Shared, http: HttpRequest, segments: Sequence[str]) -> None:
         self.http = http
         self.method = http.method.replace("HEAD", "GET")
-        self.path, self.segments, self.headers, self.body = http.path, segments, http.headers, http.body
+        self.path, self.segments, self.headers, self.body = http.path, segments, _Headers(http.headers), http.body
         self.user = http.caller.identity.name if http.caller.identity is not None else ""
         self.has_proposed = False
         self.query_error: Exception | None = None
@@ -93,7 +107,7 @@ class ServedRequest(Request):
     async def _commit(self, command: bytes, timeout: float | None, content: bytes | None) -> bytes:
         self.has_proposed = True
         with self._after_commits():
-            has_key = "idempotency-key" in self.headers
+            has_key = "idempotency-key" in self.http.headers
             result = await within(timeout, self._once(command, content) if has_key else self._node.propose(command))
         self._has_committed = True
         return result
@@ -124,14 +138,14 @@ class ServedRequest(Request):
     ) -> bytes:
         with self._after_commits():
             await self._before_reading(request)
-            return await self._answered(self._node.query(request, consistency, max_age, timeout))
+            return await self._answered(partial(self._node.query, request, consistency, max_age, timeout))
 
     async def long_poll(self, request: bytes) -> bytes:
         with self._after_commits():
             await self._before_reading(request)
             if self._shared.group.forwarded_reads.are_needed():
                 await asyncio.sleep(_POLL_SECONDS)  # a forwarded poll does not wait for a change
-            return await self._answered(self._node.long_poll(request))
+            return await self._answered(partial(self._node.long_poll, request))
 
     async def _before_reading(self, request: bytes) -> None:
         if refusal := self._roles.refusal_to_query(self.http.caller, self.http.peer, [request]):
@@ -140,10 +154,10 @@ class ServedRequest(Request):
             self._shared.group.gate.admit()  # the client would rather try another node than wait
         await self._shared.query_time.wait()
 
-    async def _answered(self, reading: Awaitable[bytes]) -> bytes:
+    async def _answered(self, read: Callable[[], Awaitable[bytes]]) -> bytes:
         """Check the permissions in the state that has produced the response."""
         try:
-            response = await reading
+            response = await self._across_election(read)
         except Exception as error:
             self.query_error = None if isinstance(error, ReplogError) else error
             raise
@@ -151,6 +165,17 @@ class ServedRequest(Request):
         if self._roles.is_bound(caller) and (refusal := self._roles.refusal_by_state(caller, self.http.peer, "query")):
             raise PermissionDenied(refusal)
         return response
+
+    async def _across_election(self, read: Callable[[], Awaitable[bytes]]) -> bytes:
+        """Repeat a read that has lost its leader, since every other node would refuse it too."""
+        core = self._shared.group.started().replica.core
+        leader, term = core.leader, core.term
+        try:
+            return await read()
+        except Unavailable:
+            if leader in (None, self._shared.node_id) or (leader, term) == (core.leader, core.term):
+                raise
+        return await read()
 
     @contextmanager
     def _after_commits(self) -> Iterator[None]:

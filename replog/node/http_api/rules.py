@@ -143,7 +143,7 @@ class HttpApi:
                 async for some in events:
                     self._authorize(request, route.role)  # the certificate's member may have been removed
                     shared.answers.check(client)
-                    data = some if isinstance(some, bytes) else b"data: %s\n\n" % _encoded(some)
+                    data = _as_event(some)
                     async with aclosing(self._in_parts(request, data)) as parts:
                         async for part in parts:
                             yield part
@@ -179,6 +179,12 @@ class HttpApi:
 
 def _no_route(request: ServedRequest) -> NoReturn:
     raise errors.UnknownCall(f"no route for {request.method} {request.path:.200}")
+
+
+def _as_event(value: object) -> bytes:
+    if isinstance(value, str) and value.endswith("\n"):
+        return value.encode()
+    return value if isinstance(value, bytes) else b"data: %s\n\n" % _encoded(value)
 
 
 def _encoded(value: object) -> bytes:
