@@ -77,7 +77,7 @@ async def events(request: Request, after: int, changes: list[Any]) -> AsyncGener
             after = change["revision"]
             yield f"id: {after}\ndata: {json.dumps(change)}\n\n".encode()
         if not changes:
-            yield b":\n\n"  # a keepalive
+            yield b":\n"  # a keepalive
         changes = changes_in(await request.long_poll(encode("changes", after)))
 
 

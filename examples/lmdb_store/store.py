@@ -20,8 +20,8 @@ from replog.service import HasServices, Service, ServiceContext
 from replog.statemachine import beyond_loss
 
 HISTORY = 10_000  # a watcher can resume after missing this many changes
-PAGE = 100
-VALUE_BYTES_MAX = 16 * 1024  # this bounds the size of the history, and of a page of it
+PAGE = 1000
+VALUE_BYTES_MAX = 4096  # this bounds the size of the history, and of a page of it
 
 
 def checked(key: str) -> str:

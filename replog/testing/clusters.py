@@ -36,6 +36,7 @@ from replog.objects.binding import method_of
 from replog.objects.encoding import tags
 from replog.objects.encoding.canonical import comparable
 from replog.objects.machine import ObjectMachine, Objects
+from replog.security.identity import ClientRole
 from replog.statemachine import StateMachine
 from replog.system.shifted_clocks import DISTANT_SECONDS, shifted_clocks
 from replog.system.wall_clock import clocks, unix_ms
@@ -43,9 +44,10 @@ from replog.testing.machines.hooks import StateMachineFault
 from replog.testing.shell.cluster import VirtualCluster
 from replog.testing.shell.hosts import HOST
 from replog.testing.shell.loop import VirtualLoop
+from replog.testing.shell.routes import call_route
 from replog.testing.shell.running import Steps, run
 from replog.types import Index, NodeId
-from replog.validation.arguments import WrongArgument
+from replog.validation.arguments import WrongArgument, check_bytes
 
 __tracebackhide__ = True
 """Hides this module's frames in pytest's tracebacks."""
@@ -76,8 +78,8 @@ class Cluster:
     """A running test cluster with a synchronous interface. Create it with `cluster`.
 
     Virtual time passes only while one of its methods runs. Calls go to the leader through a client.
-    When the block ends without an error, all nodes must have the same state, or `StateMachineFault`
-    is raised.
+    When the block ends without an error, all nodes must have the same state and no service may
+    have failed, or `StateMachineFault` is raised.
     """
 
     def __init__(self, make: Callable[[], StateMachine | Objects], size: int, seed: int, options: Any) -> None:
@@ -155,9 +157,17 @@ class Cluster:
                 await self._client.close()
             if error is None:
                 await self._check_agreement()
+                self._check_services()
         finally:
             with self._clocks:
                 await self.virtual.stop()
+
+    def _check_services(self) -> None:
+        """A node only logs these failures, so a test would pass beside them."""
+        for name, node in self.nodes.items():
+            for hook, (_, failure) in node._group.services.failures.by_hook.items():
+                if hook in ("run", "route", "conditions", "metrics"):
+                    raise StateMachineFault("service", f"{name}: {failure}")
 
     async def _check_agreement(self) -> None:
         """Raise `StateMachineFault` if nodes that have applied the same have different states."""
@@ -207,6 +217,31 @@ class Cluster:
     def query(self, request: bytes) -> bytes:
         """Query a `StateMachine`, like `Node.query`."""
         return self.run(self._connected().query(request))
+
+    def http(
+        self,
+        method: str,
+        target: str,
+        body: bytes = b"",
+        *,
+        role: ClientRole | str = ClientRole.ADMIN,
+        headers: Mapping[str, str] | None = None,
+        node: NodeId = "",
+    ) -> tuple[int, bytes]:
+        """Call a service's route as a client with `role`, and return the status and the body.
+
+        `target` is the path with its parameters, and `node` is by default the leader. The body of a
+        stream is what it sends within five seconds.
+        """
+        check_bytes("body", body)
+        name, responses = node or self.leader(), []
+
+        async def call() -> None:
+            served = self.virtual._running(name)
+            responses.append(await call_route(served, method, target, body, ClientRole(role), headers or {}))
+
+        self.run(self.virtual._on_machine(name, call()))
+        return responses[0]
 
     def _connected(self) -> ReplogClient:
         if self._client is None:

@@ -10,7 +10,8 @@ from replog import AppliesInSteps, BytesSnapshot, ClusterConfig, Node, NodeConfi
 from replog.errors import CommandFailed, NodeStopped, PermissionDenied
 from replog.kv import EtcdApi, KeyValueStore
 from replog.service import ClientRole, HasServices, Route, Service
-from replog.testing import virtual_time
+from replog.testing import StateMachineFault, virtual_time
+from replog.testing import cluster as simulated
 from replog.testing.shell import VirtualCluster
 from tests.certificates import Authority
 from tests.integration.cluster_of_nodes import NodeCluster, nodes, running
@@ -47,7 +48,9 @@ class Careless(Service):
 
     def routes(self):
         return {
-            "x": lambda it: Route(operation="x", role="reader", run=getattr(self, it.segments[0]), methods=it.method)
+            "x": lambda it: Route(
+                operation="x", role="reader", run=getattr(self, it.segments[0]), methods=it.method.lower()
+            )
         }
 
     def command_role(self, command):
@@ -67,6 +70,9 @@ class Careless(Service):
 
     async def twice(self, request):
         return [int(await request.propose(b"a", content=b"")) for _ in range(2)]
+
+    async def text(self, request):
+        yield f"data: {request.headers.get('X-Name')}\n\n"
 
     async def get(self, request):
         return await request.propose(b"a")
@@ -170,12 +176,12 @@ async def test_background_work_is_restarted_and_a_drain_can_still_propose():
 
         assert other.lines == [b"ran"] * 3 + [b"drained"]
         assert isinstance(waiting.exception(), NodeStopped)
-        assert {each.hook for each in leader.status().application_failures} == {"run", "conditions"}
+        assert {each.hook for each in leader.status().application_failures} == {"run", "conditions", "drain"}
 
 
 @pytest.mark.parametrize(("base", "remedy"), [(KeyValueStore, "super"), (StateMachine, "HasServices")])
 def test_a_mistake_that_would_drop_the_roles_is_refused(base, remedy, tmp_path):
-    methods = dict.fromkeys(["apply", "snapshot", "restore"]) | {"node_services": lambda _, context: [Service(context)]}
+    methods = dict.fromkeys(["apply", "snapshot", "restore"]) | {"node_services": lambda _, it: [Service(it)]}
     config = NodeConfig(node_id="n1", data_dir=str(tmp_path), bind_address="127.0.0.1:0")
 
     with pytest.raises(TypeError, match=remedy):
@@ -235,13 +241,14 @@ async def test_a_subclass_of_the_store_keeps_its_roles_in_the_api_of_etcd(tmp_pa
                 assert (await caller.http("POST", path, b'{"key": "aw=="}'))[0] == status
 
 
-def test_a_forwarding_wrapper_has_the_services_and_a_namesake_is_left_alone(tmp_path):
+def test_a_forwarding_wrapper_has_the_services_and_a_namesake_is_left_alone(tmp_path, monkeypatch):
     def services(**methods):
         machine = type("Own", (StateMachine,), dict.fromkeys(["apply", "snapshot", "restore"]) | methods)()
         config = NodeConfig(node_id="n1", data_dir=str(tmp_path), bind_address="127.0.0.1:0")
         return Node(ClusterConfig(cluster_id="test"), config, machine)._group.services
 
     assert services(__getattr__=lambda _, name: getattr(Lines(Careless), name)).roles.for_admins([b"wipe"])
+    monkeypatch.setattr(Service, "__subclasses__", list, raising=False)  # as in a released program
     assert not services(node_services=lambda _, host: [host]).resources
 
 
@@ -269,3 +276,20 @@ async def test_careless_background_work_holds_up_neither_a_scrape_nor_a_stop():
         assert cluster.nodes["n1"].registry.get_sample_value("replog_term")
         await cluster.nodes["n1"].stop()
     assert 0 < Stubborn.refusals < 1000
+
+
+def test_a_test_cluster_calls_routes_with_a_role_and_reports_their_failures():
+    with pytest.raises(StateMachineFault, match="missing"), simulated(lambda: Lines(Careless)) as cluster:  # noqa: PT012
+        assert cluster.http("POST", "/v1/x/propose", b"wipe", role="writer")[0] == 403
+        assert cluster.http("POST", "/v1/x/propose", b"wipe") == (200, b"[1]\n")
+        assert cluster.http("GET", "/v1/x/text", headers={"x-name": "ann"}) == (200, b"data: ann\n\n")
+        assert cluster.http("POST", "/v1/x/missing")[0] == 500
+
+
+def test_a_read_of_a_route_outlasts_the_loss_of_the_leader():
+    with simulated(lambda: Lines(Careless)) as cluster:
+        cluster.propose(b"a")
+        cluster.advance(1)
+        cluster.cut(leader := cluster.leader())
+        follower = min(cluster.nodes.keys() - {leader})
+        assert cluster.http("POST", "/v1/x/query", node=follower) == (200, b"1\n")
