@@ -347,6 +347,14 @@ class Engine:
         self._schema_reloads = 0
         self.internally(self._guard_rowids)
 
+    def load_schema(self) -> None:
+        """Call this before work that may be interrupted, since a rollback may have unloaded it.
+
+        SQLite ignores an interrupt while it loads the statistics, and continues with a part of
+        them. Commands would then get other plans, and so other results, than on the other nodes.
+        """
+        self.read_own("SELECT 1 FROM sqlite_master LIMIT 0")
+
     def current_catalog(self) -> SchemaInfo:
         catalog = self.catalog = self.catalog or self.internally(SchemaInfo)
         return catalog
@@ -451,6 +459,7 @@ class Engine:
     def read_briefly(self, sql: str, parameters: Parameters) -> Rows | None:
         """Run a query that calls no function. None if it fails, or is neither short nor small."""
         connection, rows, size = self._connection, Rows(), 0
+        self.load_schema()
         self._prepare(sql, _QUERY)
         cursor, limit = connection.cursor(), connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, _BRIEF_BYTES_MAX)
         # The first tick may come at once, since a cached statement carries its steps over.

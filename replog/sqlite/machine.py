@@ -264,8 +264,9 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         """Run `work`, which is not logged and so can be interrupted. With a budget it may write."""
         self._file.offer_library(self._cluster_version)  # a query may precede the first batch
         self._file.fit_cache(self._replog_memory.measured().available_bytes)
-        self._deadline = clock.monotonic() + seconds
         db = self._file.engine
+        self._file.call("query", Engine.load_schema)
+        self._deadline = clock.monotonic() + seconds
         db.query_bytes_max = self.query_bytes_max
         try:
             with (

@@ -3,7 +3,7 @@
 import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from random import Random
 
 import pytest
@@ -178,3 +178,54 @@ def test_the_thread_recovers_from_an_inline_statement_that_loses_the_open_transa
             db.execute("INSERT INTO t (v) VALUES (?)", [len(expected)])
         expected.append(len(expected))
         assert column(auto) == expected
+
+
+@pytest.fixture
+def service(tmp_path):
+    with closing(SQLService()) as service:
+        service.open(str(tmp_path))
+        service.set_cluster_version(NEWEST_VERSION)
+        yield service
+
+
+def apply_sql(service, index, *texts):
+    statements = [protocol.Statement(sql, [[]], 0, bytes(16)) for sql in texts]
+    return service.apply_batch(index, 1, 0, [protocol.pack(bytes(16), protocol.RunStatements(statements))])[0]
+
+
+def read_inline(service, sql):
+    service._file.call("query", lambda db: db.read_briefly(sql, ()))
+
+
+def read_with_interrupt(service, sql):
+    def read(db):
+        ticks = iter([bool, db.interrupt])
+        db._connection.set_progress_handler(lambda: next(ticks, bool)(), 1000)
+        with suppress(sqlite3.OperationalError):
+            db.execute(sql)
+        db.set_tick()
+
+    service._replog_call(read, AMPLE_SECONDS)
+
+
+@pytest.mark.parametrize("read", [read_inline, read_with_interrupt])
+def test_a_read_that_reloads_the_schema_changes_no_plan_of_a_later_command(read, service, tmp_path):
+    """With this many indexes, the read is interrupted while SQLite loads the statistics."""
+    apply_sql(
+        service,
+        1,
+        "CREATE TABLE t AS SELECT 1 AS v",
+        *[f"CREATE INDEX i{number} ON t (v)" for number in range(220)],
+        "CREATE TABLE z AS SELECT 0 AS same, rowid AS v, -rowid AS w FROM sqlite_master",
+        "CREATE INDEX z1 ON z (v)",
+        "CREATE INDEX z2 ON z (same, w)",
+        "ANALYZE",
+    )
+    service._submit(lambda: service._file.commit(b"record")).result()
+    service.close()
+    service.open(str(tmp_path))
+    by_plan = "INSERT INTO t SELECT v FROM z WHERE same = 0 AND v IN (1, 2, 3) LIMIT 1 RETURNING v"
+    expected = protocol.REPLIES.decode(apply_sql(service, 2, by_plan)).rows
+    apply_sql(service, 3, "DELETE FROM missing")  # after a restart, a rollback unloads the schema
+    read(service, "SELECT v FROM z WHERE v = 1")
+    assert protocol.REPLIES.decode(apply_sql(service, 4, by_plan)).rows == expected
