@@ -85,6 +85,10 @@ class Inline:
         self._slow_at = began + _SLOW_SECONDS
         try:
             return work(*arguments)
+        except BaseException as error:
+            if not isinstance(error, Exception):  # from a signal handler, so at any point of a change
+                self._worker.fail(error)
+            raise
         finally:
             if (now := time.monotonic()) > self._slow_at:
                 self._paused_until = now + _PAUSE_FACTOR * (now - began)

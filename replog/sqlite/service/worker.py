@@ -6,8 +6,9 @@ import math
 from collections.abc import Callable
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, NoReturn, TypeVar
 
+from replog.errors import LocalFailure
 from replog.sqlite import protocol
 from replog.sqlite.budget import Budget
 from replog.sqlite.engine import Engine
@@ -15,6 +16,7 @@ from replog.sqlite.machine import SQLiteStateMachine
 from replog.sqlite.protocol import SQLReply
 from replog.sqlite.service.jobs import encoded
 from replog.sqlite.service.read_limits import ReadLimit, limit_for
+from replog.system.interrupts import reraise_if_interrupt
 
 _T = TypeVar("_T")
 
@@ -49,6 +51,12 @@ class Worker:
 
     def give_back(self) -> None:
         self._machine._replog_mutex.release()
+
+    def fail(self, cause: BaseException) -> NoReturn:
+        """Stop the node without a checkpoint, because the state of the connection is unknown."""
+        self._machine._failure = failure = LocalFailure(f"{self.file.path}: a statement was cut short by {cause!r}")
+        reraise_if_interrupt(cause)
+        raise failure from cause
 
     def interrupt(self) -> None:
         """End the `call` in flight, from any thread."""

@@ -1,6 +1,7 @@
 """The shortcuts of frequent statements change no result."""
 
 import sqlite3
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
@@ -229,3 +230,15 @@ def test_a_read_that_reloads_the_schema_changes_no_plan_of_a_later_command(read,
     apply_sql(service, 3, "DELETE FROM missing")  # after a restart, a rollback unloads the schema
     read(service, "SELECT v FROM z WHERE v = 1")
     assert protocol.REPLIES.decode(apply_sql(service, 4, by_plan)).rows == expected
+
+
+@pytest.mark.usefixtures("eager")
+def test_a_signal_handler_that_exits_during_an_inline_batch_stops_the_node(service, monkeypatch):
+    """The node would report the command as failed, although it keeps a part of its changes."""
+    apply_sql(service, 1, "CREATE TABLE t (v)")
+    apply_sql(service, 2, "INSERT INTO t VALUES (1)")
+    monkeypatch.setattr(commands, "finish", lambda *_, **__: sys.exit())
+    with pytest.raises(LocalFailure, match="SystemExit"):
+        apply_sql(service, 3, "INSERT INTO t VALUES (1)")
+    with pytest.raises(LocalFailure):
+        service._digest_rows()
