@@ -93,6 +93,11 @@ class Speculation:
     def ends_quickly(self) -> bool:
         return not self.is_open or not (self.rehearsal or self.is_costly or self._file.may_be_large(self.seconds))
 
+    @property
+    def is_second_try(self) -> bool:
+        """Whether a write has aborted on this version, so that another abort would be final."""
+        return self._version in self._counted
+
     def is_continued_by(self, owner: bytes, request: Speculate) -> bool:
         return self.is_open and owner == self._owner and request.after == (self._serial, self._version)
 
@@ -158,7 +163,7 @@ class Speculation:
             self._db, self._owner, self.seconds, self._write_seconds = file.engine, owner, 0.0, 0.0
             self._version = file.call("query", commands.version_of)
             self._checked_pages = file.count_pages()
-            if self._version in self._counted:
+            if self.is_second_try:
                 self._db.forget_catalog()  # only an exact run measures the tables of a recursion
         elif not self.is_continued_by(owner, request):
             return SQLReply(Status.STALE)

@@ -69,7 +69,7 @@ class Speculator:
         speculation, version, steps = self.speculation, self._worker.cluster_version, query.steps
         continues = speculation.is_continued_by(connection, query)
         begins = query.after is None and not speculation.is_open and self._worker.file.engine.cluster_version == version
-        if not ((begins or continues) and all(map(self._inline.accepts, steps))):
+        if speculation.is_second_try or not ((begins or continues) and all(map(self._inline.accepts, steps))):
             return None
         if steps and steps[0].kind is protocol.StepKind.READ:
             reply = self._inline.select(steps[0]) if continues else None

@@ -242,3 +242,12 @@ def test_a_signal_handler_that_exits_during_an_inline_batch_stops_the_node(servi
         apply_sql(service, 3, "INSERT INTO t VALUES (1)")
     with pytest.raises(LocalFailure):
         service._digest_rows()
+
+
+@pytest.mark.usefixtures("eager")
+def test_writes_that_are_too_slow_for_the_event_loop_never_fail_their_transaction(auto, connect, monkeypatch):
+    monkeypatch.setattr(inline.Inline, "is_overdue", lambda _: is_inline())
+    with connect() as db:
+        for value in range(8):
+            db.execute("INSERT INTO t (v) VALUES (?)", [value])
+    assert column(auto) == [*range(8)]
