@@ -8,10 +8,12 @@ from contextlib import contextmanager, suppress
 from functools import cached_property
 from typing import Any, Final
 
+from django.apps import AppConfig, apps
 from django.core.exceptions import ImproperlyConfigured
 from django.db import Error
 from django.db.backends.sqlite3 import base as sqlite
 from django.db.backends.sqlite3 import features, introspection
+from django.db.models.signals import post_migrate
 from django.utils.asyncio import async_unsafe
 
 from replog.django import pool
@@ -86,6 +88,14 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         self.check_name()
         with suppress(sqlite3.Error):  # a reader may run `migrate --check`, and a write tries again
             self.connection.begin_migrating()
+        post_migrate.connect(self._after_migrate)  # only now, so that it follows the receivers that write
+
+    def _after_migrate(self, sender: AppConfig, using: str, **_: object) -> None:
+        """Django sends the signal once for each application that has models."""
+        if using == self.alias and [sender] == [each for each in apps.get_app_configs() if each.models_module][-1:]:
+            post_migrate.disconnect(self._after_migrate)
+            if self.connection is not None:
+                self.connection.end_migrating()
 
     def check_name(self) -> None:
         self.ensure_connection()

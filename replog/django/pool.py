@@ -58,6 +58,9 @@ class _PooledConnection(Connection):
             self._may_record = not names.has_tables(self)
             self.claim_name()
 
+    def end_migrating(self) -> None:
+        self._may_record = True
+
     def claim_name(self) -> None:
         if self._name in self._accepted or (self._transaction and self._transaction is self._recorded_in):
             return

@@ -147,6 +147,23 @@ def test_resetting_staging_neither_empties_nor_claims_an_upgraded_database(manag
     assert column(auto, DAYS) == []
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("writes", [True, False])
+def test_a_program_that_migrates_an_upgraded_database_claims_it_with_its_first_write(writes, manage, auto):
+    script = f"""
+from django.core.management import call_command
+from django.db import connection
+from django.db.models.signals import post_migrate
+post_migrate.connect(lambda db=connection, **_: db.cursor().execute("INSERT INTO other VALUES (1)"), weak=False)
+call_command("migrate", run_syncdb=True)
+if {writes}:
+    connection.cursor().execute("INSERT INTO t (v) VALUES (1)")
+call_command("flush", interactive=False)
+"""
+    output = manage("shell", "-c", script, NAME="shop", code=int(not writes))
+    assert ("may belong to another name" in output) != writes
+
+
 @pytest.fixture
 def named(node, auto):
     yield lambda name: closing(pool.connect(name=name, cluster=node.bound_address, tls=""))
