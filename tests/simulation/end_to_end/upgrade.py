@@ -76,6 +76,9 @@ async def _run(random: Random, recorder: Recorder, seconds: float) -> None:
             await _until_all_know_the_new_command(cluster)
         except TimeoutError:  # as when the nodes refuse to replay a command that had another outcome
             raise Broken("the cluster does not know the new command after the faults") from None
+        faults.kill(random.choice(cluster.names))  # few runs admit the new command before their faults end
+        await asyncio.sleep(1)
+        await faults.heal()
         await end(*calling)
         for caller in callers:
             await caller.client.close()
