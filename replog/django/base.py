@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cached_property
 from typing import Any, Final
 
-from django.apps import AppConfig, apps
 from django.core.exceptions import ImproperlyConfigured
-from django.db import Error
+from django.db import Error, connections
 from django.db.backends.sqlite3 import base as sqlite
 from django.db.backends.sqlite3 import features, introspection
-from django.db.models.signals import post_migrate
+from django.db.models.signals import pre_migrate
 from django.utils.asyncio import async_unsafe
 
 from replog.django import pool
@@ -87,25 +86,18 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         """`migrate` calls this, which records the name of a new database."""
         self.check_name()
         with suppress(sqlite3.Error):  # a reader may run `migrate --check`, and a write tries again
-            self.connection.begin_migrating()
-        post_migrate.connect(self._after_migrate)  # only now, so that it follows the receivers that write
-
-    def _after_migrate(self, sender: AppConfig, using: str, **_: object) -> None:
-        """Django sends the signal once for each application that has models."""
-        if using == self.alias and [sender] == [each for each in apps.get_app_configs() if each.models_module][-1:]:
-            post_migrate.disconnect(self._after_migrate)
-            if self.connection is not None:
-                self.connection.end_migrating()
+            self.connection.claim_name()
+        pre_migrate.connect(_check_migration_plan)
 
     def check_name(self) -> None:
         self.ensure_connection()
         with self.wrap_database_errors:
             self.connection.check_name()
 
-    def check_flush(self) -> None:
+    def check_reset(self) -> None:
         self.ensure_connection()
         with self.wrap_database_errors:
-            self.connection.check_flush()
+            self.connection.check_reset()
 
     def _savepoint_rollback(self, sid: str) -> None:
         with self._postponing_failure():
@@ -139,3 +131,11 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def is_in_memory_db(self) -> bool:
         return False
+
+
+def _check_migration_plan(using: str, plan: Iterable[tuple[Any, bool]] | None = None, **_: object) -> None:
+    """Undoing an application's first migration drops its tables, which is a reset like `flush`."""
+    if isinstance(connection := connections[using], DatabaseWrapper):
+        for migration, is_backwards in plan or ():
+            if is_backwards and all(label != migration.app_label for label, _name in migration.dependencies):
+                connection.check_reset()

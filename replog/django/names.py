@@ -1,10 +1,11 @@
 """Keeps settings with another `NAME` from writing to a project's database.
 
 On a database server, "shop" and "shop_staging" at one `HOST` are two databases, but a cluster has
-only one. So the first write records its `NAME` in a table, and other names can then only read.
+only one. So the first write to an empty database records its `NAME` in a table, and other names can
+then only read.
 
-A database from an import or an earlier release has tables, but no name. There, `migrate` and
-`flush` record none, since they are just what someone runs to set up staging.
+A database from an import or an earlier release has tables, but no name. Its next writer may well be
+staging, so only an operator can record one. Until then, every name may write, but not reset it.
 """
 
 # ruff: noqa: S608 - the name of the table is a constant
@@ -44,13 +45,14 @@ def has_tables(connection: Connection) -> bool:
     return any(name not in OWN_TABLES for (name,) in tables)
 
 
-def check_flush(connection: Connection, name: str) -> None:
+def check_reset(connection: Connection, name: str) -> None:
     """Raise unless the data is known to belong to this name."""
     if name and not check(connection, name) and has_tables(connection):
         literal = name.replace("'", "''")
         raise ImproperlyConfigured(
             f"NAME is {name!r} in DATABASES, but the cluster has only one database, whose data may belong to another"
-            " name. If this is the data that you want to delete, first run this with `replog sql`:"
+            " name. If this is the data that you want to delete, and no other name needs to write to it,"
+            " first run this with `replog sql`:"
             f" CREATE TABLE {NAMES_TABLE} AS SELECT '{literal}' AS name"
         )
 

@@ -39,7 +39,7 @@ class DatabaseOperations(operations.DatabaseOperations):
         return fitting_count(fields, objs, super().bulk_batch_size(fields, objs), self.connection)
 
     def sql_flush(self, *arguments: Any, **options: Any) -> Any:
-        self.connection.check_flush()  # `flush` would hide the message of a later refusal
+        self.connection.check_reset()  # `flush` would hide the message of a later refusal
         return super().sql_flush(*arguments, **options)
 
     def force_group_by(self) -> list[str]:

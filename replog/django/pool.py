@@ -40,33 +40,26 @@ class _PooledConnection(Connection):
         self.cursors = WeakSet[Cursor]()
         """The channel would keep their reads alive, so they close with the connection."""
         self._name = names.comparable(name)
-        self._accepted = {self._name} if str(name).startswith(private_node.NAME_PREFIX) else accepted
+        self._is_for_tests = str(name).startswith(private_node.NAME_PREFIX)
+        self._accepted = {self._name} if self._is_for_tests else accepted
         self._recorded_in: object = None
         """The transaction that has recorded the name. It may still roll back."""
-        self._may_record = True
 
     def check_name(self) -> None:
-        if self._name not in self._accepted:
+        if not self._is_for_tests:
             names.check(self, self._name)
 
-    def check_flush(self) -> None:
-        if self._name not in self._accepted:
-            names.check_flush(self, self._name)
-
-    def begin_migrating(self) -> None:
-        if self._name not in self._accepted:
-            self._may_record = not names.has_tables(self)
-            self.claim_name()
-
-    def end_migrating(self) -> None:
-        self._may_record = True
+    def check_reset(self) -> None:
+        if not self._is_for_tests:
+            names.check_reset(self, self._name)
 
     def claim_name(self) -> None:
         if self._name in self._accepted or (self._transaction and self._transaction is self._recorded_in):
             return
-        if names.check(self, self._name):
+        has_tables = names.has_tables(self)  # first, since another name may be creating them now
+        if names.check(self, self._name) or has_tables:
             self._accepted.add(self._name)
-        elif self._may_record:
+        else:
             names.record(self, self._name)
             self._recorded_in = self._transaction
 

@@ -124,7 +124,8 @@ def test_a_block_raises_if_its_transaction_has_ended_behind_a_caught_error(manag
 
 
 @pytest.mark.long
-def test_the_commands_refuse_a_second_name_until_it_is_allowed(manage, auto):
+def test_the_commands_refuse_a_second_name_until_it_is_allowed(manage, connect):
+    auto = connect(isolation_level=None)
     manage("migrate", "--run-syncdb", NAME="shop")
     manage("loaddata", "order.json", NAME="shop")
     for command in (["flush", "--noinput"], ["dbshell", "--", "DELETE FROM django_project_order"], ["migrate"]):
@@ -139,33 +140,32 @@ def test_the_commands_refuse_a_second_name_until_it_is_allowed(manage, auto):
 @pytest.mark.long
 def test_resetting_staging_neither_empties_nor_claims_an_upgraded_database(manage, auto):
     manage("migrate", "--run-syncdb", NAME="staging")
-    auto.execute("INSERT INTO django_project_order (code, at, is_paid) VALUES ('a', '2020-01-01 00:00:00', 1)")
+    for name in ("staging", "shop"):
+        manage("loaddata", "order.json", NAME=name)
     refusal = manage("flush", "--noinput", NAME="staging", code=1)
-    assert len(column(auto, DAYS)) == 1
+    assert len(column(auto, DAYS)) == 2
     auto.execute(re.findall(r"CREATE TABLE .* AS name", refusal)[-1].replace("staging", "shop"))
     manage("flush", "--noinput", NAME="shop")
     assert column(auto, DAYS) == []
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("writes", [True, False])
-def test_a_program_that_migrates_an_upgraded_database_claims_it_with_its_first_write(writes, manage, auto):
-    script = f"""
-from django.core.management import call_command
-from django.db import connection
-from django.db.models.signals import post_migrate
-post_migrate.connect(lambda db=connection, **_: db.cursor().execute("INSERT INTO other VALUES (1)"), weak=False)
-call_command("migrate", run_syncdb=True)
-if {writes}:
-    connection.cursor().execute("INSERT INTO t (v) VALUES (1)")
-call_command("flush", interactive=False)
-"""
-    output = manage("shell", "-c", script, NAME="shop", code=int(not writes))
-    assert ("may belong to another name" in output) != writes
+def test_migrating_an_upgraded_database_to_zero_needs_a_recorded_name(manage, auto, tmp_path):
+    (tmp_path / "other.py").write_text(
+        "from django_project.settings import *\nINSTALLED_APPS = ['django.contrib.contenttypes']"
+    )
+    migrate = ("migrate", "--settings=other", "contenttypes")
+    manage(*migrate, NAME="shop")
+    manage(*migrate, "0001", NAME="shop")
+    refusal = manage(*migrate, "zero", NAME="shop", code=1)
+    assert column(auto, "SELECT model FROM django_content_type") == ["contenttype"]
+    auto.execute(re.findall(r"CREATE TABLE .* AS name", refusal)[-1])
+    manage(*migrate, "zero", NAME="shop")
+    assert column(auto, "SELECT name FROM django_migrations") == []
 
 
 @pytest.fixture
-def named(node, auto):
+def named(node):
     yield lambda name: closing(pool.connect(name=name, cluster=node.bound_address, tls=""))
     pool.forget(node.bound_address)
 
@@ -173,20 +173,34 @@ def named(node, auto):
 @pytest.mark.parametrize("first", ["shop", ""])
 def test_a_second_name_can_only_read(first, named):
     with named(first) as production, named("staging") as staging:
-        assert column(staging) == []
+        assert column(staging, "SELECT 1") == [1]
         for ending in ("ROLLBACK", "COMMIT"):
-            production.executescript(f"BEGIN; INSERT INTO t (v) VALUES (1); INSERT INTO t (v) VALUES (2); {ending}")
+            production.executescript(f"BEGIN; CREATE TABLE t (id, v); INSERT INTO t VALUES (1, 1), (2, 2); {ending}")
         for script in ("DELETE FROM t", "DROP TABLE t", "BEGIN; UPDATE t SET v = -v"):
             with pytest.raises(ImproperlyConfigured, match="NAME is 'staging'"):
                 staging.executescript(script)
         assert column(staging) == [1, 2]
 
 
-def test_a_file_name_in_another_directory_and_no_name_mean_the_same_database(named, auto):
+def test_writing_to_existing_data_gives_no_name_a_claim(named, auto):
+    for name in ("staging", "", "shop"):
+        with named(name) as db:
+            db.execute("INSERT INTO t (v) VALUES (?)", [name])
+    with named("staging") as staging, named("shop") as production:
+        for db in (staging, production):
+            with pytest.raises(ImproperlyConfigured, match="may belong to another name") as refusal:
+                db.check_reset()
+        auto.execute(str(refusal.value).rpartition(": ")[2])
+        production.check_reset()
+        with pytest.raises(ImproperlyConfigured, match="belongs to 'shop'"):
+            staging.check_reset()
+
+
+def test_a_file_name_in_another_directory_and_no_name_mean_the_same_database(named, connect):
     for name in (Path("/releases/1/db.sqlite3"), "/releases/2/db.sqlite3", r"C:\site\db.sqlite3", "", None):
         with named(name) as db:
-            db.execute("INSERT INTO t DEFAULT VALUES")
-    assert len(column(auto)) == 5
+            db.executescript("CREATE TABLE IF NOT EXISTS t (id, v); INSERT INTO t DEFAULT VALUES")
+    assert len(column(connect())) == 5
 
 
 @pytest.mark.parametrize(("name", "hosts", "count"), [("test__gw0", "aa", 2), ("t", "ab", 2), ("t", "aa", 1)])
