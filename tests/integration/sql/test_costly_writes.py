@@ -189,6 +189,45 @@ def test_a_scan_is_cheap_if_the_leader_can_afford_all_rows(
     assert len(statements_run) == runs
 
 
+@pytest.mark.parametrize(
+    ("rest", "megabytes", "is_cheap"),
+    [
+        ("1 WHERE v", 10, True),
+        ("1 WHERE v", 100, False),
+        ("1 WHERE id > 0", 100, False),
+        ("1 WHERE NOT (id = 1)", 100, False),
+        ("1 WHERE (id = 1 OR v = 1)", 100, False),
+        ("1 WHERE b = 1", 100, False),
+        ("1 WHERE (id < 5000 AND v LIKE '%a%')", 10, False),
+        ("1 WHERE a = 1 AND v GLOB '*a'", 10, False),
+        ("length(sha256(v)) WHERE id > 0", 10, False),
+        ("(v + 1) WHERE (a IN (1, 2) AND NOT (v > 1))", 100, True),
+        ("strftime('%s', 'now') WHERE 1 = u.a", 100, True),
+        ("lower(v) WHERE id = 1", 100, True),
+        ("lower(v) WHERE id = 1 OR id = 2 RETURNING a", 10, True),
+        ('lower(v) WHERE ("u"."id" = 1 AND (v LIKE 1 OR v IS NULL))', 100, True),
+        ("lower(v) WHERE (u.a, u.b) = (1, 2)", 100, True),
+        ("lower(v) WHERE (a = 1 AND b = 2) OR (a = 2 AND b = 1);", 100, True),
+    ],
+)
+def test_a_search_is_cheap_only_by_key_or_in_little_data(rest, megabytes, is_cheap):
+    with closing(sqlite3.connect(":memory:")) as connection:
+        connection.execute("CREATE TABLE u (id INTEGER PRIMARY KEY, a, b, v, UNIQUE (a, b))")
+        allowed = cost.allowance(cost.shape_of(f"UPDATE u SET v = {rest}"), connection)
+    assert allowed.covers(0, [b""], lambda: AMPLE._replace(used_bytes=megabytes << 20)) is is_cheap
+
+
+@pytest.mark.long
+def test_a_slow_search_ends_at_its_statement_timeout(auto, connect):
+    auto.executemany("INSERT INTO other VALUES (?)", [["x" * 4000]] * 1000)
+    sql = "DELETE FROM other WHERE v NOT LIKE ?"
+    auto.execute(sql, ["%"])
+    with pytest.raises(sqlite3.OperationalError, match="statement_timeout"):
+        connect(isolation_level=None, statement_timeout=0.3).execute(sql, [f"%{'x' * 1000}y%"])
+    auto.execute(INSERT, [1])
+    assert column(auto, "SELECT count(*) FROM other") == [1000]
+
+
 def test_the_errors_of_an_older_msgspec_do_not_stop_the_leader(auto, monkeypatch):
     class DecodeError(Exception):
         """Before version 0.21 it is no `ValueError`."""
