@@ -5,24 +5,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import date
-from typing import Any, Final
+from typing import Any
 
-_BATCH_BYTES_MAX: Final = 2 << 20
-"""This is a quarter of the default `entry_bytes_max`, because the sizes are estimates."""
+from replog.sqlite.dbapi.batches import parameter_bytes, rows_per_batch
 
 
 def fitting_count(fields: Sequence[Any], objects: Sequence[Any], count_max: int, connection: Any) -> int:
     """Return how many consecutive objects fit a statement, wherever their batch begins."""
     fields = [field for field in fields if hasattr(field, "attname")]  # Django also passes names
     sizes = [sum(_value_bytes(field, each, connection) for field in fields) for each in objects]
-    start = total = 0
-    for end, size in enumerate(sizes):
-        total += size
-        while total > _BATCH_BYTES_MAX and start < end:
-            count_max = min(count_max, end - start)
-            total -= sizes[start]
-            start += 1
-    return count_max
+    return rows_per_batch(sizes, count_max)
 
 
 def _value_bytes(field: Any, instance: object, connection: Any) -> int:
@@ -33,6 +25,4 @@ def _value_bytes(field: Any, instance: object, connection: Any) -> int:
     if not isinstance(value, str | bytes):
         with suppress(Exception):  # Django reports an invalid value when it builds the statement
             value = field.get_db_prep_save(value, connection)
-    if isinstance(value, str):
-        return len(value.encode(errors="replace"))
-    return len(value) if isinstance(value, bytes | bytearray | memoryview) else 0
+    return parameter_bytes(value)

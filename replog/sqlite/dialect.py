@@ -13,8 +13,10 @@ from sqlalchemy import exc, pool
 from sqlalchemy.dialects.sqlite.base import SQLiteCompiler, SQLiteDialect, SQLiteExecutionContext
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 from sqlalchemy.engine import URL, Connection
+from sqlalchemy.engine.interfaces import ExecuteStyle
 
 from replog.sqlite import dbapi
+from replog.sqlite.dbapi.batches import parameter_bytes, rows_per_batch
 from replog.sqlite.foreign_keys import BOOLEANS
 from replog.sqlite.protocol import OWN_TABLES
 
@@ -51,12 +53,25 @@ class _EmulatingCompiler(SQLiteCompiler):
         return f"CAST({base.visit_floordiv_binary(*arguments, **options)} AS INTEGER)"
 
 
+class _ExecutionContext(SQLiteExecutionContext):
+    def pre_exec(self) -> None:
+        """Limit the pages of a bulk insert by their bytes, since SQLAlchemy counts only rows."""
+        if self.execute_style is ExecuteStyle.INSERTMANYVALUES:
+            option = "insertmanyvalues_page_size"
+            count_max = self.execution_options.get(option, self.dialect.insertmanyvalues_page_size)
+            sizes = [
+                sum(map(parameter_bytes, row.values() if isinstance(row, dict) else row)) for row in self.parameters
+            ]
+            self.execution_options = self.execution_options.union({option: rows_per_batch(sizes, count_max)})
+
+
 class ReplogDialect(SQLiteDialect):
     """Its name stays `sqlite`, so Alembic and all `sqlite_` options apply."""
 
     driver = "replog"
     default_paramstyle = "qmark"
     supports_statement_cache = True
+    execution_ctx_cls = _ExecutionContext
     returns_native_bytes = True
     colspecs = SQLiteDialect_pysqlite.colspecs  # they honour `native_datetime`
     _url_autocommits = False
@@ -168,7 +183,7 @@ class ReplogDialect(SQLiteDialect):
         return [name for name in base.get_table_names(*arguments, **options) if name not in OWN_TABLES]
 
 
-class _AsyncExecutionContext(SQLiteExecutionContext):
+class _AsyncExecutionContext(_ExecutionContext):
     def create_server_side_cursor(self) -> Any:
         from replog.sqlite.async_driver import StreamingCursor
 

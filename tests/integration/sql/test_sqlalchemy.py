@@ -28,6 +28,19 @@ def engine(node):
     engine.dispose()
 
 
+@pytest.mark.parametrize(
+    ("length", "options", "pages"),
+    [(1, {}, 1), (1, {"insertmanyvalues_page_size": 100}, 3), (20_000, {}, 6)],
+)
+def test_the_pages_of_a_bulk_insert_fit_a_log_entry(length, options, pages, engine, auto):
+    table, statements = sa.table("other", sa.column("rowid"), sa.column("v")), []
+    with engine.execution_options(**options).begin() as connection:
+        sa.event.listen(connection, "before_cursor_execute", lambda *event: statements.append(event[2]))
+        keys = connection.scalars(sa.insert(table).returning(table.c.rowid), [{"v": "é" * length}] * 300).all()
+    assert (sorted(keys), len(statements)) == ([*range(1, 301)], pages)
+    assert column(auto, "SELECT length(v) FROM other") == [length] * 300
+
+
 def test_urls():
     def parsed(rest):
         return ReplogDialect().create_connect_args(sa.make_url(f"sqlite+replog://{rest}"))
