@@ -104,6 +104,8 @@ podSecurityContext:
 affinity: {}
 nodeSelector: {}
 tolerations: []
+# How long a stop may take. The last node to stop completes its backup.
+terminationGracePeriodSeconds: 120
 extraEnv: []
 # For the nodes and the maintenance pods.
 extraVolumes: []

@@ -36,7 +36,9 @@ spec:
       {{- with $constraints }}
       topologySpreadConstraints: {{ toJson . }}
       {{- end }}
-      terminationGracePeriodSeconds: 120 # the last node completes its backup
+      {{- with .Values.terminationGracePeriodSeconds }}
+      terminationGracePeriodSeconds: {{ . }}
+      {{- end }}
       containers:
         - name: replog
           {{- include "replog.container" . | nindent 10 }}
