@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -55,12 +56,15 @@ def with_breakpoint(call: Callable[[], object], lines: int, on_break: Callable[[
                 on_break(place)
         return trace
 
-    before = sys.gettrace()
+    before, was_collecting = sys.gettrace(), gc.isenabled()
+    gc.disable()  # its callbacks and finalizers would count as lines, and swallow a crash
     sys.settrace(trace)
     try:
         call()
     finally:
         sys.settrace(before)
+        if was_collecting:
+            gc.enable()
 
 
 class StorageDriver:

@@ -1,5 +1,6 @@
 """`check_state_machine` finds the mistakes of storage engines: in flushes, and with state files."""
 
+import gc
 import json
 import shutil
 import threading
@@ -14,6 +15,7 @@ import pytest
 from replog import BytesSnapshot, DiskStateMachine
 from replog.statemachine import HasStateFiles, StateFile
 from replog.testing import StateMachineFault, check_state_machine
+from replog.testing.machines.storage import with_breakpoint
 from tests.unit.testing.test_machine_crashes import QUICK, Sum
 
 COMMANDS = [b"a", b"b", b"a", b"a"]
@@ -342,3 +344,15 @@ def test_few_snapshots_are_open_at_once_and_all_are_released(seeds):
 
     check_state_machine(FewReaders, [b"1"] * 30, **QUICK | {"seeds": seeds})
     assert readers == []
+
+
+def test_no_breakpoint_falls_into_a_garbage_collection():
+    places = []
+    gc.callbacks.append(callback := lambda *_: None)
+    try:
+        with_breakpoint(lambda: json.loads(str([[]] * 100_000)), 1, places.append)
+    finally:
+        gc.callbacks.remove(callback)
+
+    assert places == []
+    assert gc.isenabled()
