@@ -19,9 +19,10 @@ class Database:
         path: str,
         is_cancelled: Callable[[], bool] = bool,
         *,
+        _has_library: bool = True,
         _engine: Engine | None = None,
     ) -> None:
-        self._engine = _engine or Engine(connection, path, is_cancelled)
+        self._engine = _engine or Engine(connection, path, is_cancelled, has_library=_has_library)
 
     def execute(self, sql: str, parameters: Parameters = ()) -> Rows:
         """Run one statement, and return all of its rows.
