@@ -97,7 +97,7 @@ def test_a_cluster_that_starts_is_waited_for(replog: Replog, tmp_path: Path) -> 
     with lock_cluster(str(tmp_path)):
         refused = replog("kv", "get", "a", "--dir", tmp_path, "--timeout", "0.1")
 
-    assert "query: no node could answer in time; last error: " in refused.err
+    assert "connect: no node could answer in time; last error: " in refused.err
 
 
 @pytest.mark.parametrize("exposed", [".", "cluster.json", "n2", "n2/node.toml"])
