@@ -31,7 +31,11 @@ MOVED: dict[str, str] = {
     "from replog.node import objects": "from replog.objects import waiters as objects",
 }
 """Text to replace in the release's files, when an internal name that they import has moved."""
-EXCLUDED: dict[str, str] = {}
+EXCLUDED: dict[str, str] = {
+    "tests/integration/objects/test_blocking.py::test_an_upgraded_node_in_a_thread_calls": (
+        "a new signature now works as soon as its code is in force, as it is if that node wins the first election"
+    ),
+}
 """Id prefixes of tests that expect a result that has since been corrected, each with the reason."""
 
 

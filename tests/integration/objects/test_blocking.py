@@ -468,15 +468,17 @@ def test_a_timeout_holds_while_the_loop_is_stalled_however_it_is_passed(node: bl
 
 
 async def test_an_upgraded_node_in_a_thread_calls_with_the_signature_that_all_members_know() -> None:
-    cluster, old, new = NodeCluster(2), Shop(), replog.named("Shop", NewShop())
+    cluster, old, new = NodeCluster(3), Shop(), replog.named("Shop", NewShop())
     async with (
         node_of(cluster, "n1", replog.ThreadedNode, old) as outdated,
-        node_of(cluster, "n2", replog.ThreadedNode, new) as upgraded,
+        node_of(cluster, "n2", replog.ThreadedNode, Shop()),
     ):
-        assert await outdated.call(old.sell, "tea", 2) == 2
-        assert await upgraded.call(new.sell, "tea", 1) == 3
-        with pytest.raises(replog.UpgradePending):
-            await upgraded.call(new.sell, "tea", 1, "cheap")
+        async with node_of(cluster, "n3", replog.ThreadedNode, Shop()):  # a first leader's code is in force
+            assert await outdated.call(old.sell, "tea", 2) == 2
+        async with node_of(cluster, "n3", replog.ThreadedNode, new) as upgraded:
+            assert await upgraded.call(new.sell, "tea", 1) == 3
+            with pytest.raises(replog.UpgradePending):
+                await upgraded.call(new.sell, "tea", 1, "cheap")
 
 
 async def test_a_double_barrier_does_not_wait_for_another_event_loop() -> None:
