@@ -225,7 +225,7 @@ class QueryCall(BatchCall):
     resolved_together_max = 512
     consistency: Consistency = "linearizable"
     affinity: Affinity | None = None
-    """It learns which node has answered."""
+    """The affinity records which node has answered."""
     staleness_max_ms = 0
     waits = False
     """A long poll: the node may wait until the query returns a true value."""

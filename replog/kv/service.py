@@ -50,7 +50,7 @@ class StoreService(BuiltInService):
         return alarms.describe(self._store.alarms)
 
     def metrics(self) -> Iterator[Metric]:
-        """Those of the state are absent while the gate is closed, because they would be too low."""
+        """The state's metrics are absent while the gate is closed, since they would be too low."""
         yield GaugeMetricFamily("replog_kv_watches", "Open watches on this node, of both APIs", self.hub.watches)
         if self._host.gate.refusal() is not None:
             return

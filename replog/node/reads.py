@@ -53,7 +53,7 @@ class Reads:
         )
 
     async def client_barrier(self, timeout: float) -> None:
-        """Like `read_barrier`, but a lone read starts its round without waiting for a turn."""
+        """Like `read_barrier`, but a single read starts its round without waiting for a turn."""
         if self._group.running().replica.core.leader is None:
             await self.read_barrier(timeout=timeout)
             return

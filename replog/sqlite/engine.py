@@ -161,7 +161,7 @@ class _Statement(NamedTuple):
     """A write for which `sqlite3` has no `rowcount`."""
     is_trigger: bool = False
     is_definition: bool = False
-    """It may change the schema."""
+    """The statement may change the schema."""
     is_pragma: bool = False
     may_recurse: bool = False
     returns_rows: bool = False
@@ -298,7 +298,7 @@ class Engine:
         self._failure: Aborted | None = None
         """Kept, because the application may catch it."""
         self._budget = self._unlimited = Budget()
-        """That of the current command, and otherwise unlimited."""
+        """The budget of the current command, or an unlimited one between commands."""
         self._distinct: set[str] = set()
         """The command's first statements."""
         self._tick = TICK_STEPS
@@ -306,7 +306,7 @@ class Engine:
         self._settings = IndexSettings()
         self._statistics = Statistics()
         self._plain = sqlite3.connect(":memory:", check_same_thread=False)
-        """It still has the built-in functions."""
+        """This connection still has the built-in functions."""
         connection.set_authorizer(self._authorize)
         for name in (*VOLATILE, *OF_CONNECTION):
             replacement = self._clock_keyword if name in CLOCK_KEYWORDS else self._volatile

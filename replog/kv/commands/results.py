@@ -83,7 +83,7 @@ class CasResult(NamedTuple):
     """The new revision if swapped, otherwise the key's current revision (0 if absent)."""
 
     def __bool__(self) -> bool:
-        """It is always true, as released programs may expect, so a mistaken test gets a warning."""
+        """A result is always true, as released programs may expect. Testing a failed one warns."""
         if not self.swapped:
             warnings.warn("compare_and_set has failed, but its result is true; test `.swapped`", RuntimeWarning, 2)
         return True

@@ -43,7 +43,7 @@ class WatchedStore:
         return watched
 
     async def until_silent(self, seconds: float) -> None:
-        """Return once a call has waited for `seconds` without a sign of life from the store.
+        """Return once a call has waited for `seconds` without any response from the store.
 
         A bucket takes megabytes in one request, whose progress is not visible. It counts as alive
         while it answers other requests, and the client's own timeouts end a request that is stuck.

@@ -226,7 +226,7 @@ class ServedStream:
             self._begin(request, share)
 
     def _take_at_once(self, data: bytes) -> bool:
-        """Fast path: start a lone command or query without waking the reader, if possible.
+        """Fast path: start a single command or query without waking the reader, if possible.
 
         Several commands are better started an iteration later, to share a sync with later ones.
         """

@@ -34,7 +34,7 @@ class _Poll(NamedTuple):
 
 
 class Dispatcher:
-    """It lives while the database is open. All methods run on the event loop."""
+    """A dispatcher lives while the database is open. All methods run on the event loop."""
 
     def __init__(self, worker: Worker, handover: Handover, flushes: Flushes) -> None:
         self._worker, self._jobs = worker, Jobs()

@@ -65,7 +65,7 @@ class Speculator:
         return job
 
     def _run_inline(self, connection: bytes, query: protocol.Speculate) -> SQLReply | None:
-        """It leaves no job. If the client repeats the query, its transaction starts over."""
+        """An inline run leaves no job, so a repeated query starts its transaction over."""
         speculation, version, steps = self.speculation, self._worker.cluster_version, query.steps
         continues = speculation.is_continued_by(connection, query)
         begins = query.after is None and not speculation.is_open and self._worker.file.engine.cluster_version == version
