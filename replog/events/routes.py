@@ -26,6 +26,7 @@ from msgspec.structs import replace
 from replog import errors
 from replog.events import protocol
 from replog.events.json_form import as_json
+from replog.events.json_names import check_names
 from replog.events.reader import Reader, Subscriber, first_read
 from replog.events.requests import PAUSE_SECONDS_MIN, checked_append, outcome_of
 from replog.events.values import NewRecord, Record
@@ -50,7 +51,7 @@ _STATUSES: Final = {
 }
 
 
-class _Record(Struct, forbid_unknown_fields=True):
+class _Record(Struct, forbid_unknown_fields=True, omit_defaults=True):
     stream: protocol.Name | None = None
     data: Raw = Raw()
     data_base64: bytes | None = None
@@ -125,12 +126,15 @@ async def _subscribe(request: Request) -> AsyncGenerator[bytes, None]:
         scan = first_read(given.stream, given.start, given.after, given.since, limit=_PAGE_RECORDS, prefix=given.prefix)
         subscriber = Subscriber(request, scan, None)
         # The first page precedes the headers, so that a refusal has its status.
-        return _events(subscriber, scan, await subscriber.fetch(waits=False))
+        return _events(subscriber, scan, await subscriber.fetch(waits=False), after)
 
 
-async def _events(subscriber: Subscriber, scan: protocol.Scan, records: list[Record]) -> AsyncGenerator[bytes, None]:
+async def _events(
+    subscriber: Subscriber, scan: protocol.Scan, records: list[Record], last_id: str
+) -> AsyncGenerator[bytes, None]:
     clock, keepalive_at = asyncio.get_running_loop().time, 0.0
-    yield b"retry: 1000\n\n"
+    # By the HTML standard, a blank line before the first id of a response clears the client's id.
+    yield b"retry: 1000\nid: %s\n\n" % last_id.encode() if last_id else b"retry: 1000\n\n"
     while True:
         if records:
             yield b"".join(
@@ -164,7 +168,10 @@ def _cursor(reader: Reader, scan: protocol.Scan, records: list[Record]) -> str |
 def _arguments(kind: type[_Subscribe], request: Request) -> Any:
     """The arguments may be in the URL or in a JSON body."""
     parameters = request.parameters
-    given = msgspec.json.decode(request.body, type=dict[str, Any]) if request.body.strip() else {}
+    given: dict[str, Any] = {}
+    if request.body.strip():
+        given = msgspec.json.decode(request.body, type=dict[str, Any])
+        check_names(request.body, given)
     for name in ("stream", "prefix"):  # the URL may override the others, as with the next page's cursor
         if given.get(name) and given[name] != parameters.get(name, given[name]):
             raise wrong_argument(name, "the URL and the body have different values")
@@ -180,6 +187,7 @@ def _command_of(request: Request) -> tuple[bytes, int, bytes]:
     """Return the append, the number of its records, and its canonical form if it has a key."""
     body = request.body.removeprefix(BOM_UTF8)
     given = msgspec.json.decode(body, type=_Append)
+    check_names(body, given)
     if given.records is None:
         records = [_record_of(given, "", None)]
     elif len(given.data) or (given.data_base64, given.id, given.headers) != (None, None, None):
@@ -189,7 +197,8 @@ def _command_of(request: Request) -> tuple[bytes, int, bytes]:
     if given.expected_version is not None:
         if given.stream is None:
             raise wrong_argument("expected_version", "it needs a stream beside it; or use expected_versions")
-        given.expected_versions[given.stream] = given.expected_version
+        if given.expected_versions.setdefault(given.stream, given.expected_version) != given.expected_version:
+            raise wrong_argument("expected_version", "expected_versions has another version for this stream")
     command = protocol.pack(checked_append(records, given.expected_versions))
     has_key = "idempotency-key" in request.headers
     content = json.dumps(json.loads(body, parse_float=str), sort_keys=True).encode() if has_key else b""

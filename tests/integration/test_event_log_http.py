@@ -81,6 +81,11 @@ def test_a_refusal_names_its_cause_and_stores_nothing(node):
         ("append", b"", 400, "invalid JSON"),
         ("append", {"stream": "a", "data": "", "expected_version": 0}, 409, "at version 1"),
         ("append", {"stream": "a", "data": "y", "id": "1"}, 422, "other data"),
+        ("append", b'{"stream": "a", "data": "x", "data": "y"}', 400, "data: the body has it twice"),
+        ("append", rb'{"records": [{"stream": "a", "stream": "\u003a", "data": 1}]}', 400, "records[0].stream"),
+        ("append", b'{"stream": "b", "data": 1, "headers": {"data": "1", "data": "2"}}', 400, "headers.data"),
+        ("append", {"stream": "a", "data": "", "expected_version": 1, "expected_versions": {"a": 0}}, 400, "another"),
+        ("read", b'{"stream": "a", "stream": "b"}', 400, "twice"),
         ("append", None, 405, "POST"),
         ("read?start=x", None, 400, "start"),
         ("read?after=5", None, 400, "after"),
@@ -106,6 +111,37 @@ def test_a_subscription_resumes_from_the_last_event_id(node):
         assert next(received)[1]["data"] == "2"
         log.append("a", b"live")
         assert next(received)[1]["data"] == "live"
+
+
+def test_a_repeated_name_is_accepted_where_nothing_is_lost(node):
+    body = b'{"stream": "a:", "stream": "a:", "id": null, "data": {"n": 1, "n": 2}}'
+    assert call(node, "append", body)[0] == 200
+    assert call(node, "read")[1]["records"][0]["data"] == '{"n": 1, "n": 2}'
+
+
+def first_ids(response):
+    """Return the client's id after each of the first two blocks, as the HTML standard has it."""
+    ids, last_id = [], ""
+    while len(ids) < 2:
+        if (line := response.readline().decode().strip()).startswith("id:"):
+            last_id = line.removeprefix("id: ")
+        elif not line:
+            ids.append(last_id)
+    return ids
+
+
+def test_an_idle_subscription_keeps_the_id_of_its_client(node):
+    call(node, "append", {"stream": "a", "data": "x"})
+    cursor = call(node, "read")[1]["cursor"]
+    with request(node, "subscribe?stream=a", last_event_id=cursor) as response:
+        assert first_ids(response) == [cursor, cursor]
+
+
+@pytest.mark.parametrize("beginning", ["start=9", "since=2200-01-01T00:00:00Z"])
+def test_a_subscription_sends_no_id_from_before_its_beginning(node, beginning):
+    blocking.EventLog(node).append_batch([("a", b""), ("b", b"")])
+    with request(node, f"subscribe?prefix=a&{beginning}") as response:
+        assert first_ids(response) == ["", ""]
 
 
 def test_a_page_of_another_site_can_neither_write_nor_read(node):
