@@ -19,7 +19,15 @@ from typing import Final, cast
 import h11
 
 from replog.errors import Busy
-from replog.net.http1.messages import Handle, HttpRequest, Response, Upgrade, path_of, percent_encoded, until_time_for
+from replog.net.http1.messages import (
+    Handle,
+    HttpRequest,
+    Response,
+    Upgrade,
+    path_and_query,
+    percent_encoded,
+    until_time_for,
+)
 from replog.net.slots import ConnectionSlot
 from replog.net.transports import SendProgress, close_gracefully, switch_protocol, wake
 from replog.text.loggers import named_logger
@@ -46,6 +54,10 @@ _INTERNAL_ERROR: Final = "internal error: %s %s"
 _FAILED: Final = Response(500, b"internal error; see the node's log\n")
 
 
+def _new_parser() -> h11.Connection:
+    return h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
+
+
 class Http1(asyncio.Protocol):
     """An HTTP/1.1 server connection. It holds its slot from a complete request until idle."""
 
@@ -53,7 +65,7 @@ class Http1(asyncio.Protocol):
         self._handle = handle
         self._upgrades = upgrades
         self._slot = slot
-        self._connection = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
+        self._connection = _new_parser()
         self._transport: asyncio.Transport | None = None
         """None before the connection is made and after it has ended."""
         self._received = bytearray()
@@ -216,10 +228,10 @@ class Http1(asyncio.Protocol):
     def _begin_answer(self) -> None:
         assert self._head is not None
         self._slot.hold()
-        target, _, query = self._head.target.decode("ascii", "replace").partition("?")
+        path, query = path_and_query(self._head.target)
         request = HttpRequest(
             method=self._head.method.decode("ascii"),
-            path=path_of(target),
+            path=path,
             query=query,
             headers={name.decode("ascii"): value.decode("latin-1") for name, value in self._head.headers},
             body=bytes(self._body),
@@ -329,7 +341,10 @@ class Http1(asyncio.Protocol):
             self._close()
             return
         connection.start_next_cycle()
-        self._is_idle = not (self._received or connection.trailing_data[0])
+        pipelined = connection.trailing_data[0]
+        if not pipelined.isascii():  # it has not passed `_escape_request_line`, so it is fed again
+            self._received[:0], self._connection = pipelined, _new_parser()
+        self._is_idle = not (self._received or pipelined)
         if self._is_blocked:
             self._end_within(ANSWER_SECONDS_MAX)
         elif self._is_idle:

@@ -74,11 +74,12 @@ def percent_encoded(raw: bytes) -> str:
     return text if text.isascii() else quote(text, safe=bytes(range(128)))
 
 
-def path_of(target: str) -> str:
-    """The path of a request target, which may be an absolute URL (RFC 9112, section 3.2.2)."""
-    if target[:7].lower() != "http://" and target[:8].lower() != "https://":
-        return target
-    return "/" + target.partition("://")[2].partition("/")[2]
+def path_and_query(target: bytes) -> tuple[str, str]:
+    """Split a request target, which may be an absolute URL (RFC 9112, section 3.2.2)."""
+    path, _, query = percent_encoded(target).partition("?")
+    if path[:8].lower().startswith(("http://", "https://")):
+        path = "/" + path.partition("://")[2].partition("/")[2]
+    return path, query
 
 
 async def until_time_for(path: str, slot: ConnectionSlot) -> None:

@@ -8,7 +8,7 @@ from contextlib import aclosing
 
 from replog.errors import Busy
 from replog.net.http1 import ANSWER_SECONDS_MAX, BODY_BYTES_MAX, Handle, HttpRequest, Response
-from replog.net.http1.messages import percent_encoded, until_time_for
+from replog.net.http1.messages import path_and_query, until_time_for
 from replog.net.http2.headers import write_headers
 from replog.net.http2.streams import Http2Stream, Receiver
 from replog.net.http2.wire import ErrorCode
@@ -58,7 +58,7 @@ class PageRequest(Receiver):
 
     async def _answer(self) -> None:
         stream = self._stream
-        path, _, query = percent_encoded(stream.head.path.encode("latin-1")).partition("?")
+        path, query = path_and_query(stream.head.path.encode("latin-1"))
         await until_time_for(path, stream.slot)
         request = HttpRequest(
             method=stream.head.method,
