@@ -40,7 +40,7 @@ from replog.sqlite.service.flushes import Flushes
 from replog.sqlite.service.handover import Handover
 from replog.sqlite.service.inline import few_statements_of
 from replog.sqlite.service.on_node import SQLOnNode
-from replog.sqlite.service.speculation import Speculation
+from replog.sqlite.service.speculation import CHEAP_SECONDS, Speculation
 from replog.sqlite.service.worker import Worker
 from replog.sqlite.statements import has_keyword
 from replog.sqlite.transaction import OpenTransaction
@@ -256,7 +256,9 @@ class SQLService(SQLiteStateMachine):
 
     def _replog_digest(self, sweep: int) -> Generator[None, None, Digest]:
         """Skipped during a long transaction, which could not finish if each digest restarted it."""
-        if self._is_open and self._speculation.is_costly and self._dispatcher.writers.lock.is_contended:
+        is_locked = self._is_open and self._dispatcher.writers.lock.is_contended
+        # The speculation knows the cost of a statement or a dry run only once that has ended.
+        if is_locked and (wait([self._last], CHEAP_SECONDS).not_done or self._speculation.is_costly):
             return Digest({})
         return (yield from super()._replog_digest(sweep))
 

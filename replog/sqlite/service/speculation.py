@@ -40,7 +40,7 @@ from replog.sqlite.service.spools import Spools
 from replog.sqlite.service.worker import Worker
 from replog.types import Entry, EntryKind
 
-_CHEAP_SECONDS: Final = 0.005
+CHEAP_SECONDS: Final = 0.005
 _BRIEF_READ_SECONDS: Final = 0.0001
 """Roughly what it takes to run such a read again."""
 _STATEMENT_SECONDS: Final = 1e9
@@ -83,7 +83,7 @@ class Speculation:
     @property
     def is_costly(self) -> bool:
         """Whether running it again would take long. Any thread may read it."""
-        return self.is_open and self.seconds > _CHEAP_SECONDS
+        return self.is_open and self.seconds > CHEAP_SECONDS
 
     @property
     def is_open(self) -> bool:

@@ -177,7 +177,7 @@ def test_immediate_transactions_and_single_writes_take_turns(auto, connect, monk
 
 @pytest.mark.long
 def test_reads_digests_and_new_writers_do_not_make_a_long_transaction_quadratic(node, auto, connect, monkeypatch):
-    monkeypatch.setattr(speculation, "_CHEAP_SECONDS", -1)
+    monkeypatch.setattr(speculation, "CHEAP_SECONDS", -1)
     monkeypatch.setattr(lock, "IDLE_SECONDS_MAX", 1000)
     runs, run = [], commands.run
     monkeypatch.setattr(commands, "run", lambda db, statement: runs.append(1) or run(db, statement))

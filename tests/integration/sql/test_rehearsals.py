@@ -4,6 +4,7 @@ import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from itertools import islice
 
 import pytest
 
@@ -71,6 +72,26 @@ def test_the_leader_does_not_run_a_rehearsed_write_again(auto, monkeypatch):
         counts.append(len(runs) - sum(counts))
     assert min(counts) == 1
     assert column(auto, "SELECT name FROM pragma_index_list('other') ORDER BY name") == [*"abcde"]
+
+
+@pytest.mark.parametrize("level", [None, "DEFERRED"])
+def test_a_digest_neither_waits_for_a_long_write_nor_discards_it(level, node, auto, connect, monkeypatch):
+    started, may_end, run = threading.Event(), threading.Event(), commands.run
+
+    def slowly(db, statement):
+        started.set()
+        may_end.wait()
+        return run(db, statement)
+
+    monkeypatch.setattr(commands, "run", slowly)
+    with ThreadPoolExecutor() as pool:
+        write = pool.submit(connect(isolation_level=level).execute, "UPDATE t SET v = 1")
+        started.wait()
+        try:
+            assert [*islice(node.state_machine._replog_digest(0), 1)] == []
+        finally:
+            may_end.set()
+    assert write.result().rowcount == 0
 
 
 def test_a_commit_decides_its_outcome_if_its_rehearsal_fails(auto, connect, all_writes_are_long, monkeypatch):
