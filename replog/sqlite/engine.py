@@ -10,12 +10,13 @@ from __future__ import annotations
 import math
 import re
 import sqlite3
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from copy import copy
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache, partial
-from itertools import chain, islice, repeat
+from itertools import chain, islice
 from operator import length_hint
 from typing import Any, Final, Literal, NamedTuple, NoReturn, TypeVar
 
@@ -88,6 +89,8 @@ from replog.sqlite.virtual_tables import IndexSettings, index_tables, reload_sch
 from replog.types import Entry
 
 RECORD_TABLE: Final = "_replog_checkpoint"
+LINEAR_PATTERN_BYTES_MAX: Final = 256
+"""With a pattern this short, `LIKE` and `GLOB` take linear time."""
 Parameters = Sequence[Any] | Mapping[str, Any]
 Mode = Literal["command", "query", ""]
 """Whose rules apply. The empty mode is for the node's own statements."""
@@ -96,6 +99,7 @@ _T = TypeVar("_T")
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _SCHEMA_RELOADS_MAX: Final = 16
 _BRIEF_BYTES_MAX: Final = 32 << 10
+_BRIEF_TICK_STEPS: Final = 250
 _BLOB_BYTES_MAX: Final = 10**9
 _READS: Final = {sqlite3.SQLITE_SELECT, sqlite3.SQLITE_READ, sqlite3.SQLITE_FUNCTION, sqlite3.SQLITE_RECURSIVE}
 _WRITES: Final = {sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE}
@@ -456,14 +460,15 @@ class Engine:
     def opcodes_of(self, sql: str, parameters: Parameters) -> set[bytes]:
         return opcodes(self._connection, sql, parameters)
 
-    def read_briefly(self, sql: str, parameters: Parameters) -> Rows | None:
-        """Run a query that calls no function. None if it fails, or is neither short nor small."""
+    def read_briefly(self, sql: str, parameters: Parameters, steps_max: int, seconds: float = math.inf) -> Rows | None:
+        """Run a query on short values. None if it fails, exceeds a limit, or has a large result."""
         connection, rows, size = self._connection, Rows(), 0
         self.load_schema()
         self._prepare(sql, _QUERY)
         cursor, limit = connection.cursor(), connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, _BRIEF_BYTES_MAX)
-        # The first tick may come at once, since a cached statement carries its steps over.
-        connection.set_progress_handler(chain([False], repeat(True)).__next__, FINE_TICK_STEPS)
+        pattern_limit = connection.setlimit(sqlite3.SQLITE_LIMIT_LIKE_PATTERN_LENGTH, LINEAR_PATTERN_BYTES_MAX)
+        ticks, deadline = iter(range(1, steps_max // _BRIEF_TICK_STEPS)), time.monotonic() + seconds
+        connection.set_progress_handler(lambda: not next(ticks, 0) or time.monotonic() > deadline, _BRIEF_TICK_STEPS)
         try:
             for row in cursor.execute(f"/* brief */ {sql}", parameters):
                 if (size := size + sum(map(length_hint, row))) > _BRIEF_BYTES_MAX:
@@ -475,6 +480,7 @@ class Engine:
         finally:
             cursor.close()
             connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, limit)
+            connection.setlimit(sqlite3.SQLITE_LIMIT_LIKE_PATTERN_LENGTH, pattern_limit)
             self.set_tick()
         return rows
 

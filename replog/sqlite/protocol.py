@@ -41,6 +41,11 @@ UNCHECKED_DROP: Final = "/* foreign_keys = OFF */ "
 
 `Statement.keys_off` cannot tell: the driver sets it for every `DROP TABLE`, so that none cascades.
 """
+HAS_TIMEOUT: Final = "/* statement_timeout */ "
+"""The prefix of an `UPDATE` or `DELETE` that must not be logged directly if it may take long.
+
+It is a comment because commands are frozen. Releases before 0.17.0 ignore it.
+"""
 RESULT_IS_GONE: Final = "the rest of the result is gone, as after a failover; run the query again"
 KEEPALIVE: Final = -1
 RUN_TO_END: Final = -2

@@ -120,6 +120,25 @@ def test_transactions_work_with_a_release_that_lacks_the_last_fields_of_their_qu
     assert output_across_releases(CANCELLER, "5fd111be", is_server_old, tmp_path) == "interrupted\n[('kept',)]\n"
 
 
+IMPATIENT = """
+import sys
+from replog.sqlite import dbapi
+
+db = dbapi.connect(sys.argv[1], tls="", isolation_level=None, statement_timeout=100)
+db.executescript("CREATE TABLE t (v); INSERT INTO t VALUES (1), (2), (3)")
+print(db.executemany("UPDATE t SET v = -v WHERE rowid = ?", [[1], [2]]).rowcount)
+for limit in (-1, 0):
+    cursor = db.execute("DELETE FROM t WHERE v < ? RETURNING v", [limit])
+    print(cursor.fetchall(), cursor.rowcount)
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_server_old", [False, True])
+def test_writes_with_a_timeout_work_with_a_release_that_does_not_mark_them(is_server_old, tmp_path):
+    assert output_across_releases(IMPATIENT, "5fd111be", is_server_old, tmp_path) == "2\n[(-2,)] 1\n[(-1,)] 1\n"
+
+
 def output_across_releases(program, commit, is_server_old, tmp_path):
     old = extract(commit, tmp_path / "old")
     of_server, of_client = (old, ROOT) if is_server_old else (ROOT, old)

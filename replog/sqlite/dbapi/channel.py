@@ -23,7 +23,7 @@ from replog.blocking.client import ReplogClient
 from replog.client.requests import Affinity, Consistency
 from replog.service_check import is_machine_error, wrong_service
 from replog.sqlite import protocol
-from replog.sqlite.dbapi.parsing import needs_dry_run
+from replog.sqlite.dbapi.parsing import is_update_or_delete, needs_dry_run
 from replog.sqlite.dbapi.renewal import LockRenewal
 from replog.sqlite.dbapi.results import PagedReply, RemoteResult
 from replog.sqlite.protocol import PART_BYTES, SQLReply, SQLStep, Statement, Status, StepKind, encode, error_of
@@ -338,7 +338,7 @@ class SQLChannel:
             while reply.status is Status.LOCKED:
                 self.check(deadline)
                 statements = command.statements if isinstance(command, protocol.RunStatements | protocol.Stage) else []
-                sql = statements[-1].sql[:_SHOWN_SQL_MAX] if statements else ""
+                sql = statements[-1].sql.removeprefix(protocol.HAS_TIMEOUT)[:_SHOWN_SQL_MAX] if statements else ""
                 self.query(protocol.Share(self.serial(), sql), seconds=seconds)
                 if self._is_embedded:  # the queries of a follower do not wait for the leader
                     time.sleep(pause)
@@ -361,6 +361,8 @@ class SQLChannel:
         it saves a log entry, and also protects a leader that does not screen its proposals.
         """
         if not needs_dry_run(first):
+            if self.statement_ends_at != math.inf and is_update_or_delete(first.sql):
+                first = structs.replace(first, sql=protocol.HAS_TIMEOUT + first.sql)
             return self.write(chain([first], rest)) if rest else self._command(protocol.RunStatements([first]))
         second, began = [*islice(rest := iter(rest), 1)], time.monotonic()
         try:

@@ -91,6 +91,11 @@ def _safe_bytes(sql: str) -> int | None:
     return _SMALL_BYTES if write_verb(words) == "UPDATE" else None  # each row gets a copy of the values
 
 
+@lru_cache(maxsize=256)
+def is_update_or_delete(sql: str) -> bool:
+    return write_verb(keywords(sql)) in ("UPDATE", "DELETE")
+
+
 def bindings_of(parameters: Parameters) -> Bindings:
     if isinstance(parameters, Mapping):
         return {str(name): _value(value) for name, value in parameters.items()}

@@ -6,8 +6,8 @@ The text is that of the statement, and of the tables, indexes and triggers that 
 2. Otherwise an insert is cheap, and so is a change of a few rows that a unique key names.
 3. Any other write may change the whole database. It is cheap if the leader can afford that, unless
    a trigger or a foreign key may repeat the scan for each row.
-4. A logged write cannot be interrupted. So one that has no key to find its rows by is cheap only in
-   a small database, and in a tiny one if it evaluates a function or a pattern for each row.
+4. Nothing interrupts a logged write. So if it has a time limit, and no unique key names its rows,
+   the leader must also have found its search to be short (`searches`).
 
 No result depends on this, so it may change in any release.
 """
@@ -22,7 +22,6 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from replog.sqlite.rowids import quoted
-from replog.sqlite.service.conditions import fixed_columns
 from replog.sqlite.statements import keywords, target_table, write_verb
 
 SQL_BYTES_MAX: Final = 64 << 10
@@ -31,9 +30,6 @@ _VALUE_BYTES_MAX: Final = 4 << 20
 _ROW_BYTES_MIN: Final = 16
 _RESULT_FACTOR: Final = 16
 _FEW_ROWS: Final = 32
-_SEARCHED_BYTES_MAX: Final = 16 << 20
-_CALL_FACTOR: Final = 64
-"""A function or a short pattern may make a search this many times as slow."""
 _TOKENS: Final = re.compile(
     r"((?:\s|--[^\n]*|/\*.*?(?:\*/|\Z))+)"
     r"|((?:zero|random)blob ?\(\d{1,3}\)|x?(?:'[^']*')+|\?\d*|[:@$]\w+|0x\w+|(?:\d+\.?\d*|\.\d+)(?:e[-+]?\d+)?)"
@@ -50,10 +46,6 @@ _GROWS: Final = re.compile(
     r"|jsonb?_(?:set|insert|replace|patch)(?! ?\([\w.]+(?: ?, ?\?)+\))) ?\("
 )
 """Each may make a value eight times as large. Adding a parameter to a value does not count."""
-_CALLS: Final = re.compile(
-    r"\b(?:like|glob|match)\b|\b(?!(?:where|and|or|not|in|set|when|then|else|cast|coalesce)\b)\w+ ?\((?![?, ]*\))"
-)
-"""A pattern, or a function whose arguments are not all constant."""
 _CHANGES_ROWS: Final = re.compile(r"(?<!\bon )(?<!before )(?<!after )\b(?:update|delete|replace)\b")
 _WHERE: Final = re.compile(r"\bwhere (?!.*\bor\b)(.*?)(?: returning .*|[ ;]*)$")
 _ASSIGNED: Final = re.compile(r"(?:\bset |, ?)(\w+) ?=")
@@ -98,8 +90,8 @@ class Allowance(NamedTuple):
     """How many existing rows one run may change."""
     returns: bool = False
     searches: bool = False
-    """No key limits the rows that it reads."""
-    has_calls: bool = False
+    """It is an `UPDATE` or `DELETE` whose rows no unique key names."""
+    has_virtual_tables: bool = False
 
     def covers(self, literal_bytes: int, bindings: Sequence[Sized], measure: Callable[[], Resources]) -> bool:
         size, scans = sum(map(len, bindings)) + max(0, literal_bytes) * len(bindings), self.rows == math.inf
@@ -108,9 +100,6 @@ class Allowance(NamedTuple):
         if self.rows * len(bindings) <= _FEW_ROWS:
             return True
         used, disk, temporary, memory = measure()
-        slowdown = max(_CALL_FACTOR, size) if self.has_calls else 1  # a pattern is tried at each byte
-        if self.searches and used * slowdown > _SEARCHED_BYTES_MAX:
-            return False
         copied = size * used // _ROW_BYTES_MIN if scans else 0  # into every row
         return (
             2 * used < temporary  # the statement's journal
@@ -131,15 +120,18 @@ def allowance(shape: str, connection: sqlite3.Connection) -> Allowance:
     if not definitions or _COSTLY.search(text) or (growths and changes_rows):  # stored values may have any size
         return Allowance()
     rows = 1 + shape.replace(" ", "").count("),(") if verb == "INSERT" else _count_keys(shape, connection)
-    has_calls = bool(_CALLS.search(shape))
-    searches = verb in ("UPDATE", "DELETE") and rows == math.inf and not _has_key(shape, connection, unique=has_calls)
+    searches = rows == math.inf
     children = [*_children(f"{shape} {triggers}", tables, schema, connection)] if changes_rows else []
     if children or _CHANGES_ROWS.search(definitions):
         if rows > _FEW_ROWS or any(_scans_again(*each, schema) for each in (*children, *_scans(triggers, connection))):
             return Allowance()
         rows = math.inf
     return Allowance(
-        _VALUE_BYTES_MAX >> 3 * growths, rows if changes_rows else 0, "returning" in shape, searches, has_calls
+        total_bytes=_VALUE_BYTES_MAX >> 3 * growths,
+        rows=rows if changes_rows else 0,
+        returns="returning" in shape,
+        searches=searches,
+        has_virtual_tables="create virtual " in definitions,
     )
 
 
@@ -197,20 +189,6 @@ def _names(shape: str, table: str, prefix: str = "") -> bool:
     return table in shape and bool(re.search(rf"""{prefix}(?<!\w)["`\[]?{re.escape(table)}(?!\w)""", shape))
 
 
-def _has_key(shape: str, connection: sqlite3.Connection, *, unique: bool) -> bool:
-    """Whether the `WHERE` gives all columns of a `unique` index, or else the first of any index."""
-    table, fixed = target_table(shape), fixed_columns(shape)
-    keys = [{"rowid"}, _primary_key(table, connection) or {"rowid"}]
-    for _, index, is_unique, *_ in connection.execute(f"PRAGMA index_list({quoted(table)})").fetchall():
-        if is_unique or not unique:
-            keys.append({*_index_columns(index, connection)[: None if unique else 1]})
-    return any(key <= fixed for key in keys)
-
-
-def _index_columns(index: str, connection: sqlite3.Connection) -> list[str]:
-    return [(name or "").lower() for *_, name in connection.execute(f"PRAGMA index_info({quoted(index)})")]
-
-
 def _count_keys(shape: str, connection: sqlite3.Connection) -> float:
     """How many rows the `WHERE` of an UPDATE or DELETE names by a unique key; else infinity."""
     table, where = target_table(shape), _WHERE.search(shape)
@@ -218,7 +196,9 @@ def _count_keys(shape: str, connection: sqlite3.Connection) -> float:
     keys = [{"rowid"}, _primary_key(table, connection) or {"rowid"}]
     for _, index, is_unique, _, is_partial in connection.execute(f"PRAGMA index_list({quoted(table)})").fetchall():
         if is_unique and not is_partial:
-            keys.append({*_index_columns(index, connection)})
+            keys.append(
+                {(name or "").lower() for *_, name in connection.execute(f"PRAGMA index_info({quoted(index)})")}
+            )
     if any(key <= {term[1] for term in terms} for key in keys):
         return math.prod(term[0].count("?") for term in terms)
     return math.inf

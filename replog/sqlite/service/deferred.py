@@ -51,7 +51,7 @@ class DeferredWrites:
         if deferred is None or deferred.payload != payload:
             self.cancel(connection)
             is_long = self._speculator.speculation.has_long_writes(connection) and protocol.is_write(payload)
-            is_cheap = self._speculator.gate.passes(payload)
+            is_cheap = self._speculator.is_cheap(payload)
             if is_cheap and not is_long:
                 return True
             if is_long:  # a later checkpoint would end the rehearsal
@@ -78,7 +78,7 @@ class DeferredWrites:
             deferred
             and not deferred.is_long
             and deferred.job.work is None
-            and self._speculator.gate.passes(deferred.payload)
+            and self._speculator.is_cheap(deferred.payload)
         ):
             self.cancel(connection)
         return connection in self._writes

@@ -8,6 +8,7 @@ it again. So this works with the drivers of all releases.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -19,7 +20,7 @@ from replog.sqlite.engine import Engine
 from replog.sqlite.failures import free_bytes_in, temporary_directory
 from replog.sqlite.files import DatabaseFile
 from replog.sqlite.memory import SpareMemory
-from replog.sqlite.protocol import PART_BYTES, connection_of, is_hello, is_stage
+from replog.sqlite.protocol import HAS_TIMEOUT, PART_BYTES, Bindings, connection_of, is_hello, is_stage
 from replog.sqlite.service.cost import SQL_BYTES_MAX, Allowance, Resources, allowance, shape_of
 
 _SHAPES_MAX: Final = 4096
@@ -44,6 +45,15 @@ class _WriteHead(Struct, array_like=True, tag=1):
 
 
 _WRITES: Final = msgpack.Decoder(_WriteHead)
+_BINDINGS: Final[msgpack.Decoder[Bindings]] = msgpack.Decoder(Bindings)
+
+
+def _only_bindings(statement: _StatementHead) -> Bindings | None:
+    try:
+        (bindings,) = statement.bindings
+        return _BINDINGS.decode(bindings)
+    except (DecodeError, ValueError, RecursionError):
+        return None
 
 
 class WriteGate:
@@ -70,7 +80,8 @@ class WriteGate:
         disk, temporary = free_bytes_in(self._file.path.parent), free_bytes_in(self._temporary)
         return Resources(self._file.pages.used_bytes, disk, temporary, self._memory.measured().free_bytes)
 
-    def passes(self, payload: bytes) -> bool:
+    def passes(self, payload: bytes, is_short_search: Callable[[str, Bindings], bool] | None = None) -> bool:
+        """Without `is_short_search`, any search counts as long."""
         if is_stage(payload):  # even discarding the upload writes all of it to a statement's journal
             return self._upload_bytes(payload) < 0.8 * free_bytes_in(self._temporary)
         try:
@@ -90,6 +101,11 @@ class WriteGate:
             # The earlier parts of an `executemany` have the same SQL, but unknown values.
             if write.upload and (allowed.rows or allowed.total_bytes < PART_BYTES):
                 return False
+            if allowed.searches and each.sql.startswith(HAS_TIMEOUT):
+                # One step of a virtual table can take any time.
+                values = None if allowed.has_virtual_tables else _only_bindings(each)
+                if values is None or is_short_search is None or not is_short_search(each.sql, values):
+                    return False
         return not (schema.has_virtual_tables and _REBUILD.search(payload))
 
     def examine(self, payload: bytes, db: Engine) -> bool:

@@ -16,8 +16,9 @@ from typing import Final, TypeVar
 
 from replog.sqlite import protocol
 from replog.sqlite.engine import Engine
-from replog.sqlite.protocol import SQLReply, SQLStep, Statement, StepKind
+from replog.sqlite.protocol import Bindings, SQLReply, SQLStep, Statement, StepKind
 from replog.sqlite.service.cost import allowance, shape_of
+from replog.sqlite.service.searches import search_of
 from replog.sqlite.service.spools import Spools
 from replog.sqlite.service.worker import Worker
 from replog.sqlite.statements import lazy_tokens
@@ -32,6 +33,7 @@ _SQL_CHARACTERS_MAX: Final = 4096
 _STATEMENTS_MAX: Final = 32
 _KNOWN_MAX: Final = 1024
 _INSTRUCTIONS_MAX: Final = 300
+_READ_STEPS_MAX: Final = 2000
 _UNBOUNDED_OPCODES: Final = ("Function", "PureFunc", "Count", "VOpen")
 """One such step can take any time."""
 _SLOW_SECONDS: Final = 0.02
@@ -39,6 +41,9 @@ _PAUSE_FACTOR: Final = 10
 """After a slow run, as on a cold disk, the thread gets all work for this many times as long."""
 _CPU_SECONDS_MAX: Final = 0.25
 """A write is then aborted. That costs a redo, so a mere wait for the CPU must not count."""
+_SEARCH_STEPS_MAX: Final = 100_000
+_SEARCH_SECONDS_MAX: Final = 0.01
+_FOUND_ROWS_MAX: Final = 1000
 
 
 class Inline:
@@ -95,6 +100,24 @@ class Inline:
             self._slow_at = self._cpu_deadline = math.inf
             self._worker.give_back()
 
+    def try_read(self, work: Callable[..., _T | None], *arguments: object) -> _T | None:
+        """Like `run`, for work that changes nothing. An error also gives None."""
+        try:
+            return self.run(work, *arguments)
+        except Exception:  # noqa: BLE001 - any call in the thread redoes a transaction that has aborted
+            self._worker.submit(self._worker.contain, partial(self._file.call, "", lambda _: None))
+            return None
+
+    def is_short_search(self, write: str, bindings: Bindings) -> bool:
+        """Whether an `UPDATE` or `DELETE` would soon find its rows, and those are few."""
+        if not (sql := search_of(write, _FOUND_ROWS_MAX + 1)):
+            return False
+        search = partial(
+            Engine.read_briefly, sql=sql, parameters=bindings, steps_max=_SEARCH_STEPS_MAX, seconds=_SEARCH_SECONDS_MAX
+        )
+        rows = self.try_read(self._file.call, "query", search)
+        return rows is not None and len(rows) <= _FOUND_ROWS_MAX
+
     def is_overdue(self) -> bool:
         """Whether to abort the statement that is running, such as a search for a violated key."""
         if time.monotonic() <= self._slow_at:
@@ -106,7 +129,7 @@ class Inline:
         """Run an accepted read within `run`. After None, it no longer counts as brief."""
         db, statement = self._file.engine, step.statement
         assert statement is not None
-        rows = db.call("query", lambda _: db.read_briefly(statement.sql, statement.bindings[0]))
+        rows = db.call("query", lambda _: db.read_briefly(statement.sql, statement.bindings[0], _READ_STEPS_MAX))
         if rows is None:
             db.current_catalog().brief_reads.discard(statement.sql)
             return None

@@ -70,11 +70,7 @@ class ReadJobs:
     def try_inline(self, connection: bytes, query: protocol.Read) -> SQLReply | None:
         if len(query.steps) != 1 or (connection, query.serial) in self._jobs.by_query:
             return None
-        try:
-            return self._inline.run(self._read_inline, connection, query)
-        except Exception:  # noqa: BLE001 - any call in the thread redoes a transaction that has aborted
-            self._worker.submit(self._worker.contain, partial(self._worker.file.call, "", lambda _: None))
-            return None
+        return self._inline.try_read(self._read_inline, connection, query)
 
     def _read_inline(self, connection: bytes, query: protocol.Read) -> SQLReply | None:
         (step,) = query.steps

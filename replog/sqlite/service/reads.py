@@ -21,7 +21,7 @@ from pathlib import Path
 from threading import Lock
 from typing import Any, Final
 
-from replog.sqlite.engine import Engine
+from replog.sqlite.engine import LINEAR_PATTERN_BYTES_MAX, Engine
 from replog.sqlite.failures import Aborted
 from replog.sqlite.functions import declare_functions
 from replog.sqlite.memory import HEAP, heap_bytes
@@ -49,8 +49,6 @@ _QUADRATIC: Final = {
     *(b"instr", b"replace", b"trim", b"ltrim", b"rtrim", b"unhex", b"json_patch", b"jsonb_patch"),
     *(b"snippet", b"highlight", b"offsets"),
 }
-_PATTERN_BYTES_MAX: Final = 256
-"""With a pattern this short, `LIKE` and `GLOB` are linear too."""
 _PRINTF: Final = re.compile(r"""(?i)\b(?:printf|format)["`\]]?\s*[(/-]""")
 """At the limit of a value's length it returns NULL, and not an error."""
 _MAY_PRINTF: Final = "SELECT sql FROM sqlite_master WHERE sql LIKE '%printf%' OR sql LIKE '%format%'"
@@ -230,7 +228,7 @@ def _select_quickly(spools: Spools, db: Engine, step: SQLStep) -> SQLReply:
         program = db.opcodes_of(step.statement.sql, step.statement.bindings[0])
         if not program or program & _QUADRATIC:
             raise
-    limit = db.set_limit(sqlite3.SQLITE_LIMIT_LIKE_PATTERN_LENGTH, _PATTERN_BYTES_MAX)
+    limit = db.set_limit(sqlite3.SQLITE_LIMIT_LIKE_PATTERN_LENGTH, LINEAR_PATTERN_BYTES_MAX)
     try:
         return select(spools, step, db, _LINEAR_BYTES_MAX, db.memory_bytes, leave_to_stream)
     finally:

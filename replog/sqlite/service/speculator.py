@@ -42,6 +42,10 @@ class Speculator:
         self.gate = WriteGate(self._worker.file, self._worker.memory)
         self.speculation = Speculation(self._worker, self._spools, self.gate)
 
+    def is_cheap(self, command: bytes) -> bool:
+        """Whether the leader may log the command without a dry run."""
+        return self.gate.passes(command, self._inline.is_short_search)
+
     def start(self, connection: bytes, query: protocol.Speculate) -> Job | SQLReply:
         worker = self._worker
         limit, version = worker.limit_for(query), worker.cluster_version

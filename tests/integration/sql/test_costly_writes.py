@@ -16,6 +16,7 @@ from replog.sqlite.service import (
     commands,
     cost,
     gate,
+    inline,
     jobs,
     lock,
     machine,
@@ -189,43 +190,70 @@ def test_a_scan_is_cheap_if_the_leader_can_afford_all_rows(
     assert len(statements_run) == runs
 
 
-@pytest.mark.parametrize(
-    ("rest", "megabytes", "is_cheap"),
-    [
-        ("1 WHERE v", 10, True),
-        ("1 WHERE v", 100, False),
-        ("1 WHERE id > 0", 100, False),
-        ("1 WHERE NOT (id = 1)", 100, False),
-        ("1 WHERE (id = 1 OR v = 1)", 100, False),
-        ("1 WHERE b = 1", 100, False),
-        ("1 WHERE (id < 5000 AND v LIKE '%a%')", 10, False),
-        ("1 WHERE a = 1 AND v GLOB '*a'", 10, False),
-        ("length(sha256(v)) WHERE id > 0", 10, False),
-        ("(v + 1) WHERE (a IN (1, 2) AND NOT (v > 1))", 100, True),
-        ("strftime('%s', 'now') WHERE 1 = u.a", 100, True),
-        ("lower(v) WHERE id = 1", 100, True),
-        ("lower(v) WHERE id = 1 OR id = 2 RETURNING a", 10, True),
-        ('lower(v) WHERE ("u"."id" = 1 AND (v LIKE 1 OR v IS NULL))', 100, True),
-        ("lower(v) WHERE (u.a, u.b) = (1, 2)", 100, True),
-        ("lower(v) WHERE (a = 1 AND b = 2) OR (a = 2 AND b = 1);", 100, True),
-    ],
-)
-def test_a_search_is_cheap_only_by_key_or_in_little_data(rest, megabytes, is_cheap):
-    with closing(sqlite3.connect(":memory:")) as connection:
-        connection.execute("CREATE TABLE u (id INTEGER PRIMARY KEY, a, b, v, UNIQUE (a, b))")
-        allowed = cost.allowance(cost.shape_of(f"UPDATE u SET v = {rest}"), connection)
-    assert allowed.covers(0, [b""], lambda: AMPLE._replace(used_bytes=megabytes << 20)) is is_cheap
+@pytest.fixture
+def orders(auto, monkeypatch):
+    """A table in a seemingly large database. The machine's load does not affect the estimate."""
+    auto.executescript("""
+        CREATE TABLE u (id INTEGER PRIMARY KEY, shop, v); CREATE INDEX shop ON u (shop);
+        WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 50000)
+        INSERT INTO u SELECT i, min(i, 10), 'a' FROM n;
+        UPDATE u SET v = hex(zeroblob(20000)) WHERE id = 5
+    """)
+    monkeypatch.setattr(gate.WriteGate, "_resources", lambda _: cost.Resources(10**8, 10**12, 10**12, 10**12))
+    monkeypatch.setattr(inline, "_SLOW_SECONDS", AMPLE_SECONDS)
+    monkeypatch.setattr(inline, "_SEARCH_SECONDS_MAX", AMPLE_SECONDS)
+
+
+SEARCHES = [
+    ("UPDATE u SET v = ? WHERE id BETWEEN ? AND ?", ["b", 11, 20], 10, True),
+    ("UPDATE u SET v = ? WHERE id BETWEEN ? AND ?", ["b", 11, 5010], 5000, False),
+    ('UPDATE OR IGNORE main."u" AS x SET v = ?2, shop = ?1 WHERE (x.shop = ?1); -- one', [3, "b"], 1, True),
+    ("UPDATE u SET v = :v || 'where ?' WHERE shop = $shop RETURNING id", {"v": "b", "shop": 3}, 1, True),
+    ("UPDATE u SET v = (SELECT ? WHERE 1) WHERE shop = ?", ["b", 10], 49991, False),
+    ("DELETE FROM u WHERE shop = 10 AND v = ?", ["none"], 0, False),
+    ("DELETE FROM u WHERE id > 49990 AND lower(v) LIKE ?", ["%c%"], 0, True),
+    ("DELETE FROM u WHERE id < 10 AND v LIKE ?", ["%c%"], 0, False),
+    ("DELETE FROM u WHERE id > 49990 AND v LIKE ?", ["%" + "b" * 1000], 0, False),
+    ("DELETE FROM t", [], 0, True),
+]
+
+
+def runs_of(sql, values, rows, db, statements_run):
+    """The fewest runs of some tries. The first has to be examined, and the thread may be busy."""
+    counts = []
+    for _ in range(5):
+        statements_run.clear()
+        assert db.execute(sql, values).rowcount == rows
+        counts.append(len(statements_run))
+    return min(counts)
+
+
+@pytest.mark.usefixtures("orders")
+def test_a_write_with_a_timeout_has_a_dry_run_unless_its_search_is_short(connect, statements_run):
+    db = connect(isolation_level=None, statement_timeout=AMPLE_SECONDS)
+    assert [runs_of(*each[:3], db, statements_run) == 1 for each in SEARCHES] == [each[3] for each in SEARCHES]
+
+
+@pytest.mark.usefixtures("orders")
+def test_without_a_timeout_a_search_needs_no_dry_run(auto, statements_run):
+    assert {runs_of(*each[:3], auto, statements_run) for each in SEARCHES} == {1}
 
 
 @pytest.mark.long
-def test_a_slow_search_ends_at_its_statement_timeout(auto, connect):
-    auto.executemany("INSERT INTO other VALUES (?)", [["x" * 4000]] * 1000)
-    sql = "DELETE FROM other WHERE v NOT LIKE ?"
-    auto.execute(sql, ["%"])
+@pytest.mark.parametrize("condition", ["rowid > 0", "shop = 1"])
+@pytest.mark.parametrize(
+    "change", ["DELETE FROM other WHERE v LIKE ? AND", "UPDATE other SET v = v LIKE ? WHERE"], ids=["search", "change"]
+)
+def test_a_slow_write_ends_at_its_statement_timeout(change, condition, auto, connect):
+    auto.executescript("ALTER TABLE other ADD shop DEFAULT 1; CREATE INDEX shop ON other (shop)")
+    db, sql = connect(isolation_level=None, statement_timeout=AMPLE_SECONDS), f"{change} {condition}"
+    db.execute(sql, ["y"])
+    auto.executemany("INSERT INTO other (v) VALUES (?)", [["x" * 4000]] * 1000)
+    db.statement_timeout = 0.3
     with pytest.raises(sqlite3.OperationalError, match="statement_timeout"):
-        connect(isolation_level=None, statement_timeout=0.3).execute(sql, [f"%{'x' * 1000}y%"])
+        db.execute(sql, [f"%{'x' * 1000}y%"])
     auto.execute(INSERT, [1])
-    assert column(auto, "SELECT count(*) FROM other") == [1000]
+    assert column(auto, "SELECT sum(length(v)) FROM other") == [1000 * 4000]
 
 
 def test_the_errors_of_an_older_msgspec_do_not_stop_the_leader(auto, monkeypatch):

@@ -195,7 +195,7 @@ def apply_sql(service, index, *texts):
 
 
 def read_inline(service, sql):
-    service._file.call("query", lambda db: db.read_briefly(sql, ()))
+    service._file.call("query", lambda db: db.read_briefly(sql, (), 2000))
 
 
 def read_with_interrupt(service, sql):
