@@ -129,6 +129,7 @@ class SQLChannel:
         self.waits_for_lock = True
         """If false, a query gives up after one poll, which the node holds for half a second."""
         self.is_closed = False
+        self.open_results: set[RemoteResult] = set()
         self._abandoned: list[tuple[bytes, Affinity]] = []
         """Spools to delete later, because the garbage collector must not block."""
 
@@ -333,11 +334,13 @@ class SQLChannel:
     def _command(self, command: protocol.Command, seconds: float = 0) -> SQLReply:
         """The leader defers it while another connection has the lock, or for a dry run."""
         deadline, began, pause = self.deadline() + seconds, time.monotonic(), 0.0
+        statements = command.statements if isinstance(command, protocol.RunStatements | protocol.Stage) else []
+        for result in [*self.open_results]:
+            result.note_writes({each.sql for each in statements})
         reply = self._propose(command, seconds)
         try:
             while reply.status is Status.LOCKED:
                 self.check(deadline)
-                statements = command.statements if isinstance(command, protocol.RunStatements | protocol.Stage) else []
                 sql = statements[-1].sql.removeprefix(protocol.HAS_TIMEOUT)[:_SHOWN_SQL_MAX] if statements else ""
                 self.query(protocol.Share(self.serial(), sql), seconds=seconds)
                 if self._is_embedded:  # the queries of a follower do not wait for the leader

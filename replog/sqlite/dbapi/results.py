@@ -1,24 +1,31 @@
 """Fetches the further pages of a large result from the node that holds it.
 
 If that node has lost the result, the query runs again on another. The cursor continues only if the
-new result is provably the same, so it never mixes the rows of two states.
+new result begins with the rows that the program has seen. All of its rows are then the result of
+one state. That state may be newer than the first, except in two cases, which need an equal result:
+
+- The query belongs to a transaction, whose other results must come from the same state.
+- The connection has written to a table of the query. A loop that copies rows would copy its copies.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
+import re
 import sqlite3
 import time
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator, Iterable
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, suppress
+from hashlib import sha256
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from replog import errors
 from replog.client.requests import Affinity, Consistency
 from replog.sqlite import protocol
 from replog.sqlite.protocol import Fetch, Read, SQLReply, SQLStep, Status, StepKind
+from replog.sqlite.statements import written_table
 
 _T = TypeVar("_T")
 _KEEPALIVE_SECONDS: Final = 1.0
@@ -32,6 +39,7 @@ class _Channel(Protocol):
     serial: Callable[[], int]
     statement_ends_at: float
     is_closed: bool
+    open_results: set[RemoteResult]
 
     def query(self, query: protocol.Query, consistency: Consistency = ..., *, node: Affinity) -> SQLReply: ...
     async def query_on_loop(self, query: protocol.Query, node: Affinity, timeout: float) -> SQLReply: ...
@@ -58,12 +66,15 @@ class RemoteResult:
         assert first.more is not None
         self._channel, self._node, self._spool, self._version = channel, node, first.more[0], first.version
         self._statement = query.steps[-1].statement if isinstance(query, Read) else None
+        self._may_be_newer = isinstance(query, Read) and not query.snapshot
+        self.repeat_under_lock: Callable[[], SQLReply | None] = lambda: None
+        """Runs a statement of a transaction again, in its place among the transaction's steps."""
         self._seconds_left = channel.statement_ends_at - time.monotonic()
         """What remains of the statement's timeout. The time between two fetches does not count."""
         self._coverage = self._reported = _coverage_of(first)
         """Invariant: `_coverage` includes each row that the program may have seen.
 
-        Only the keepalive, which runs in another thread, updates `_reported`.
+        `_reported` is what the keepalive, which runs in another thread, has last heard.
         """
         self._is_closed = False
         self._failure: sqlite3.Error | None = None
@@ -72,23 +83,47 @@ class RemoteResult:
     def _is_partial(self) -> bool:
         return self._coverage.rows != math.inf and self._reported.rows != math.inf
 
+    def note_writes(self, writes: Iterable[str]) -> None:
+        """The cursor's own connection is about to commit this SQL."""
+        if self._may_be_newer and (statement := self._statement):
+            names = {re.escape(written_table(sql)) for sql in writes}  # the empty one of a schema change matches
+            self._may_be_newer = not any(re.search(rf"(?i)(?<!\w){name}(?!\w)", statement.sql) for name in names)
+
     def rows(self, page: SQLReply) -> Generator[tuple[Any, ...], None, None]:
         """Yield a placeholder, and then all rows. Closing the generator frees them on the node."""
         try:
+            self._channel.open_results.add(self)
             self._channel.in_background(self._keep_alive)
             yield ()
             yield from page.rows
-            position = delivered = len(page.rows)
+            rows, seen, seen_count = page.rows, sha256(), 0
             while page.more:
-                page, is_first = self._next_page(page.more[1])
-                position = 0 if is_first else position
-                yield from page.rows[delivered - position :]
-                position += len(page.rows)
-                delivered = max(delivered, position)
+                seen.update(_encoded(rows))
+                seen_count += len(rows)
+                page, rows = self._rows_after(page.more[1], seen_count, seen.digest())
+                yield from rows
         finally:
             self._is_closed = True
+            self._channel.open_results.discard(self)
             self._channel.abandon(self._spool, self._node)
         self._channel.delete_spools()
+
+    def _rows_after(self, offset: int, seen_count: int, seen_digest: bytes) -> tuple[SQLReply, list[tuple[Any, ...]]]:
+        """Return the next page and its new rows. A query that has run again skips the seen ones."""
+        page, is_first = self._next_page(offset)
+        if not is_first:
+            return page, page.rows
+        while True:
+            if is_first:
+                skipped, left = sha256(), seen_count
+            skipped.update(_encoded(page.rows[:left]))
+            if len(page.rows) >= left or page.more is None:
+                break
+            left -= len(page.rows)
+            page, is_first = self._next_page(page.more[1])
+        if skipped.digest() != seen_digest:
+            raise protocol.error_of(protocol.describe(sqlite3.OperationalError(protocol.RESULT_IS_GONE)))
+        return page, page.rows[left:]
 
     def _next_page(self, offset: int) -> tuple[SQLReply, bool]:
         """Return a page, and whether it is the first one of a query that has run again."""
@@ -114,21 +149,30 @@ class RemoteResult:
         return page
 
     def _run_again(self) -> SQLReply | None:
-        """Return the first page of an equal result, or None if there is none."""
-        if self._statement is None:
-            return None
+        """Return the first page of a result that may replace the lost one, or None."""
         channel, known = self._channel, max(self._coverage, self._reported)
-        is_partial, steps = known.rows != math.inf, [SQLStep(StepKind.READ, self._statement)]
-        if is_partial:  # even in the same version, another node may return the rows in another order
-            steps.insert(0, SQLStep(StepKind.READ, self._statement))
-            known.record_in(steps[0])
-        first = channel.query(Read(channel.serial(), steps, streams=is_partial), node=self._node)
-        if first.error or (first.version != self._version if is_partial else first.digest != known.digest):
-            if first.more:
-                channel.abandon(first.more[0], self._node)
+        is_partial = known.rows != math.inf
+        if self._statement is None:
+            first = self.repeat_under_lock()
+        else:
+            steps = [SQLStep(StepKind.READ, self._statement)]
+            if is_partial and not self._may_be_newer:  # even one version may have another order on another node
+                steps.insert(0, SQLStep(StepKind.READ, self._statement))
+                known.record_in(steps[0])
+            first = channel.query(Read(channel.serial(), steps, streams=is_partial), node=self._node)
+        if first is None:
             return None
+        if isinstance(first, PagedReply) and first.rest:
+            self._node = first.rest._node
         self._spool = first.more[0] if first.more else b""
-        self._coverage = max(known, _coverage_of(first))
+        is_equal = first.version == self._version if is_partial else first.digest == known.digest
+        if first.error or not (is_equal or self._may_be_newer):
+            return None
+        if self._may_be_newer:
+            self._version, self._coverage = first.version, _coverage_of(first)
+            self._reported = self._coverage
+        else:
+            self._coverage = max(known, _coverage_of(first))
         return first
 
     def final_coverage(self) -> Coverage:
@@ -153,7 +197,7 @@ class RemoteResult:
             query = Fetch(channel.serial(), self._spool, None if is_over else protocol.KEEPALIVE)
             with suppress(errors.ReplogError, protocol.SQLFailed, OSError):  # the next fetch reports it
                 reply = await channel.query_on_loop(query, self._node, _KEEPALIVE_TIMEOUT_SECONDS)
-                if reply.digest:
+                if reply.digest and query.spool == self._spool:
                     self._reported = _coverage_of(reply)
 
 
@@ -165,3 +209,8 @@ class PagedReply(SQLReply):
 
 def _coverage_of(reply: SQLReply) -> Coverage:
     return Coverage(reply.rowcount if reply.status is Status.PARTIAL else math.inf, reply.digest)
+
+
+def _encoded(rows: list[tuple[Any, ...]]) -> bytes:
+    """Encode each row by itself, so that a digest does not depend on where the pages end."""
+    return b"".join(map(protocol.encode, rows))

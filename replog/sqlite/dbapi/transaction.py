@@ -7,6 +7,7 @@ import sqlite3
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Final, NoReturn
 
 from replog.client.requests import Affinity
@@ -164,6 +165,8 @@ class ClientTransaction:
         reply = SQLReply()
         if self._locks:
             reply = self.speculate([step])
+            if isinstance(reply, PagedReply) and reply.rest:
+                reply.rest.repeat_under_lock = partial(self._repeat, step)
         elif step.kind is StepKind.READ:
             if not self._checks_reads:
                 return self._channel.query(Read(self._channel.serial(), [step], streams=True))
@@ -177,6 +180,18 @@ class ClientTransaction:
             assert reply.rest is not None
             self._partial.append((step, reply.rest))
         return reply
+
+    def _repeat(self, step: SQLStep) -> SQLReply | None:
+        """Produce a step's result again, without the later steps. The next call sends them all."""
+        steps = self._steps
+        position = next((at for at, each in enumerate(steps) if each is step), None)
+        if position is None or self.has_failed or not self._has_had_lock:
+            return None
+        self._steps, self._after = steps[:position], None
+        try:
+            return self.speculate([SQLStep(step.kind, step.statement)])
+        finally:
+            self._steps, self._after = steps, None
 
     def _complete_digests(self) -> None:
         """Call this before the steps are checked against another version of the database."""
@@ -291,6 +306,7 @@ class ClientTransaction:
         while True:
             version = self._after[1] if self._after else self.speculate([]).version
             if self._channel.write(self._writes, version, int(2 * self._seconds)).status is Status.DONE:
+                self._has_had_lock = False
                 self._channel.renewal.stop()
                 return
             self._after = None

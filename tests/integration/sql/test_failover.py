@@ -217,6 +217,26 @@ def test_a_slow_cursor_outlasts_a_planned_stop_although_other_rows_change(cluste
     assert [row[0] for row in rows] == [*range(1, 151)]
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("has_lock", [False, True])
+def test_a_loop_that_writes_keeps_its_cursor_when_the_leader_fails(has_lock, cluster, monkeypatch):
+    monkeypatch.setattr(dispatcher.Dispatcher, "drain", lambda *_: False)
+    db, seen = cluster.connect(isolation_level=None), []
+    db.executemany(INSERT, [["row"]] * 149)
+    db.executescript("CREATE TABLE done (id)" + "; BEGIN IMMEDIATE; UPDATE t SET v = 'row'" * has_lock)
+    for key, value, _ in db.execute("SELECT id, v, zeroblob(100000) FROM t WHERE id > 0"):
+        seen.append((key, value))
+        db.execute("INSERT INTO done VALUES (?)", [key])
+        if has_lock:
+            db.execute("UPDATE t SET v = 'done' WHERE id IN (?1, ?1 + 50)", [key])
+        if key == 30:
+            cluster.stop_leader()
+    db.commit()
+    assert seen[1:] == [(key, "row") for key in range(2, 151)]
+    assert column(db, "SELECT id FROM done") == [*range(1, 151)]
+    assert column(db, "SELECT count(*) FROM t WHERE v = 'done'") == [150 * has_lock]
+
+
 A, B = bytes(16), bytes([1] * 16)
 SINGLE = protocol.RunStatements([statement_of(INSERT, [[1]])])
 COMMIT = protocol.RunStatements(SINGLE.statements, "1-0")

@@ -128,22 +128,64 @@ def test_a_paused_read_does_not_let_the_wal_grow(node, auto, monkeypatch):
     assert numbers(cursor) == NUMBERS
 
 
+def lose_results(node):
+    spools = node.state_machine._dispatcher.results.spools
+    for name in spools.idle(0):
+        spools.delete(name)
+
+
+@pytest.mark.parametrize("is_partial", [True, False])
 @pytest.mark.parametrize(
-    ("is_partial", "changed", "continues"), [(True, 0, True), (True, 99, False), (False, 200, True), (False, 99, False)]
+    ("reader", "table", "changed", "continues"),
+    [
+        ("single", "other", 1, True),
+        ("single", "t", 99, True),
+        ("single", "t", 25, False),
+        ("writer", "other", 1, True),
+        ("writer", "t", 99, False),
+        ("transaction", "", 0, True),
+        ("transaction", "t", 99, False),
+    ],
 )
-def test_a_lost_result_continues_only_if_it_is_the_same(is_partial, changed, continues, node, auto, monkeypatch):
+def test_a_lost_result_continues_only_as_the_result_of_one_state(
+    is_partial, reader, table, changed, continues, node, auto, connect, monkeypatch
+):
     monkeypatch.setattr(readers.IsolatedRead, "_may_stream", lambda *_: is_partial)
-    cursor, service = auto.execute(LARGE), node.state_machine
+    db = auto if reader == "writer" else connect(isolation_level="DEFERRED" if reader == "transaction" else None)
+    cursor = db.execute(LARGE)
     first = cursor.fetchmany(30)
-    if changed:
-        auto.execute("INSERT INTO t VALUES (?, 'new')", [changed])
-    for name in service._dispatcher.results.spools.idle(0):
-        service._dispatcher.results.spools.delete(name)
+    if table:
+        auto.execute(f"INSERT INTO {table} (rowid, v) VALUES (?, 'new')", [changed])
+    lose_results(node)
     if continues:
-        assert numbers(first + cursor.fetchall()) == NUMBERS
+        first += cursor.fetchmany(30)
+        lose_results(node)
+        assert first + cursor.fetchall() == auto.execute(LARGE).fetchall()
     else:
         with pytest.raises(sqlite3.OperationalError, match="run the query again"):
             cursor.fetchall()
+
+
+@pytest.mark.parametrize("kept", [0, 11, 30])
+def test_a_lost_result_fails_if_rows_that_were_seen_are_gone(kept, node, auto, connect):
+    auto.executemany("INSERT INTO other VALUES (?)", zip(NUMBERS))
+    cursor = connect(isolation_level=None).execute("SELECT v, zeroblob(100000) FROM other")
+    cursor.fetchmany(40)
+    auto.execute("DELETE FROM other WHERE v > ?", [kept])
+    lose_results(node)
+    with pytest.raises(sqlite3.OperationalError, match="run the query again"):
+        cursor.fetchall()
+
+
+@pytest.mark.parametrize("ending", ["COMMIT", "ROLLBACK"])
+def test_a_result_that_is_lost_after_its_transaction_does_not_repeat_the_writes(ending, node, auto):
+    auto.executescript("BEGIN IMMEDIATE; INSERT INTO other VALUES (1)")
+    cursor = auto.execute(LARGE)
+    auto.execute(ending)
+    lose_results(node)
+    with pytest.raises(sqlite3.OperationalError, match="run the query again"):
+        cursor.fetchall()
+    assert not states(node)
 
 
 def test_a_cancelled_fetch_does_not_make_the_result_seem_complete(auto, monkeypatch):
