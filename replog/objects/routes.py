@@ -28,6 +28,7 @@ from replog.text.escaping import readable
 from replog.types import Consistency, Index
 
 _DUMP: Final = ":dump"
+_CONSISTENCIES: Final = get_args(Consistency)
 _STATUSES: Final[tuple[tuple[Any, int], ...]] = (
     (BUGS, 500),
     (LookupError, 404),
@@ -82,8 +83,8 @@ class ObjectRoutes:
     async def _call(self, method: JsonMethod, request: Request) -> bytes:
         parameters = request.parameters
         consistency = cast("Consistency", parameters.get("consistency", "linearizable"))
-        if consistency not in get_args(Consistency):
-            raise wrong_argument("consistency", f"expected one of {', '.join(get_args(Consistency))}")
+        if consistency not in _CONSISTENCIES:
+            raise wrong_argument("consistency", f"expected one of {', '.join(_CONSISTENCIES)}")
         max_age = seconds_in(parameters, "max_age")
         args, kwargs, content = await converted(len(request.body), partial(_read, request, method))
         sender = _Sender(cast("Requests", self._context.node), request, content)
@@ -105,12 +106,13 @@ class ObjectRoutes:
 
 
 def _read(request: Request, method: JsonMethod) -> tuple[list[Any], dict[str, Any], bytes]:
-    """The arguments of the call, and its canonical form. Raises `HttpError`."""
+    """The arguments of the call, and its canonical form if it has a key. Raises `HttpError`."""
     try:
         given = parse(request.body) if request.body.strip() else {}
         args, kwargs = method.arguments(given)
         # The path and the JSON identify the call, because its encoding depends on the node's code.
-        content = request.path.rstrip("/").encode() + canonical(given)
+        has_key = method.is_command and "idempotency-key" in request.headers
+        content = request.path.rstrip("/").encode() + canonical(given) if has_key else b""
     except NotJson as error:
         raise wrong_argument(error.path.lstrip(".") or "body", error.problem) from None
     return args, kwargs, content

@@ -13,6 +13,7 @@ import asyncio
 import re
 from collections.abc import Mapping
 from contextlib import aclosing
+from functools import lru_cache
 from http import HTTPStatus
 from typing import Final, cast
 
@@ -56,6 +57,12 @@ _FAILED: Final = Response(500, b"internal error; see the node's log\n")
 
 def _new_parser() -> h11.Connection:
     return h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
+
+
+@lru_cache(maxsize=1024)
+def _checked_head(status: int, fields: tuple[tuple[str, str], ...]) -> h11.Response:
+    """h11 validates every header, which takes a twentieth of a request's time. Most heads recur."""
+    return h11.Response(status_code=status, headers=list(fields), reason=HTTPStatus(status).phrase.encode())
 
 
 class Http1(asyncio.Protocol):
@@ -354,9 +361,8 @@ class Http1(asyncio.Protocol):
             self._end_within(REQUEST_SECONDS_MAX)
 
     def _head_of(self, response: Response) -> bytes:
-        reason = HTTPStatus(response.status).phrase.encode()
         fields = [*response.fields, ("connection", "close")] if self._is_draining else response.fields
-        return self._connection.send(h11.Response(status_code=response.status, headers=fields, reason=reason))
+        return self._connection.send(_checked_head(response.status, tuple(fields)))
 
     def _refuse(self, status: int, reason: str) -> None:
         """Reject an invalid request, and close."""

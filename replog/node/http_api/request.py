@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from functools import cached_property, partial
+from functools import partial
 from itertools import count
-from typing import Final
+from typing import Final, NoReturn
 from urllib.parse import parse_qsl
 
 from replog.errors import (
@@ -34,6 +33,7 @@ from replog.validation.arguments import check_bytes
 SECONDS_MAX: Final = ANSWER_SECONDS_MAX - 5
 """The default and the longest timeout. The listener gives up shortly afterwards."""
 _POLL_SECONDS: Final = 0.05
+_INVITING_A_RETRY: Final = (TryLater, TryElsewhere, DiskFull, NodeStopped)
 
 
 class _Headers(Mapping[str, str]):
@@ -43,11 +43,27 @@ class _Headers(Mapping[str, str]):
     def __getitem__(self, name: str) -> str:
         return self._fields[name.lower()]
 
+    def __contains__(self, name: object) -> bool:  # the inherited method raises and catches an error
+        return isinstance(name, str) and name.lower() in self._fields
+
     def __iter__(self) -> Iterator[str]:
         return iter(self._fields)
 
     def __len__(self) -> int:
         return len(self._fields)
+
+
+def _parameters_in(query: str) -> dict[str, str]:
+    """Raises `HttpError` instead of dropping a value or replacing a character."""
+    parameters: dict[str, str] = {}
+    for name, value in parse_qsl(query, keep_blank_values=True, errors="surrogateescape"):
+        try:
+            value.encode()
+        except UnicodeEncodeError:
+            raise wrong_argument(name, "its percent-encoded bytes are not UTF-8") from None
+        if parameters.setdefault(name, value) != value:
+            raise wrong_argument(name, "the URL has it twice, with different values")
+    return parameters
 
 
 class ServedRequest(Request):
@@ -61,26 +77,22 @@ class ServedRequest(Request):
         self.has_proposed = False
         self.query_error: Exception | None = None
         """The last exception of the state machine's `query`, which is no fault of the route."""
+        self._parameters: dict[str, str] | None = None if http.query else {}
         self._positions = count()
         self._unanswered: dict[bytes, list[int]] = {}
         self._has_committed = False
         self._node, self._shared, self._roles = node, shared, shared.roles
 
-    @cached_property
+    @property
     def parameters(self) -> dict[str, str]:
-        """Raises `HttpError` instead of dropping a value or replacing a character."""
-        parameters: dict[str, str] = {}
-        for name, value in parse_qsl(self.http.query, keep_blank_values=True, errors="surrogateescape"):
-            try:
-                value.encode()
-            except UnicodeEncodeError:
-                raise wrong_argument(name, "its percent-encoded bytes are not UTF-8") from None
-            if parameters.setdefault(name, value) != value:
-                raise wrong_argument(name, "the URL has it twice, with different values")
-        return parameters
+        if self._parameters is None:
+            self._parameters = _parameters_in(self.http.query)
+        return self._parameters
 
     @property
     def timeout(self) -> float:
+        if not self.http.query:
+            return SECONDS_MAX
         return min(seconds_in(self.parameters, "timeout") or SECONDS_MAX, SECONDS_MAX)
 
     async def propose(self, command: bytes, *, timeout: float | None = None, content: bytes | None = None) -> bytes:
@@ -106,9 +118,13 @@ class ServedRequest(Request):
 
     async def _commit(self, command: bytes, timeout: float | None, content: bytes | None) -> bytes:
         self.has_proposed = True
-        with self._after_commits():
-            has_key = "idempotency-key" in self.http.headers
-            result = await within(timeout, self._once(command, content) if has_key else self._node.propose(command))
+        try:
+            if "idempotency-key" in self.http.headers:
+                result = await within(timeout, self._once(command, content))
+            else:
+                result = await self._node.propose(command, timeout=timeout)
+        except _INVITING_A_RETRY as error:
+            self._fail(error)
         self._has_committed = True
         return result
 
@@ -136,16 +152,20 @@ class ServedRequest(Request):
         max_age: float | None = None,
         timeout: float | None = None,
     ) -> bytes:
-        with self._after_commits():
+        try:
             await self._before_reading(request)
             return await self._answered(partial(self._node.query, request, consistency, max_age, timeout))
+        except _INVITING_A_RETRY as error:
+            self._fail(error)
 
     async def long_poll(self, request: bytes) -> bytes:
-        with self._after_commits():
+        try:
             await self._before_reading(request)
             if self._shared.group.forwarded_reads.are_needed():
                 await asyncio.sleep(_POLL_SECONDS)  # a forwarded poll does not wait for a change
             return await self._answered(partial(self._node.long_poll, request))
+        except _INVITING_A_RETRY as error:
+            self._fail(error)
 
     async def _before_reading(self, request: bytes) -> None:
         if refusal := self._roles.refusal_to_query(self.http.caller, self.http.peer, [request]):
@@ -177,12 +197,8 @@ class ServedRequest(Request):
                 raise
         return await read()
 
-    @contextmanager
-    def _after_commits(self) -> Iterator[None]:
+    def _fail(self, error: Exception) -> NoReturn:
         """Once a command is committed, no status may tell the client that a retry is safe."""
-        try:
-            yield
-        except (TryLater, TryElsewhere, DiskFull, NodeStopped) as error:
-            if self._has_committed:
-                raise OutcomeUnknown(f"the request has committed a command, and then failed: {error}") from error
-            raise
+        if self._has_committed:
+            raise OutcomeUnknown(f"the request has committed a command, and then failed: {error}") from error
+        raise error

@@ -102,9 +102,10 @@ class HttpApi:
 
     async def _run(self, request: ServedRequest, route: Route) -> bytes | AsyncGenerator[Any, None]:
         shared, http = self._shared, request.http
-        allowed = ("timeout", *route.parameters)
-        for name in sorted(request.parameters.keys() - allowed):
-            raise wrong_argument(name, f"the URL may only have {', '.join(allowed)}; arguments belong in the body")
+        if http.query:
+            allowed = ("timeout", *route.parameters)
+            for name in sorted(request.parameters.keys() - allowed):
+                raise wrong_argument(name, f"the URL may only have {', '.join(allowed)}; arguments belong in the body")
         seconds, client = request.timeout, http.caller.quota_key(http.peer)
         writes, size_bytes = route.role is ClientRole.WRITER, _REQUEST_BYTES + len(request.body)
         shared.answers.check(client)  # now, because the result of a command must not be dropped
@@ -116,7 +117,8 @@ class HttpApi:
             async with limit:
                 await shared.reading_time.wait()
                 body = await started if isawaitable(started := route.run(request)) else started
-            outcome = "begun" if isinstance(body, AsyncGenerator) else "done"
+            is_stream = type(body) is not bytes and isinstance(body, AsyncGenerator)
+            outcome = "begun" if is_stream else "done"
         except Exception as error:
             if limit.expired():
                 may_write = request.method != "GET" and route.role is not ClientRole.READER
@@ -130,7 +132,7 @@ class HttpApi:
                 shared.roles.audit.called(http.peer, http.caller, http.path, outcome, route.target)
         if isinstance(body, str) and route.content_type != JSON:
             return body.encode()
-        return body if isinstance(body, AsyncGenerator) else _encoded(body)
+        return body if is_stream else _encoded(body)
 
     async def _as_events(
         self, request: HttpRequest, route: Route, events: AsyncGenerator[Any, None]
