@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+from pathlib import Path
 from typing import Final
 
 from replog.deploy.host import Host
@@ -23,3 +25,13 @@ without a hyphen for a package.
 def generated_compose_file(host: Host, directory: str = ".") -> str | None:
     """Return the name of the compose file in `directory` if `replog init` has written it."""
     return next((name for name in COMPOSE_FILES if SECRETS in (host.read(f"{directory}/{name}") or "")), None)
+
+
+def kept_directory(project: str) -> Path:
+    """Return the directory for what must outlive a clone of `project`, such as backups and keys.
+
+    It is outside the repository, where `git clean -x` cannot delete it. It may not exist yet.
+    """
+    configured = Path(os.environ.get("XDG_DATA_HOME", ""))
+    # The XDG specification says to ignore a relative path.
+    return (configured if configured.is_absolute() else Path.home() / ".local/share") / "replog" / project
