@@ -86,7 +86,7 @@ class RemoteResult:
     def note_writes(self, writes: Iterable[str]) -> None:
         """The cursor's own connection is about to commit this SQL."""
         if self._may_be_newer and (statement := self._statement):
-            names = {re.escape(written_table(sql)) for sql in writes}  # the empty one of a schema change matches
+            names = {re.escape(table) for sql in writes if (table := written_table(sql))}
             self._may_be_newer = not any(re.search(rf"(?i)(?<!\w){name}(?!\w)", statement.sql) for name in names)
 
     def rows(self, page: SQLReply) -> Generator[tuple[Any, ...], None, None]:
