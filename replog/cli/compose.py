@@ -14,6 +14,7 @@ from replog.cli.groups import Commands
 from replog.deploy import backups, env_file, layout, project_name, recovery, scaling, start_lock
 from replog.deploy.cluster import FIVE, Cluster, operating
 from replog.deploy.host import Failure, Host
+from replog.deploy.one_host import OneHost
 from replog.deploy.repack import write_wheel
 from replog.deploy.upgrade import upgrade as upgrade_nodes
 
@@ -31,9 +32,9 @@ def _check_directory(cluster: Cluster) -> None:
 
 
 @contextmanager
-def _cluster() -> Iterator[Cluster]:
+def _cluster() -> Iterator[OneHost]:
     try:
-        with operating(Host(), "replog compose") as cluster:
+        with operating(OneHost(Host(), "replog compose")) as cluster:
             _check_directory(cluster)
             yield cluster
     except Failure as failure:

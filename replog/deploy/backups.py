@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
 from typing import Final
 
 from replog.deploy.cluster import Cluster
@@ -29,8 +30,14 @@ class BackupOptions:
     def run(self, cluster: Cluster, command: str, *more: str, streams: Streams = Streams.SHOWN) -> Result:
         """The keys go through a pipe, so the container's user needs no access to their files."""
         keys = ("--identity", "/dev/stdin") if self.identities else ()
-        words = ("node1", "backup", command, *self.arguments, *more, *keys)
-        return cluster.offline_with_input(*words, piped=self.identities, streams=streams)
+        words = ("backup", command, *self.arguments, *more, *keys)
+        return cluster.offline(cluster.reachable_nodes()[0], *words, piped=self.identities, streams=streams)
+
+    @contextmanager
+    def readable_in(self, cluster: Cluster) -> Iterator[BackupOptions]:
+        """Yield the options with which the container of `run` finds the backup."""
+        with cluster.backup_source(self.arguments) as arguments:
+            yield replace(self, arguments=tuple(arguments))
 
 
 def parse_options(host: Host, given: Sequence[str]) -> BackupOptions:
@@ -54,11 +61,12 @@ def parse_options(host: Host, given: Sequence[str]) -> BackupOptions:
 def backup(cluster: Cluster, command: str, arguments: Sequence[str]) -> None:
     """Only `create` needs a running node."""
     if command != "create":
-        parse_options(cluster.host, arguments).run(cluster, command).checked()
+        with parse_options(cluster.host, arguments).readable_in(cluster) as options:
+            options.run(cluster, command).checked()
     elif (contact := cluster.find_contact()) is None:
         raise Failure("no running node knows a leader")
     else:
-        cluster.compose("exec", "-T", contact, "replog", "backup", "create", *arguments)
+        cluster.create_backup(contact, arguments)
 
 
 def keygen(cluster: Cluster, path: str) -> None:
@@ -69,8 +77,7 @@ def keygen(cluster: Cluster, path: str) -> None:
     parent, name = posixpath.split(path)
     if (directory := host.real_path(parent or ".")) is None:
         raise Failure(f"the directory {parent} does not exist")
-    command = ("--entrypoint", "python3", "certificates", "-c", _GENERATE)
-    output = cluster.offline(*command, streams=Streams.CAPTURED).checked()
+    output = cluster.python_output(_GENERATE)
     # If the image does not exist yet, Compose prints its build first.
     _, heading, key = output.rpartition("# public key: ")
     if not heading:

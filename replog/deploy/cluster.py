@@ -1,4 +1,4 @@
-"""The containers of a Compose cluster, and the steps that all procedures use."""
+"""What the procedures need of a Compose cluster, wherever its containers run."""
 
 from __future__ import annotations
 
@@ -7,28 +7,27 @@ import re
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import cached_property
-from typing import Final
+from typing import Final, TypeVar
 
-from replog.deploy import env_file
 from replog.deploy.host import Failure, Host, Result, Streams
 from replog.deploy.layout import generated_compose_file
 
 THREE: Final = ("node1", "node2", "node3")
 FIVE: Final = (*THREE, "node4", "node5")
 DATA: Final = "/var/lib/replog"
-_HEALTHCHECK: Final = ("python3", "/opt/replog/healthcheck.py")
+HEALTHCHECK: Final = ("python3", "/opt/replog/healthcheck.py")
 _ADVICE: Final = re.compile(r"done: start |restore the other nodes |the data in that directory |dry run: |restored; ")
-_WITH_REGISTRY: Final = re.compile(r"(localhost|[^/]*[.:][^/]*)/")
-"""Docker takes the first part of an image's name for a host if it has one of these forms."""
 _PROBES: Final = 5
 """An election or a busy machine can fail one probe of a healthy node."""
+_Cluster = TypeVar("_Cluster", bound="Cluster")
 
 
-class Cluster:
-    """The Compose project of the current directory.
+class Cluster(ABC):
+    """The cluster of the current directory. The procedures reach it only through this class.
 
     `program` is the command that the user typed, and `checkout` is where `cluster/compose.sh` is.
     """
@@ -39,11 +38,10 @@ class Cluster:
         self.checkout = checkout
         self.remedy = ""
         """What the user must do if the procedure ends now."""
-        self._has_sought_image = False
-        self._compose: tuple[str, ...] = ("docker", "compose")
-        if not host.run(*self._compose, "version", streams=Streams.SILENT).has_succeeded:
-            self._compose = ("docker-compose",)
-        self.compose_name = " ".join(self._compose)
+        self.compose_program: tuple[str, ...] = ("docker", "compose")
+        if not host.run(*self.compose_program, "version", streams=Streams.SILENT).has_succeeded:
+            self.compose_program = ("docker-compose",)
+        self.compose_name = " ".join(self.compose_program)
 
     @cached_property
     def is_generated(self) -> bool:
@@ -52,50 +50,121 @@ class Cluster:
     def warn(self, text: str) -> None:
         self.host.say(f"{self.program}: {text}", stderr=True)
 
-    # -- Running programs -------------------------------------------------------------------------
+    def close(self) -> None:  # noqa: B027 - most clusters hold nothing
+        """Release what the command has held."""
 
-    def docker(self, *arguments: str) -> str:
-        return self.host.run("docker", *arguments, streams=Streams.CAPTURED).checked().strip()
+    # -- The nodes --------------------------------------------------------------------------------
 
-    def pull_missing_image(self) -> None:
-        """Fetch `REPLOG_IMAGE` if it names a registry. Any other name may be a stranger's there.
+    @abstractmethod
+    def claim(self, *, needs_all: bool = False) -> None:
+        """Raise `Failure` unless this directory may change the cluster now.
 
-        A compose file cannot make that distinction, so it never pulls.
+        With `needs_all`, the machine of every node must be reachable too.
         """
-        if self._has_sought_image:
-            return
-        self._has_sought_image = True
-        host, image = self.host, env_file.setting(self.host, "REPLOG_IMAGE")
-        if not _WITH_REGISTRY.match(image):
-            return
-        if not host.run("docker", "image", "inspect", image, streams=Streams.SILENT).has_succeeded:
-            self.warn(f"pulling {image}")
-            if not host.run("docker", "pull", image, streams=Streams.CAPTURED).has_succeeded:
-                self.warn(f"warning: {image} could not be pulled, so it must be built here")
 
-    def _run_compose(self, *arguments: str, streams: Streams, piped: str = "") -> Result:
-        if {"run", "up"}.intersection(arguments[:3]):  # the command follows at most a profile
-            self.pull_missing_image()
-        return self.host.run(*self._compose, *arguments, streams=streams, piped=piped)
+    @abstractmethod
+    def reachable_nodes(self) -> tuple[str, ...]:
+        """Return the nodes whose volumes can be used, whether or not they are members."""
 
-    def attempt(self, *arguments: str, streams: Streams = Streams.SHOWN) -> Result:
-        """Run Compose on all five nodes, whether or not the last two are members."""
-        return self._run_compose("--profile", "five", *arguments, streams=streams)
+    @abstractmethod
+    def current_nodes(self) -> tuple[str, ...]:
+        """Return the reachable nodes that are meant to run."""
 
-    def compose(self, *arguments: str, streams: Streams = Streams.SHOWN) -> str:
-        return self.attempt(*arguments, streams=streams).checked()
+    @abstractmethod
+    def address(self, node: str) -> str:
+        """Return the address at which the other nodes reach `node`."""
 
-    def offline(self, *arguments: str, streams: Streams = Streams.SHOWN) -> Result:
-        """Run `replog` in a new container that has the volumes of the service in `arguments`."""
-        return self.attempt("run", "--rm", "--no-deps", "-T", *arguments, streams=streams)
+    @abstractmethod
+    def equip(self, nodes: Sequence[str]) -> None:
+        """Make sure that these nodes have an image and volumes, so that `offline` can run."""
 
-    def offline_with_input(self, *arguments: str, piped: str, streams: Streams = Streams.SHOWN) -> Result:
-        return self._run_compose("run", "--rm", "--no-deps", "-T", *arguments, streams=streams, piped=piped)
+    @abstractmethod
+    def record_size(self, size: int) -> None:
+        """Record that the cluster has this many members."""
 
+    @abstractmethod
+    def forget(self, nodes: Sequence[str]) -> None:
+        """Record that these nodes, which are no members and have no containers, are gone."""
+
+    # -- Their containers -------------------------------------------------------------------------
+
+    @abstractmethod
+    def inside(self, node: str, *command: str, streams: Streams = Streams.SHOWN) -> Result:
+        """Run a program in the running container of `node`."""
+
+    @abstractmethod
+    def offline(
+        self,
+        node: str,
+        *arguments: str,
+        program: str = "",
+        streams: Streams = Streams.SHOWN,
+        piped: str | None = None,
+    ) -> Result:
+        """Run `replog`, or `program`, in a new container with the volumes of `node`."""
+
+    @abstractmethod
+    def start(self, nodes: Sequence[str], *options: str) -> None:
+        """Run Compose's `up` with `options`. It replaces the containers that are outdated."""
+
+    @abstractmethod
+    def stop(self, nodes: Sequence[str]) -> None: ...
+
+    @abstractmethod
+    def remove(self, nodes: Sequence[str]) -> None:
+        """Stop and delete the containers, and keep their volumes."""
+
+    @abstractmethod
+    def check_started(self) -> None:
+        """Raise `Failure` if the cluster has no containers."""
+
+    @abstractmethod
+    def restart_count(self, node: str) -> str: ...
+
+    @abstractmethod
+    def log_tail(self, node: str) -> str: ...
+
+    @abstractmethod
+    def log_command(self, node: str) -> str:
+        """Return the command with which the user reads the log of `node`."""
+
+    # -- The image, the certificates and the backups ----------------------------------------------
+
+    @abstractmethod
+    def new_image(self) -> AbstractContextManager[None]:
+        """Build the image, and go back to the former one if the block fails."""
+
+    @abstractmethod
+    def build(self) -> None:
+        """Build the image that new containers get."""
+
+    @abstractmethod
+    def build_command(self) -> str:
+        """Return the command with which the user builds the image."""
+
+    @abstractmethod
+    def python_output(self, program: str) -> str:
+        """Run a Python program in the image, and return what it and any build have printed."""
+
+    @abstractmethod
+    def issue_certificates(self, *, is_quiet: bool = False) -> None:
+        """Issue the certificates that are missing, and renew those that are due."""
+
+    @abstractmethod
     def with_keys(self, script: str) -> str:
-        """Run a shell script in the directory that has the certificates of all nodes."""
-        command = ("run", "--rm", "-T", "certificates", f"cd /store/certificates; {script}")
-        return self.compose(*command, streams=Streams.CAPTURED)
+        """Run a shell script beside the nodes' certificates, which are in directories `node*`."""
+
+    @abstractmethod
+    def backup_source(self, arguments: Sequence[str]) -> AbstractContextManager[Sequence[str]]:
+        """Yield the arguments of `replog backup` with which `offline` can read the backup."""
+
+    @abstractmethod
+    def create_backup(self, contact: str, arguments: Sequence[str]) -> None: ...
+
+    @abstractmethod
+    def serve_status_page(self) -> None: ...
+
+    # -- Steps that all procedures share ----------------------------------------------------------
 
     def show_without_advice(self, result: Result) -> None:
         """Print a command's output, except for the manual steps that the procedure takes itself."""
@@ -106,30 +175,19 @@ class Cluster:
             self.host.say("\n".join(lines))
         result.checked()
 
-    def show_status(self) -> None:
-        self.compose("exec", "-T", "node1", "replog", "status")
-
-    def serve_status_page(self) -> None:
-        command = ("--profile", "status-page", "run", "--rm", "--no-deps", "--service-ports", "status-page")
-        self._run_compose(*command, streams=Streams.INTERACTIVE).checked()
-
-    # -- The state of the nodes -------------------------------------------------------------------
-
-    def containers(self, *nodes: str) -> list[str]:
-        return self.compose("ps", "--all", "--quiet", *nodes, streams=Streams.CAPTURED).split()
-
-    def current_nodes(self) -> tuple[str, ...]:
-        return FIVE if self.containers("node4", "node5") else THREE
+    def show_status(self, contact: str = "node1") -> None:
+        self.inside(contact, "replog", "status").checked()
 
     def _ask(self, node: str, *command: str) -> Result:
-        return self.attempt("exec", "-T", node, *command, streams=Streams.SILENT)
+        return self.inside(node, *command, streams=Streams.SILENT)
 
     def find_contact(self) -> str | None:
         """Return a running node that knows a leader."""
-        return next((node for node in FIVE if self._ask(node, "replog", "status").has_succeeded), None)
+        nodes = self.reachable_nodes()
+        return next((node for node in nodes if self._ask(node, "replog", "status").has_succeeded), None)
 
     def is_ready(self, node: str) -> bool:
-        return self._ask(node, *_HEALTHCHECK).has_succeeded
+        return self._ask(node, *HEALTHCHECK).has_succeeded
 
     def is_down(self, node: str) -> bool:
         for _ in range(_PROBES):
@@ -139,7 +197,7 @@ class Cluster:
         return True
 
     def _is_voter(self, node: str) -> bool:
-        listed = self._ask(node, "sh", "-c", f"{' '.join(_HEALTHCHECK)} && replog member list --json")
+        listed = self._ask(node, "sh", "-c", f"{' '.join(HEALTHCHECK)} && replog member list --json")
         return node in members_in(listed.output, "voters")
 
     def wait_until_ready(self, node: str) -> None:
@@ -150,16 +208,12 @@ class Cluster:
         self._wait_until(self._is_voter, node, "a voter", restarts_tolerated=2)
 
     def _wait_until(self, is_done: Callable[[str], bool], node: str, goal: str, *, restarts_tolerated: int) -> None:
-        def restarts() -> str:
-            return self.docker("inspect", "--format", "{{.RestartCount}}", *self.containers(node))
-
-        self.host.say(f"Waiting until {node} is {goal}. If that stalls, see: {self.compose_name} logs {node}")
-        counts = {restarts()}
+        self.host.say(f"Waiting until {node} is {goal}. If that stalls, see: {self.log_command(node)}")
+        counts = {self.restart_count(node)}
         while not is_done(node):
-            counts.add(restarts())
+            counts.add(self.restart_count(node))
             if len(counts) > restarts_tolerated + 1:
-                log = self.compose("logs", "--tail", "5", node, streams=Streams.CAPTURED)
-                self.host.say(re.sub(r"\x1b\[[\d;]*m", "", log).rstrip(), stderr=True)
+                self.host.say(re.sub(r"\x1b\[[\d;]*m", "", self.log_tail(node)).rstrip(), stderr=True)
                 raise Failure(f"{node} keeps stopping")
             time.sleep(1)
 
@@ -173,12 +227,11 @@ def members_in(output: str, *roles: str) -> list[str]:
 
 
 @contextmanager
-def operating(host: Host, program: str, checkout: str = ".") -> Iterator[Cluster]:
+def operating(cluster: _Cluster) -> Iterator[_Cluster]:
     """Yield the cluster for one command. If that fails, print the cause and the remedy.
 
     The `Failure` that leaves the block has only an exit code.
     """
-    cluster = Cluster(host, program, checkout)
     endings = [getattr(signal, name) for name in ("SIGTERM", "SIGHUP") if hasattr(signal, name)]
     # A signal that is ignored, as under nohup, stays ignored.
     handled = [number for number in endings if signal.getsignal(number) is signal.SIG_DFL]
@@ -198,3 +251,4 @@ def operating(host: Host, program: str, checkout: str = ".") -> Iterator[Cluster
             signal.signal(number, signal.SIG_DFL)
         if cluster.remedy:
             cluster.warn(f"unfinished: {cluster.remedy}")
+        cluster.close()

@@ -9,23 +9,14 @@ from __future__ import annotations
 import re
 import secrets
 from pathlib import PurePosixPath
-from typing import Final
 
 from replog.deploy import env_file
-from replog.deploy.cluster import THREE, Cluster
 from replog.deploy.host import Failure, Host, Streams
-
-VARIABLE: Final = "COMPOSE_PROJECT_NAME"
-_MARKER: Final = "# The project of the checkout "
-
-
-def _marked_directory(host: Host, path: str = env_file.FILE) -> str:
-    lines = (host.read(path) or "").splitlines()
-    return next((line.removeprefix(_MARKER) for line in reversed(lines) if line.startswith(_MARKER)), "")
+from replog.deploy.one_host import MARKER, PROJECT_VARIABLE, OneHost, marked_directory
 
 
 def _record(host: Host, values: dict[str, str], directory: str = ".") -> None:
-    comment = f"{_MARKER}{host.real_path(directory)}".replace("\n", " ")
+    comment = f"{MARKER}{host.real_path(directory)}".replace("\n", " ")
     env_file.record(host, values, comment=comment, path=f"{directory}/{env_file.FILE}")
 
 
@@ -39,49 +30,18 @@ def name_generated_project(host: Host, directory: str) -> str:
     Returns the project's name. A directory that was moved keeps its name, and a copy gets another.
     """
     path = f"{directory}/{env_file.FILE}"
-    values, marked = env_file.recorded(host, path), _marked_directory(host, path)
+    values, marked = env_file.recorded(host, path), marked_directory(host, path)
     is_marked_here = host.real_path(marked) == host.real_path(directory)
     is_copy = bool(marked) and not is_marked_here and host.real_path(f"{marked}/{env_file.FILE}") is not None
-    name, image = ("", "") if is_copy else (values.get(VARIABLE, ""), values.get("REPLOG_IMAGE", ""))
+    name, image = ("", "") if is_copy else (values.get(PROJECT_VARIABLE, ""), values.get("REPLOG_IMAGE", ""))
     if not (name and image and is_marked_here):
         name = name or _new_name(PurePosixPath(host.real_path(".") or "").name)
-        _record(host, {VARIABLE: name, "REPLOG_IMAGE": image or f"{name}-node"}, directory)
+        _record(host, {PROJECT_VARIABLE: name, "REPLOG_IMAGE": image or f"{name}-node"}, directory)
     return name
 
 
-def _is_here(cluster: Cluster, directory: str) -> bool:
-    found = cluster.host.real_path(directory)
-    return found is not None and found in map(cluster.host.real_path, (".", cluster.checkout))
-
-
-def _is_named_here(cluster: Cluster) -> bool:
-    """A name in a `.env` that was copied from another directory does not count."""
-    host = cluster.host
-    if host.variable(VARIABLE):
-        return True
-    return bool(env_file.setting(host, VARIABLE)) and _is_here(cluster, _marked_directory(host) or ".")
-
-
-def _owner(cluster: Cluster) -> str:
-    """Return the directory from which the project's containers were created, if it still exists."""
-    if not (containers := cluster.containers(*THREE)):
-        return ""
-    label = '{{index .Config.Labels "com.docker.compose.project.working_dir"}}'
-    directory = cluster.docker("inspect", "--format", label, containers[0])
-    return directory if cluster.host.real_path(directory) else ""
-
-
-def check_owner(cluster: Cluster) -> None:
-    """Raise `Failure` if the project's containers were created from another directory."""
-    if not _is_named_here(cluster) and not _is_here(cluster, (owner := _owner(cluster)) or "."):
-        raise Failure(
-            f"this project belongs to the checkout {owner}; nothing was changed.\nFor a separate cluster, run"
-            f" `{cluster.program} setup`. To operate that one from here, pass its project's name to that command."
-        )
-
-
-def _current_name(cluster: Cluster) -> str:
-    if name := env_file.setting(cluster.host, VARIABLE):
+def _current_name(cluster: OneHost) -> str:
+    if name := env_file.setting(cluster.host, PROJECT_VARIABLE):
         return name
     if found := re.search(r'(?m)^name: "?([^"\n]+)', cluster.compose("config", streams=Streams.CAPTURED)):
         return found[1]
@@ -92,18 +52,18 @@ def _current_name(cluster: Cluster) -> str:
 def _check_name(host: Host, name: str, current: str) -> None:
     if name != current and not re.fullmatch(r"[a-z0-9]+([_-][a-z0-9]+)*", name):
         raise Failure(f"invalid project name {name}: use lowercase letters and digits, joined by - or _")
-    if (host.variable(VARIABLE) or name) != name:
-        raise Failure(f"{VARIABLE} in the shell overrides {name}; unset it")
+    if (host.variable(PROJECT_VARIABLE) or name) != name:
+        raise Failure(f"{PROJECT_VARIABLE} in the shell overrides {name}; unset it")
 
 
-def setup(cluster: Cluster, name: str) -> None:
+def setup(cluster: OneHost, name: str) -> None:
     """Record the project `name`. Without one, keep this directory's cluster or name a new one."""
     host = cluster.host
     if not cluster.is_generated:
         name = _set_up_checkout(cluster, name)
     elif name:
-        _check_name(host, name, env_file.setting(host, VARIABLE))
-        _record(host, {VARIABLE: name, "REPLOG_IMAGE": f"{name}-node"})
+        _check_name(host, name, env_file.setting(host, PROJECT_VARIABLE))
+        _record(host, {PROJECT_VARIABLE: name, "REPLOG_IMAGE": f"{name}-node"})
     else:
         name = name_generated_project(host, ".")
     cluster.pull_missing_image()
@@ -114,7 +74,7 @@ def setup(cluster: Cluster, name: str) -> None:
         )
 
 
-def _set_up_checkout(cluster: Cluster, name: str) -> str:
+def _set_up_checkout(cluster: OneHost, name: str) -> str:
     """A checkout of replog may have started a cluster under Compose's default name."""
     host = cluster.host
     if host.real_path("docker-compose.yml") is None:
@@ -124,10 +84,10 @@ def _set_up_checkout(cluster: Cluster, name: str) -> str:
     def has_volumes(project: str) -> bool:
         return any(re.fullmatch(rf"{re.escape(project)}_(authority|backups|node[1-5])", each) for each in volumes)
 
-    current, owner = _current_name(cluster), _owner(cluster)
+    current, owner = _current_name(cluster), cluster.owner()
     if name:
         _check_name(host, name, current)
-    elif _is_named_here(cluster) or _is_here(cluster, owner):
+    elif cluster.is_named_here() or cluster.is_here(owner):
         name = current
     elif not owner and has_volumes(current):
         raise Failure(
@@ -136,8 +96,8 @@ def _set_up_checkout(cluster: Cluster, name: str) -> str:
         )
     else:
         name = _new_name("replog")
-    if name != current or not _is_here(cluster, _marked_directory(host)):
-        values = {VARIABLE: name}
+    if name != current or not cluster.is_here(marked_directory(host)):
+        values = {PROJECT_VARIABLE: name}
         if not has_volumes(name):  # an existing cluster keeps its images and its backups
             defaults = (
                 ("REPLOG_IMAGE", f"{name}-node", f"{current}-node"),

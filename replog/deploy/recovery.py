@@ -8,14 +8,19 @@ from dataclasses import replace
 from replog.deploy.backups import BackupOptions, parse_options
 from replog.deploy.cluster import DATA, FIVE, THREE, Cluster
 from replog.deploy.host import Failure, Streams
-from replog.deploy.project_name import check_owner
-from replog.deploy.scaling import record_size, reset, set_members, start_voter
+from replog.deploy.scaling import reset, set_members, start_voter
 from replog.deploy.start_lock import lock
 
 
 def restore(cluster: Cluster, arguments: Sequence[str]) -> None:
     options = parse_options(cluster.host, arguments)
-    check_owner(cluster)
+    cluster.claim(needs_all=True)
+    cluster.equip(cluster.reachable_nodes())
+    with options.readable_in(cluster) as readable:
+        _restore(cluster, readable)
+
+
+def _restore(cluster: Cluster, options: BackupOptions) -> None:
     if {"--dry-run", "--help", "-h"} & set(options.arguments):
         options.run(cluster, "restore").checked()
         return
@@ -25,11 +30,10 @@ def restore(cluster: Cluster, arguments: Sequence[str]) -> None:
     usage = cluster.offline("node1", "backup", "restore", "--help", streams=Streams.CAPTURED).output
     _rehearse(cluster, options, usage)
     lock(cluster)
-    reset(cluster, FIVE)
+    reset(cluster, cluster.reachable_nodes())
     unchecked = ["--no-check"] if "--no-check" in usage else []  # the rehearsal has decided
-    restored = options.run(
-        cluster, "restore", "--initial-members", "node1=node1:7000", *unchecked, streams=Streams.CAPTURED
-    )
+    founder = f"node1={cluster.address('node1')}"
+    restored = options.run(cluster, "restore", "--initial-members", founder, *unchecked, streams=Streams.CAPTURED)
     cluster.show_without_advice(restored)
     _continue_from(cluster, "node1")
 
@@ -45,14 +49,14 @@ def _rehearse(cluster: Cluster, options: BackupOptions, usage: str) -> None:
         place = "your project" if cluster.is_generated else "`app`"
         raise Failure(
             f"no node was stopped. If the backup needs other code, put that into {place}, and run\n"
-            f"`{cluster.compose_name} build certificates` before you restore."
+            f"`{cluster.build_command()}` before you restore."
         ) from None
 
 
 def show_logs(cluster: Cluster) -> None:
     """Stop all nodes, and describe each one's log, so that the user can choose the survivor."""
     _stop(cluster)
-    for node in FIVE:
+    for node in cluster.reachable_nodes():
         cluster.host.say(f"== {node}")
         cluster.offline(node, "recover", DATA)  # fails for an empty node
 
@@ -62,24 +66,25 @@ def recover(cluster: Cluster, survivor: str) -> None:
     cluster.offline(survivor, "recover", DATA, streams=Streams.CAPTURED).checked()  # an empty node locks nothing
     lock(cluster)
     cluster.show_without_advice(cluster.offline(survivor, "recover", DATA, "--yes", streams=Streams.CAPTURED))
-    reset(cluster, [node for node in FIVE if node != survivor])
+    reset(cluster, [node for node in cluster.reachable_nodes() if node != survivor])
     _continue_from(cluster, survivor)
 
 
 def _stop(cluster: Cluster) -> None:
-    check_owner(cluster)
+    cluster.claim()
     if cluster.find_contact() is not None:
         raise Failure("the cluster has a leader; to recover it anyway, stop all nodes first")
-    cluster.compose("stop", *FIVE)
+    cluster.stop(cluster.reachable_nodes())
 
 
 def _continue_from(cluster: Cluster, node: str) -> None:
     """Start `node`, which is the only one with data, and add the others."""
     if node not in THREE:
-        record_size(cluster, len(FIVE))  # or Compose may refuse to start it
+        cluster.record_size(len(FIVE))  # or Compose may refuse to start it
     start_voter(cluster, node, locked=True)
     nodes = cluster.current_nodes()
-    cluster.remedy = f"{node} has the data; add the others with: {cluster.program} scale {len(nodes)}"
+    size = len(THREE if set(nodes) <= set(THREE) else FIVE)
+    cluster.remedy = f"{node} has the data; add the others with: {cluster.program} scale {size}"
     set_members(cluster, node, nodes, locked=True)
     cluster.remedy = ""
-    cluster.show_status()
+    cluster.show_status(node)

@@ -7,8 +7,9 @@ from collections.abc import Sequence
 from typing import Final, NoReturn
 
 from replog.deploy import backups, project_name, recovery, scaling, start_lock, upgrade
-from replog.deploy.cluster import FIVE, Cluster, operating
+from replog.deploy.cluster import FIVE, operating
 from replog.deploy.host import Failure, Host
+from replog.deploy.one_host import OneHost
 from replog.deploy.relay import RelayedHost
 
 _USAGE: Final = """\
@@ -29,7 +30,7 @@ usage: {0} COMMAND
   unlock                      abandon an unfinished recovery or restore; empty nodes can then found a cluster"""
 
 
-def _dispatch(cluster: Cluster, arguments: Sequence[str]) -> None:
+def _dispatch(cluster: OneHost, arguments: Sequence[str]) -> None:
     match arguments:
         case ["setup"] | ["setup", _]:
             project_name.setup(cluster, "".join(arguments[1:]))
@@ -61,7 +62,7 @@ def _dispatch(cluster: Cluster, arguments: Sequence[str]) -> None:
 def main(place: str, program: str, checkout: str, *arguments: str) -> NoReturn:
     """`place` is where this process runs: on the `host`, or in a `container`."""
     try:
-        with operating(Host() if place == "host" else RelayedHost(), program, checkout) as cluster:
+        with operating(OneHost(Host() if place == "host" else RelayedHost(), program, checkout)) as cluster:
             _dispatch(cluster, arguments)
     except Failure as failure:
         sys.exit(failure.exit_code)

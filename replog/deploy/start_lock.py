@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from replog.deploy.cluster import FIVE, Cluster
-from replog.deploy.project_name import check_owner
+from replog.deploy.cluster import Cluster
 
 _RENAME: Final = "for key in node*/tls.key; do [ ! -e $key ] || mv $key $key.locked; done"
 _NO_KEYS: Final = "replog-has-no-keys"
@@ -19,9 +18,9 @@ def lock(cluster: Cluster) -> None:
     """Lock and stop all nodes."""
     cluster.remedy = "correct the cause and repeat the command; until then, the nodes cannot start"
     found = cluster.with_keys(f"{_RENAME}; ls node*/tls.key.locked >/dev/null 2>&1 || echo {_NO_KEYS}")
-    cluster.compose("stop", *FIVE)
+    cluster.stop(cluster.reachable_nodes())
     if _NO_KEYS in found:  # the volumes are new, as after `down --volumes`
-        cluster.compose("run", "--rm", "-T", "certificates")
+        cluster.issue_certificates()
         cluster.with_keys(_RENAME)
 
 
@@ -35,5 +34,5 @@ def unlock(cluster: Cluster, nodes: str = "node*") -> None:
 
 def abandon(cluster: Cluster) -> None:
     """Unlock all nodes, although the procedure is unfinished."""
-    check_owner(cluster)
+    cluster.claim()
     unlock(cluster)

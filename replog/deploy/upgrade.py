@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import nullcontext
 from typing import Final
 
 from replog.deploy import env_file
-from replog.deploy.cluster import FIVE, Cluster
-from replog.deploy.host import Failure, Streams
+from replog.deploy.cluster import Cluster
+from replog.deploy.host import Failure
 from replog.deploy.layout import SETTINGS
-from replog.deploy.project_name import check_owner
 
 _CHECK: Final = r"""
     settings=$(exec replog config check --json)
@@ -23,31 +21,15 @@ _OF_CLIENTS: Final = ("REPLOG_ENDPOINTS", "REPLOG_USER", "REPLOG_ETCD_USER")
 
 
 def upgrade(cluster: Cluster, *, builds: bool, checks: bool) -> None:
-    check_owner(cluster)
+    cluster.claim(needs_all=True)
     cluster.remedy = "no node was changed"
-    if not (containers := cluster.containers(*FIVE)):
-        raise Failure(f"the cluster has no containers; start it with: {cluster.compose_name} up --build --detach")
-    with _keeping_image_on_failure(cluster, containers[0]) if builds else nullcontext():
-        if builds:
-            cluster.compose("build", "certificates")
-        cluster.compose("run", "--rm", "-T", "certificates", streams=Streams.CAPTURED)
-        cluster.offline("--entrypoint", "sh", "node1", "-euc", _CHECK, "check", "yes" if checks else "").checked()
+    cluster.check_started()
+    with cluster.new_image() if builds else nullcontext():
+        cluster.issue_certificates(is_quiet=True)
+        cluster.offline("node1", "-euc", _CHECK, "check", "yes" if checks else "", program="sh").checked()
     _warn_of_unknown_settings(cluster)  # after the long output of the build
     _replace_nodes(cluster)
     cluster.show_status()
-
-
-@contextmanager
-def _keeping_image_on_failure(cluster: Cluster, container: str) -> Iterator[None]:
-    """Otherwise the next `up` would deploy the rejected image to all nodes at once."""
-    name = cluster.docker("inspect", "--format", "{{.Config.Image}}", container)
-    former = cluster.host.run("docker", "image", "inspect", "--format", "{{.Id}}", name, streams=Streams.SILENT)
-    try:
-        yield
-    except BaseException:
-        if former.has_succeeded:
-            cluster.host.run("docker", "tag", former.output.strip(), name)
-        raise
 
 
 def _warn_of_unknown_settings(cluster: Cluster) -> None:
@@ -65,7 +47,7 @@ def _warn_of_unknown_settings(cluster: Cluster) -> None:
 
 def _replace_nodes(cluster: Cluster) -> None:
     def replace(*nodes: str) -> None:
-        cluster.compose("up", "--detach", "--no-deps", "--no-build", *nodes)  # keeps those that are up to date
+        cluster.start(nodes, "--no-build")  # keeps those that are up to date
         for node in nodes:
             cluster.wait_until_ready(node)
 
