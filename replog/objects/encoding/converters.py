@@ -8,6 +8,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextvars import ContextVar
 from copy import copy
 from dataclasses import dataclass
 from enum import Enum
@@ -679,6 +680,20 @@ class StoredRecord(Record):
         return found
 
 
+_tried: Final[ContextVar[dict[tuple[int, int], tuple[Any, Any]] | None]] = ContextVar("tried", default=None)
+"""For the `id` of a union and of a value: that value, and its encoding or its `Mismatch`.
+
+Without it, the work for a union that backtracks would double at each level of a recursive type.
+"""
+
+
+def _repeated(outcome: Any) -> Any:
+    """Return an encoding, or raise a copy of a `Mismatch`, to whose path the callers add."""
+    if isinstance(outcome, Mismatch):
+        raise Mismatch(*outcome.args).within(outcome.path) from outcome.__cause__
+    return outcome
+
+
 class Alternatives(Converter):
     """A union. If the encodings of its members overlap, a value is `[member's name, value]`."""
 
@@ -700,6 +715,9 @@ class Alternatives(Converter):
         self.unchecked = frozenset[type]().union(*(each.unchecked for each in bare))
         self.encodings = frozenset[object]([list] * is_labelled).union(*(each.encodings for each in bare))
         self.info = types.UnionType(tuple(map(self._info_of, members)))
+        arrays = sum(isinstance(each, Items | FixedTuple) for each in members)
+        self._backtracks = arrays > 1 or sum(isinstance(each, Map) or dict in each.classes for each in members) > 1
+        """A member may encode much of a value before it fails, and the next one starts again."""
 
     def _info_of(self, member: Converter) -> types.Type:
         label = self._labels.get(member)
@@ -720,15 +738,30 @@ class Alternatives(Converter):
         return self.fits([value]) if member is None else member.fits_one(value)
 
     def encode(self, value: Any) -> Any:
-        failure = None
-        for member in sorted(self._members, key=lambda each: type(value) not in each.classes):
-            try:
-                encoded = member.encode(value)
-            except Mismatch as error:
-                failure = failure or (error if isinstance(value, member.classes) else None)
+        # This is one method, since each frame per level lowers the depth that a value may have.
+        tried = token = failure = None
+        if self._backtracks:
+            if (tried := _tried.get()) is None:
+                token = _tried.set({})
+            elif (known := tried.get((id(self), id(value)))) is not None:
+                return _repeated(known[1])
+        try:
+            for member in sorted(self._members, key=lambda each: type(value) not in each.classes):
+                try:
+                    encoded = member.encode(value)
+                except Mismatch as error:
+                    failure = failure or (error if isinstance(value, member.classes) else None)
+                else:
+                    outcome = [self._labels[member], encoded] if member in self._labels else encoded
+                    break
             else:
-                return [self._labels[member], encoded] if member in self._labels else encoded
-        raise failure or self.expected(value)
+                outcome = failure or self.expected(value)
+        finally:
+            if token is not None:
+                _tried.reset(token)
+        if tried is not None:
+            tried[id(self), id(value)] = value, outcome
+        return _repeated(outcome) if isinstance(outcome, Mismatch) else outcome
 
     def decode(self, tree: Any) -> Any:
         if self._labels:
