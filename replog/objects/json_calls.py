@@ -10,7 +10,8 @@ import msgspec
 from replog.errors import UnknownCall
 from replog.objects.calls import ObjectMethod
 from replog.objects.encoding import tags
-from replog.objects.encoding.json_values import NotJson, annotation_text, named_values, within
+from replog.objects.encoding.json_members import annotation_text
+from replog.objects.encoding.json_values import NotJson, named_values, within
 from replog.objects.evolution.lineage import ObjectLineage
 from replog.objects.machine import ObjectMachine
 from replog.objects.moments import Moment, at

@@ -2,20 +2,19 @@
 
 JSON is never stored. `from_json` builds the value that a Python caller would pass, guided by the
 annotation, and that value is then encoded like any other. `to_json` goes by the value alone.
-pydantic's types follow pydantic's own rules in both directions.
+pydantic's types follow pydantic's own rules in both directions, apart from `json_pydantic`.
 """
 
 from __future__ import annotations
 
-import inspect
 import json
 import math
-import re
 from collections import Counter, abc, defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
 from decimal import Decimal
 from enum import Enum, IntEnum
+from fractions import Fraction
 from importlib import import_module
 from itertools import chain, repeat
 from pathlib import PurePath
@@ -27,46 +26,28 @@ import msgspec
 from replog.objects.declarations import declared
 from replog.objects.encoding import records, scalars
 from replog.objects.encoding.converters import MAPPINGS, ORDERED, UNORDERED
+from replog.objects.encoding.core_schemas import literal_fields
+from replog.objects.encoding.json_members import TYPE, VALUE, ambiguity, conflict, has_fields, names_of, parts_of
+from replog.objects.encoding.json_pydantic import PydanticReader, Work
+from replog.objects.encoding.json_pydantic_results import pydantic_writer
+from replog.objects.encoding.json_refusals import (
+    Ambiguous,
+    NotJson,
+    Undecided,
+    check_fraction,
+    check_hashes,
+    located,
+    within,
+)
 from replog.objects.encoding.model import ITEMS, members_of, unwrap
-from replog.objects.validation_errors import is_validation_error
-from replog.text.escaping import readable
+
+__all__ = ["NotJson", "canonical", "from_json", "named_values", "parse", "render", "to_json", "within"]
 
 _NOT_FINITE: Final = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
 """JSON has no such numbers, so they are strings."""
-_TYPE: Final = "$type"
-_VALUE: Final = "$value"
-"""With these keys, a caller names the member of a union."""
+_ANNOTATIONS_MAX: Final = 10_000
 _encode: Final = msgspec.json.Encoder(decimal_format="number").encode
 _encode_sorted: Final = msgspec.json.Encoder(decimal_format="number", order="sorted").encode
-
-
-class NotJson(Exception):
-    """The JSON does not describe a value of the declared type. `path` leads to the wrong part."""
-
-    def __init__(self, problem: str, path: str = "") -> None:
-        super().__init__(problem)
-        self.problem, self.path = problem, path
-
-
-class _Ambiguous(NotJson):
-    """The JSON fits several classes of a union."""
-
-
-@contextmanager
-def within(step: str) -> Iterator[None]:
-    """Report any failure, such as a validator's, as `NotJson` with `step` before its path."""
-    try:
-        yield
-    except NotJson as error:
-        raise type(error)(error.problem, step + error.path) from None
-    except RecursionError:
-        raise NotJson("the value is nested too deeply", step) from None
-    except Exception as error:  # noqa: BLE001 - the application's constructors may raise anything
-        if not is_validation_error(type(error)):
-            raise NotJson(readable(error) or type(error).__name__, step) from None
-        first = error.errors()[0]  # type: ignore[attr-defined]  # pydantic is optional
-        steps = (f"[{each}]" if type(each) is int else f".{each}" for each in first["loc"])
-        raise NotJson(first["msg"], step + "".join(steps)) from None
 
 
 def parse(text: bytes | str) -> Any:
@@ -107,62 +88,95 @@ def render(value: Any) -> bytes:
 # -- from JSON ------------------------------------------------------------------------------------
 
 
-class _Reading(NamedTuple):
-    """The state of one conversion.
+class _Trials:
+    """What a union, and those inside it, have found by trying their members.
 
-    A union first tries all of its members. Those trials convert each JSON object at most once for
-    each class, since a recursive union would otherwise double the work at each level. Their values
-    thus share parts, which a constructor may have changed, so the chosen member is built anew.
+    The trials convert each JSON object at most once for each class, since a recursive union would
+    otherwise double the work at each level. Their values thus share parts, which a constructor may
+    have changed, so the chosen member is built anew.
     """
 
-    trials: dict[tuple[Any, int], tuple[Any, Any]]
-    """For a record's type and the `id` of some JSON: that JSON, and its value or its `NotJson`."""
-    sources: dict[int, Any]
-    """The JSON of each value in `trials`, by the value's `id`."""
-    is_trial: bool
+    def __init__(self) -> None:
+        self.outcomes: dict[tuple[Any, int], tuple[Any, Any]] = {}
+        """For a record's type and the `id` of some JSON: that JSON, and its value or `NotJson`."""
+        self.sources: dict[int, tuple[Any, Any]] = {}
+        """The type and the JSON of each value in `outcomes`, by the value's `id`."""
+
+
+class _Reading:
+    """The state of the conversion of one request."""
+
+    trials: _Trials | None = None
+    """None outside of unions."""
+    is_trial = False
+    work: Work | None = None
+    """None until the request has one of pydantic's types."""
+
+
+class _Annotation(NamedTuple):
+    hint: Any
+    bare: Any
+    cls: Any
+    constraints: list[msgspec.Meta]
+    convert: Callable[[Any, Any, Any, _Reading], Any] | None
+    """For a class with fields, or one of pydantic's types."""
+    members: list[Any]
+    """Those of a union. `float` comes last, since it would also take an integer."""
+
+
+_annotations: Final[dict[int, _Annotation]] = {}
+"""By the `id` of the hint, since unions are equal whatever the order of their members is."""
+
+
+def _analysed(hint: Any) -> _Annotation:
+    bare, constraints = unwrap(hint)
+    cls = get_origin(bare) or bare
+    is_class = isinstance(cls, type)
+    convert = _pydantic if is_class and _is_pydantic(cls) else _record if is_class and has_fields(cls) else None
+    members = sorted((each for each in members_of(bare) if each is not msgspec.UnsetType), key=lambda it: it is float)
+    if len(_annotations) >= _ANNOTATIONS_MAX:
+        _annotations.clear()
+    found = _annotations[id(hint)] = _Annotation(hint, bare, cls, constraints, convert, members)
+    return found
 
 
 def from_json(hint: Any, tree: Any, reading: _Reading | None = None) -> Any:
     """Build a value of the type `hint` from the result of `parse`. Call it inside `within`."""
-    bare, constraints = unwrap(hint)
-    cls, arguments = get_origin(bare) or bare, get_args(bare)
+    if hint is type(tree) and (hint is int or hint is bool or (hint is str and tree.isascii())):
+        return tree
+    reading = reading or _Reading()
+    _, bare, cls, constraints, convert, members = _annotations.get(id(hint)) or _analysed(hint)
     if cls is Any or cls is object:
         return _untyped(tree)
     if cls is Literal:
-        return _choice(tree, {(type(each), each): each for each in arguments})
+        return _choice(tree, {(type(each), each): each for each in bare.__args__})
     if cls is Union or cls is UnionType:
-        return _union(bare, tree, reading)
+        return _union(members, tree, reading)
     if (custom := scalars.REGISTERED.get(cls)) is not None:
-        return custom.decode(from_json(custom.stored_as, tree, reading))
-    if _is_pydantic(cls) or _has_fields(cls):
-        convert = _pydantic if _is_pydantic(cls) else _record
-        if reading is None or not reading.is_trial:
+        stored = from_json(custom.stored_as, tree, reading)
+        if issubclass(cls, Fraction):
+            check_fraction(stored)
+        return custom.decode(stored)
+    if convert is not None:
+        if (trials := reading.trials) is None or not reading.is_trial:
             return convert(bare, cls, tree, reading)
-        if (key := (bare, id(tree))) not in reading.trials:
+        if (key := (bare, id(tree))) not in trials.outcomes:
             try:
-                with within(""):
-                    outcome = convert(bare, cls, tree, reading)
-            except NotJson as error:
-                outcome = type(error)(error.problem, error.path)  # without the frames of its traceback
-            reading.trials[key], reading.sources[id(outcome)] = (tree, outcome), tree
-        if isinstance(outcome := reading.trials[key][1], NotJson):
-            raise type(outcome)(outcome.problem, outcome.path)
+                outcome = convert(bare, cls, tree, reading)
+            except Exception as error:  # noqa: BLE001 - the application's constructors may raise anything
+                outcome = located(error, "")
+            trials.outcomes[key], trials.sources[id(outcome)] = (tree, outcome), (bare, tree)
+        if isinstance(outcome := trials.outcomes[key][1], NotJson):
+            raise located(outcome, "")
         return outcome
     if cls in ITEMS:
         return _items(bare, cls, tree, reading)
     if cls in (*MAPPINGS, abc.Mapping, abc.MutableMapping):
-        return _mapping(cls, arguments, tree, reading)
+        return _mapping(cls, get_args(bare), tree, reading)
     value = _scalar(cls, tree)
-    if constraints and reading and cls in (int, float, str):  # they may tell the members of a union apart
+    if constraints and reading.trials and cls in (int, float, str):  # they may tell a union's members apart
         msgspec.convert(value, Annotated[cls, *constraints])
     return value
-
-
-@records.cached_per_class
-def _has_fields(cls: Any) -> bool:
-    return isinstance(cls, type) and (
-        records.is_record(cls) or records.is_named_tuple(cls) or records.is_typed_dict(cls)
-    )
 
 
 @records.cached_per_class
@@ -170,32 +184,23 @@ def _fields(hint: Any) -> dict[str, records.RecordField]:
     return {each.encoded_name: each for each in records.fields_of(hint)}
 
 
-def annotation_text(hint: Any) -> str:
-    """The annotation as its author would write it, without the names of modules."""
-    text = inspect.formatannotation(hint).replace("NoneType", "None")
-    return re.sub(r"""('[^']*'|"[^"]*")|(?:[A-Za-z_]\w*\.|<locals>\.)+""", lambda found: found[1] or "", text)
-
-
-def _names(hint: Any) -> tuple[str, str]:
-    """The values of `$type` for a member: its name, and its name with the module."""
-    bare, _ = unwrap(hint)
-    return annotation_text(bare), inspect.formatannotation(bare)
-
-
 def _without_name(hint: Any, tree: Any) -> Any:
-    if type(tree) is dict and _TYPE in tree and tree[_TYPE] in _names(hint):
-        return {key: each for key, each in tree.items() if key != _TYPE}
+    if type(tree) is dict and TYPE in tree and tree[TYPE] in names_of(hint):
+        return {key: each for key, each in tree.items() if key != TYPE}
     return tree
 
 
-def _pydantic(hint: Any, cls: Any, tree: Any, _reading: _Reading | None) -> Any:
-    return _adapter(hint).validate_json(_encode(_for_pydantic(hint, cls, tree)))
+def _pydantic(hint: Any, cls: Any, tree: Any, reading: _Reading, *, strict: bool | None = None) -> Any:
+    reading.work = reading.work or Work()
+    return _reader(hint).read(_encode(_for_pydantic(hint, cls, tree)), reading.work, strict=strict)
 
 
 def _for_pydantic(hint: Any, cls: Any, tree: Any) -> Any:
     """A model may have a field whose alias is `$type`."""
-    stripped, fields = _without_name(hint, tree), getattr(cls, "__pydantic_fields__", {}).values()
-    return tree if stripped is tree or any(_TYPE in str(each.validation_alias) for each in fields) else stripped
+    if (stripped := _without_name(hint, tree)) is tree:
+        return tree
+    fields = getattr(cls, "__pydantic_fields__", {}).values()
+    return tree if any(TYPE in str(each.validation_alias) for each in fields) else stripped
 
 
 def _expected(what: str, tree: Any) -> NotJson:
@@ -245,44 +250,72 @@ def _scalar(cls: Any, tree: Any) -> Any:
     return cls(tree) if is_text else msgspec.convert(tree, cls)
 
 
-def _union(hint: Any, tree: Any, reading: _Reading | None) -> Any:
-    members = [each for each in members_of(hint) if each is not msgspec.UnsetType]
+def _union(members: list[Any], tree: Any, reading: _Reading) -> Any:
+    if type(tree) is dict and TYPE in tree:
+        members, tree = _named_members(members, tree)
     if tree is not None:
         members = [each for each in members if each is not NoneType] or members
-    if type(tree) is dict and _TYPE in tree:
-        members, tree = _named_members(members, tree)
     if len(members) == 1:
         return from_json(members[0], tree, reading)
-    trial = _Reading(reading.trials, reading.sources, True) if reading else _Reading({}, {}, True)
-    fitting, failures = [], []
-    for member in sorted(members, key=lambda each: each is float):  # a float would also take an integer
-        try:
-            with within(""):
-                fitting.append((member, from_json(member, tree, trial)))
-        except _Ambiguous:
-            raise
-        except NotJson as error:
-            failures.append((error.problem, error.path))
-        if fitting and type(fitting[0][1]) in (str, int, float, bool, NoneType):
-            return fitting[0][1]
-    if not fitting:
-        problem, path = max(failures, key=lambda each: len(each[1]))
-        if path == f".{_TYPE}":
-            problem = f"expected one of {', '.join(json.dumps(_names(each)[0]) for each in members)}"
-        raise NotJson(problem if path else "; or ".join(dict.fromkeys(each for each, _ in failures)), path)
-    member, value = _chosen(fitting, trial.sources)
-    if (reading and reading.is_trial) or not trial.trials or (reading is None and _is_pydantic(type(value))):
-        return value
-    return from_json(member, tree, _Reading(trial.trials, trial.sources, False))
+    outer = reading.trials, reading.is_trial
+    trials = reading.trials = reading.trials or _Trials()
+    try:
+        reading.is_trial = True
+        fitting: list[tuple[Any, Any]] = []
+        failures = []
+        for member in members:
+            if fitting and _has_other_literal(member, tree):
+                continue
+            try:
+                fitting.append((member, from_json(member, tree, reading)))
+            except Exception as error:  # noqa: BLE001 - the application's constructors may raise anything
+                if isinstance(failure := located(error, ""), Undecided):
+                    raise failure from None
+                failures.append((failure.problem, failure.path))
+            if fitting and type(fitting[0][1]) in (str, int, float, bool, NoneType):
+                return fitting[0][1]
+        if not fitting:
+            raise _no_member(members, failures)
+        member, value = _chosen(fitting, trials, reading)
+        if outer[1] or not trials.outcomes or (outer[0] is None and _is_pydantic(type(value))):
+            return value
+        reading.is_trial = False
+        return from_json(member, tree, reading)
+    finally:
+        reading.trials, reading.is_trial = outer
+
+
+def _has_other_literal(member: Any, tree: Any) -> bool:
+    """Whether a `Literal` field rules `member` out, which is much cheaper to see than a failure."""
+    _, bare, cls, _, convert, _ = _annotations.get(id(member)) or _analysed(member)
+    if convert is None or type(tree) is not dict or cls in scalars.REGISTERED:
+        return False
+    return any(type(tree.get(name)) is str and tree[name] not in values for name, values in _literals(bare).items())
+
+
+@records.cached_per_class
+def _literals(hint: Any) -> Mapping[str, Collection[Any]]:
+    if _is_pydantic(get_origin(hint) or hint):
+        return literal_fields(_adapter(hint).core_schema)
+    fields = ((name, unwrap(each.hint)[0]) for name, each in _fields(hint).items())
+    return {name: get_args(each) for name, each in fields if get_origin(each) is Literal}
+
+
+def _no_member(members: list[Any], failures: list[tuple[str, str]]) -> NotJson:
+    """Report the failure that lies deepest in the value, or else those of all members."""
+    problem, path = max(failures, key=lambda each: len(each[1]))
+    if path == f".{TYPE}":
+        problem = f"expected one of {', '.join(json.dumps(names_of(each)[0]) for each in members)}"
+    return NotJson(problem if path else "; or ".join(dict.fromkeys(each for each, _ in failures)), path)
 
 
 def _named_members(members: list[Any], tree: dict[str, Any]) -> tuple[list[Any], Any]:
     """Apply `$type`. If it names no member, it is an ordinary key, as a dict may have."""
-    named = [each for each in members if tree[_TYPE] in _names(each)]
-    if named and tree.keys() == {_TYPE, _VALUE}:
-        return named, tree[_VALUE]
-    bare = (unwrap(each)[0] for each in named)
-    return [each for each in bare if _has_fields(get_origin(each) or each)] or members, tree
+    named = [each for each in members if tree[TYPE] in names_of(each)]
+    if named and tree.keys() == {TYPE, VALUE}:
+        return named, tree[VALUE]
+    bare = ((each, unwrap(each)[0]) for each in named)
+    return [member for member, each in bare if has_fields(get_origin(each) or each)] or members, tree
 
 
 class _Fit(IntEnum):
@@ -295,7 +328,7 @@ class _Fit(IntEnum):
     EXACT = 2
 
 
-def _chosen(fitting: list[tuple[Any, Any]], sources: Mapping[int, Any]) -> tuple[Any, Any]:
+def _chosen(fitting: list[tuple[Any, Any]], trials: _Trials, reading: _Reading) -> tuple[Any, Any]:
     """Return the first member and its value, unless the caller may have meant another class.
 
     Results have all of their fields. So a later class is ruled out if it needs a default where the
@@ -303,75 +336,51 @@ def _chosen(fitting: list[tuple[Any, Any]], sources: Mapping[int, Any]) -> tuple
     """
     (member, value), rival = fitting[0], None
     for other, other_value in fitting[1:]:
-        if not _differ_in_class(value, other_value):
+        if not conflict(value, other_value, trials.sources):
             continue
-        fit, other_fit = _fit_of(value, other_value, sources), _fit_of(other_value, value, sources)
+        fit, other_fit = _fit_of(value, other_value, trials, reading), _fit_of(other_value, value, trials, reading)
         if fit <= _Fit.COERCED and other_fit > fit:
             member, value, rival = other, other_value, None
         elif other_fit >= fit:
             rival = other
     if rival is None:
         return member, value
-    first, second = next(
-        (pair for pair in zip(_names(member), _names(rival), strict=True) if pair[0] != pair[1]), _names(member)
-    )
-    rest = "..." if _has_fields(type(value)) else f'"{_VALUE}": ...'
-    raise _Ambiguous(
-        f'the value is ambiguous, since it fits {first} and {second}; name one, as in {{"{_TYPE}": "{second}", {rest}}}'
-    )
+    bare, _ = unwrap(rival)
+    raise ambiguity(names_of(member), names_of(rival), is_record=has_fields(get_origin(bare) or bare))
 
 
-def _is_of_application(cls: type) -> bool:
-    return _has_fields(cls) or issubclass(cls, Enum) or cls in scalars.REGISTERED
-
-
-def _parts(value: Any) -> Iterable[Any]:
-    if _has_fields(type(value)):
-        return [each for name, each in records.values_of(value).items() if not name.startswith("__")]
-    if isinstance(value, Mapping):
-        return value.items()
-    return value if isinstance(value, (*ORDERED, *UNORDERED)) else ()
-
-
-def _differ_in_class(one: Any, other: Any) -> bool:
-    """Whether two readings of some JSON have different classes of the application at one place."""
-    if one is other:
-        return False
-    is_own = _is_of_application(type(one)), _is_of_application(type(other))
-    if type(one) is not type(other) and any(is_own):
-        return all(is_own)
-    return any(map(_differ_in_class, _parts(one), _parts(other)))
-
-
-def _fit_of(value: Any, other: Any, sources: Mapping[int, Any]) -> int:
+def _fit_of(value: Any, other: Any, trials: _Trials, reading: _Reading) -> int:
     """The worst fit of the records in `value`, except in the parts that it shares with `other`."""
-    cls, fit = type(value), _Fit.EXACT
-    if isinstance(tree := sources.get(id(value)), dict | list) and _has_fields(cls):
-        count = len(tree.keys() - {_TYPE, *_tag_of(cls)} if type(tree) is dict else tree)
+    hint, tree = trials.sources.get(id(value), (None, None))
+    cls, fit = get_origin(hint) or hint, _Fit.EXACT
+    if isinstance(tree, dict | list) and has_fields(cls):
+        count = len(tree.keys() - {TYPE, *_tag_of(cls)} if type(tree) is dict else tree)
         if records.is_model(cls):
             if type(tree) is dict and count > (used := len(value.model_fields_set & cls.model_fields.keys())):
                 return used - count
             try:
-                _adapter(cls).validate_json(_encode(_for_pydantic(cls, cls, tree)), strict=True)
+                _pydantic(hint, cls, tree, reading, strict=True)
             except ValueError:
                 return _Fit.COERCED
-        if count < len(value if records.is_named_tuple(cls) else records.field_names(cls)):
+        if count < len(records.field_names(cls) if records.is_record(cls) else _fields(hint)):
             fit = _Fit.PARTIAL
-    others = [*_parts(other)]
+    others = [*parts_of(other)]
     shared, counterparts = {*map(id, others)}, chain(others, repeat(None))
-    pairs = zip(_parts(value), counterparts, strict=False)
-    return min([fit, *(_fit_of(part, beside, sources) for part, beside in pairs if id(part) not in shared)])
+    pairs = zip(parts_of(value), counterparts, strict=False)
+    return min([fit, *(_fit_of(part, beside, trials, reading) for part, beside in pairs if id(part) not in shared)])
 
 
-def _each(hints: Iterable[Any], trees: list[Any], reading: _Reading | None) -> list[Any]:
+def _each(hints: Iterable[Any], trees: list[Any], reading: _Reading) -> list[Any]:
     values = []
-    for position, (hint, tree) in enumerate(zip(hints, trees, strict=True)):
-        with within(f"[{position}]"):
+    try:
+        for hint, tree in zip(hints, trees, strict=True):
             values.append(from_json(hint, tree, reading))
+    except Exception as error:  # noqa: BLE001 - the application's constructors may raise anything
+        raise located(error, f"[{len(values)}]") from None
     return values
 
 
-def _items(hint: Any, cls: Any, tree: Any, reading: _Reading | None) -> Any:
+def _items(hint: Any, cls: Any, tree: Any, reading: _Reading) -> Any:
     if type(tree) is not list:
         raise _expected("an array", tree)
     hints = get_args(hint)
@@ -379,10 +388,13 @@ def _items(hint: Any, cls: Any, tree: Any, reading: _Reading | None) -> Any:
         hints = (hints[0] if hints else Any,) * len(tree)
     if len(hints) != len(tree):
         raise NotJson(f"expected {len(hints)} items, got {len(tree)}")
-    return ITEMS[cls][0](_each(hints, tree, reading))
+    container, values = ITEMS[cls][0], _each(hints, tree, reading)
+    if container in UNORDERED:
+        check_hashes(values)
+    return container(values)
 
 
-def _mapping(cls: Any, arguments: tuple[Any, ...], tree: Any, reading: _Reading | None) -> Any:
+def _mapping(cls: Any, arguments: tuple[Any, ...], tree: Any, reading: _Reading) -> Any:
     defaults: tuple[Any, ...] = (Any, Any) if cls is not Counter or not arguments else (int | float,)
     key_hint, value_hint, *_ = *arguments, *defaults
     if type(tree) is list:
@@ -390,24 +402,26 @@ def _mapping(cls: Any, arguments: tuple[Any, ...], tree: Any, reading: _Reading 
     elif type(tree) is dict:
         pairs = []
         for key, each in tree.items():
-            with within(f"[{json.dumps(key):.80}]"):
+            try:
                 pairs.append((_key(key_hint, key, reading), from_json(value_hint, each, reading)))
+            except Exception as error:  # noqa: BLE001 - the application's constructors may raise anything
+                raise located(error, f"[{json.dumps(key):.80}]") from None
     else:
         raise _expected("an object", tree)
+    check_hashes([key for key, _ in pairs])
     found = dict(pairs)
     if len(found) < len(pairs):
         raise NotJson("two keys are equal")
     return defaultdict(None, found) if cls is defaultdict else cls(found) if cls in MAPPINGS else found
 
 
-def _key(hint: Any, text: str, reading: _Reading | None) -> Any:
+def _key(hint: Any, text: str, reading: _Reading) -> Any:
     """A key whose JSON is not a string, such as an integer, is written as the text of that JSON."""
     try:
-        with within(""):
-            return from_json(hint, text, reading)
-    except _Ambiguous:
-        raise
-    except NotJson as as_string:
+        return from_json(hint, text, reading)
+    except Exception as error:  # noqa: BLE001 - the application's constructors may raise anything
+        if isinstance(as_string := located(error, ""), Undecided):
+            raise as_string from None
         try:
             tree = parse(text)
         except NotJson:
@@ -430,7 +444,7 @@ def named_values(
     """
     declaration, values = declared(owner), {}
     current = {old: name for name, former in declaration.renamed.items() for old in former}
-    ambiguity = None
+    reading, ambiguous = reading or _Reading(), None
     for written, tree in given.items():
         name, step = written if written in hints else current.get(written), f".{written:.80}"
         if name is None and written in declaration.removed:
@@ -440,25 +454,26 @@ def named_values(
         if name in values:
             raise NotJson(f"`{name}` is given under two names", step)
         try:
-            with within(step):
-                values[name] = from_json(hints[name], tree, reading)
-        except _Ambiguous as error:  # it does not matter if another field rules this class out
-            values[name], ambiguity = None, ambiguity or error
+            values[name] = from_json(hints[name], tree, reading)
+        except Ambiguous as error:  # it does not matter if another field rules this class out
+            values[name], ambiguous = None, ambiguous or located(error, step)
+        except Exception as error:  # noqa: BLE001 - the application's constructors may raise anything
+            raise located(error, step) from None
     for name in required:
         if name not in values:
             raise NotJson(f"this {noun} is required", f".{name}")
-    if ambiguity:
-        raise ambiguity
+    if ambiguous:
+        raise ambiguous
     return values
 
 
-def _record(hint: Any, cls: Any, tree: Any, reading: _Reading | None) -> Any:
+def _record(hint: Any, cls: Any, tree: Any, reading: _Reading) -> Any:
     fields = _fields(hint)
     if type(tree) is list and records.is_named_tuple(cls) and len(tree) <= len(fields):
         tree = dict(zip(fields, tree, strict=False))
     if type(tree) is not dict:
         raise _expected(f"an object with the fields of {cls.__name__}", tree)
-    given = dict(tree if _TYPE in fields else _without_name(hint, tree))
+    given = dict(tree if TYPE in fields else _without_name(hint, tree))
     for name, tag in _tag_of(cls).items():
         if given.pop(name, tag) != tag:
             raise NotJson(f"expected {json.dumps(tag)}", f".{name}")
@@ -487,7 +502,14 @@ def _is_pydantic(cls: Any) -> bool:
 
 @records.cached_per_class
 def _adapter(hint: Any) -> Any:
-    return import_module("pydantic").TypeAdapter(hint)
+    adapter = import_module("pydantic").TypeAdapter(hint)
+    adapter.rebuild()  # builds a deferred schema, unless that has been done
+    return adapter
+
+
+@records.cached_per_class
+def _reader(hint: Any) -> PydanticReader:
+    return PydanticReader(_adapter(hint), import_module("pydantic_core").SchemaValidator)
 
 
 # -- to JSON --------------------------------------------------------------------------------------
@@ -522,9 +544,14 @@ def _writer(cls: Any) -> Callable[[Any], Any]:
     return repr
 
 
+@records.cached_per_class
+def _pydantic_writer(cls: type) -> Callable[[Any], Any]:
+    return pydantic_writer(_adapter(cls), import_module("pydantic_core").SchemaSerializer)
+
+
 def _write_pydantic(value: Any) -> Any:
     try:
-        return to_json(_adapter(type(value)).dump_python(value, mode="json", by_alias=True, warnings=False))
+        return to_json(_pydantic_writer(type(value))(value))
     except Exception:  # noqa: BLE001 - as for bytes that are not UTF-8; the call has run, and needs a result
         return _write_record(value) if records.is_record(type(value)) else repr(value)
 

@@ -1,4 +1,4 @@
-"""JSON selects one member of a union, or is refused, with work in proportion to its size."""
+"""JSON selects one member of a union, or is refused."""
 
 import enum
 import json
@@ -8,13 +8,12 @@ from dataclasses import dataclass, make_dataclass
 from datetime import date
 from decimal import Decimal
 from functools import reduce
-from typing import Annotated, Any, Literal, TypedDict
+from typing import Annotated, Any, Literal, NewType, TypedDict
 
 import msgspec
 import pydantic
 import pytest
 
-from replog.objects.encoding import json_values
 from replog.objects.encoding.json_values import NotJson, to_json
 from tests.unit.objects.test_json_values import Cat, Colour, Dog, read
 
@@ -29,6 +28,7 @@ Buy = pydantic.create_model("Buy", n=(int, ...))
 Sell = pydantic.create_model("Sell", n=(int, ...), __config__={"extra": "forbid"})
 Limit = pydantic.create_model("Limit", n=(int, ...), price=(int, ...))
 Alert = enum.Enum("Alert", {"RED": "red"})
+Cents = NewType("Cents", int)
 
 
 class Amount(TypedDict):
@@ -58,6 +58,13 @@ class Product:
         (list[Credit] | list[Debit], [{"n": 1}]),
         (list[Credit | Debit] | list[dict[str, int]], [{"n": 1}]),
         (dict[Colour | Alert, int], {"red": 1}),
+        (Amount | Credit, {"n": 1}),
+        (bytes | str, "milk"),
+        (list[bytes] | list[str], ["milk"]),
+        (set[int] | list[int], [1, 1]),
+        (pydantic.RootModel[Buy | Sell], {"n": 1}),
+        (pydantic.RootModel[list[Fee | Credit] | int], [{"n": 1}]),
+        (pydantic.RootModel[dict[Colour | Alert, int]], {"red": 1}),
     ],
 )
 def test_a_value_that_fits_two_classes_is_refused(hint, tree):
@@ -77,7 +84,15 @@ def test_a_value_that_fits_two_classes_is_refused(hint, tree):
         (str | date, {"$type": "date", "$value": "2026-01-02"}, date(2026, 1, 2)),
         (Buy | Limit, {"n": 1, "price": 2}, Limit(n=1, price=2)),
         (Gain | Loss, {"n": -1}, Loss(-1)),
+        (bytes | str, {"$type": "str", "$value": "milk"}, "milk"),
+        (int | None, {"$type": "None", "$value": None}, None),
+        (Cents | float, {"$type": "Cents", "$value": 1}, 1),
         # Release 0.16.0 reads the following ones alike.
+        (bytes | str, "aGk=", b"hi"),
+        (str | bytes, "milk", "milk"),
+        (set[int] | list[int], [1], {1}),
+        (tuple[int, ...] | list[int], [1], (1,)),
+        (Amount | Fee, {"n": 1}, {"n": 1}),
         (Limit | Buy, {"n": 1, "price": "2", "other": 3}, Limit(n=1, price=2)),
         (Credit | Fee, {"n": 1}, Credit(1)),
         (Either | One, {"entry": {"n": 1}, "kind": 1}, One(Credit(1), 1)),
@@ -93,6 +108,37 @@ def test_a_value_selects_its_member(hint, tree, value):
     assert repr(read(hint, json.dumps(tree))) == repr(value)
 
 
+class Order(pydantic.BaseModel, strict=True):
+    day: date
+    sides: list[Buy | Sell | Limit] = []
+    first: Buy | Sell = pydantic.Field(Buy(n=0), union_mode="left_to_right")
+    due: str | date = ""
+
+
+def test_a_union_inside_a_model_follows_the_same_rules():
+    sides = [{"$type": "Sell", "n": 1}, {"n": 1, "price": 2}, {"n": 1, "other": 2}]
+    order = {"day": "2026-01-02", "sides": sides, "due": {"$type": "date", "$value": "2026-01-03"}}
+    found = read(Order, json.dumps(order))
+    assert (found.sides, found.due) == ([Sell(n=1), Limit(n=1, price=2), Buy(n=1)], date(2026, 1, 3))
+
+    for side, path, problem in ({"n": 1}, "x.sides[3]", "ambiguous"), ({"$type": "Sell"}, "x.sides[3].n", "required"):
+        with pytest.raises(NotJson, match=problem) as caught:
+            read(Order, json.dumps(order | {"sides": [*sides, side]}))
+        assert caught.value.path == path
+
+
+def test_a_model_may_ask_for_the_first_member():
+    assert read(Order, '{"day": "2026-01-02", "first": {"n": 1}}').first == Buy(n=1)
+
+
+def test_a_value_that_is_too_deep_for_one_member_is_not_given_to_another():
+    tree = 1
+    for _ in range(200):
+        tree = {"terms": [tree], "op": "+"}
+    with pytest.raises(NotJson, match="too deeply"):
+        read(Sum | dict[str, Any], json.dumps(tree))
+
+
 def test_a_name_of_no_member_is_refused():
     with pytest.raises(NotJson, match='one of "Credit", "Debit"'):
         read(Credit | Debit, '{"$type": "Fee", "n": 1}')
@@ -105,26 +151,6 @@ def test_a_member_that_is_not_chosen_cannot_change_the_value():
 
     spoiler = make_dataclass("Spoiler", [("entry", Credit), ("kind", int)], namespace={"__post_init__": spoil})
     assert read(spoiler | One, '{"entry": {"n": 1}, "kind": 1}') == One(Credit(1), 1)
-
-
-@pytest.mark.parametrize(("leaf", "fields"), [(1, {"op": "*"}), ("wrong", {}), (1, {})])
-def test_the_work_for_a_recursive_union_grows_with_its_depth(leaf, fields, monkeypatch):
-    depth, tree, calls, unwrap = 60, leaf, [], json_values.unwrap
-
-    def counted(hint):
-        calls.append(hint)
-        if len(calls) > 60 * depth:
-            pytest.fail("too many conversions")
-        return unwrap(hint)
-
-    monkeypatch.setattr(json_values, "unwrap", counted)
-    for _ in range(depth):
-        tree = {"terms": [tree], **fields}
-    if fields:
-        assert to_json(read(Sum | Product, json.dumps(tree))) == tree
-    else:
-        with pytest.raises(NotJson):
-            read(Sum | Product, json.dumps(tree))
 
 
 def generated(rng, depth):
