@@ -23,6 +23,7 @@ from replog.config import KIB
 from replog.net.http1 import Handle, HttpRequest, Response
 from replog.net.http1.messages import FROM_WEB_PAGE
 from replog.node.deadlines import too_late
+from replog.node.http_api.event_source import EVENT_STREAM, error_event, for_event_source
 from replog.node.http_api.request import ServedRequest
 from replog.node.service_context import NodeCalls
 from replog.node.services.request_metrics import RequestCounts
@@ -85,12 +86,12 @@ class HttpApi:
             self._shared.answers.requests_refused += isinstance(error, errors.Busy)
             failure = self._translated(error)
             code = str(failure.status)
-            return _failure(failure)
+            return for_event_source(http, _failure(failure))
         finally:
             self.requests[operation].record(began, 1, code)
         if not isinstance(body, bytes):
             headers = _NO_SNIFFING, ("x-accel-buffering", "no")  # nginx would hold the events back
-            return Response(200, b"", "text/event-stream", headers, self._as_events(http, route, body))
+            return Response(200, b"", EVENT_STREAM, headers, self._as_events(http, route, body))
         body += b"\n" if route.content_type == JSON else b""
         if len(body) <= _PART_BYTES:
             return Response(200, body, route.content_type, (_NO_SNIFFING,))
@@ -151,7 +152,7 @@ class HttpApi:
                             yield part
                     await shared.reading_time.wait()  # the generator itself may never wait
         except Exception as error:  # noqa: BLE001 - a route may raise anything
-            yield b"event: error\ndata: %s\n" % _failure(self._translated(error)).body
+            yield error_event(_failure(self._translated(error)))
         finally:
             shared.charge_read(client, -_REQUEST_BYTES)
 
