@@ -54,6 +54,12 @@ def lines_of_one_test(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(loggers, "quota", loggers.LineQuota())
 
 
+@pytest.fixture(autouse=True, scope="session")
+def data_home(tmp_path_factory: pytest.TempPathFactory) -> None:
+    """`replog init` must not create directories for backups in the developer's home."""
+    os.environ["XDG_DATA_HOME"] = str(tmp_path_factory.mktemp("data-home"))
+
+
 @pytest.fixture
 async def own_clock() -> None:
     """For each test in memory that counts iterations of the loop, or has short deadlines."""

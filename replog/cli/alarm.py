@@ -16,6 +16,7 @@ from replog.errors import Unavailable
 from replog.kv.alarms import number_of_kind
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import Alarm
+from replog.server.state_machine import KEY_VALUE
 
 _RECHECK_SECONDS: Final = 0.6
 """A node whose store still exceeds its quota raises the alarm again within this time."""
@@ -51,7 +52,7 @@ def disarm(request: Request = Request()) -> None:
 
 
 def _active(request: Request) -> list[Any]:
-    statuses = ask(request, ClusterCalls.statuses)
+    statuses = ask(request, ClusterCalls.statuses, app=KEY_VALUE)
     if (best := newest(statuses.values())) is None:
         raise Unavailable("no node responds: " + "; ".join(map(str, statuses.values())))
     if "alarms" not in best:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
 from typing import Annotated
 
 import typer
@@ -56,7 +55,7 @@ def check(
     try:
         loaded = load_application(name)
         if isinstance(loaded, StateMachine) and not internal_hooks(loaded)._replog_has_fixed_rules:
-            notes = _version_notes(loaded, label, module_names(name), data_dir, request)
+            notes = _version_notes(loaded, label, name, data_dir, request)
             _print_notes(notes)
             if not request.as_json:
                 if not notes:
@@ -71,14 +70,14 @@ def check(
         if data_dir is not None:
             findings = check_directory(code, data_dir)
         else:
-            where = request.find()
+            where = request.find(name)
             checking = check_cluster(
                 code, where.addresses, cluster_id=where.cluster_id, tls=where.tls, timeout=request.timeout
             )
             findings = asyncio.run(checking)
         if not any(each.is_error for each in findings):  # the notes say how to deploy
             try:
-                notes = code.notes or _version_notes(code, label, code.served_modules, data_dir, request)
+                notes = code.notes or _version_notes(code, label, name, data_dir, request)
             except (ReplogError, OSError) as error:
                 notes = [f"the code version in force cannot be read: {error}"]
             _print_notes([*notes, *(f"this code discards the values of {path}" for path in code.discarded)])
@@ -96,9 +95,7 @@ def check(
         raise typer.Exit(EXIT_FAILURE)
 
 
-def _version_notes(
-    machine: StateMachine, label: str, served_modules: Sequence[str], data_dir: str | None, request: Request
-) -> list[str]:
+def _version_notes(machine: StateMachine, label: str, app: str, data_dir: str | None, request: Request) -> list[str]:
     from replog.cli.cluster.calls import ask
     from replog.client.cluster_report import report_of
     from replog.node.code_version import identify_code
@@ -107,11 +104,11 @@ def _version_notes(
     if data_dir is not None:
         in_force = version_in_directory(data_dir)
     else:
-        report = report_of(ask(request, lambda calls: calls.statuses()))
+        report = report_of(ask(request, lambda calls: calls.statuses(), app=app))
         if report.cluster_id is None:
             raise Unavailable("; ".join(report.notes))
         in_force = report.code_version_in_force
-    served, embedded = identify_code(machine, label, served_modules), identify_code(machine, label)
+    served, embedded = identify_code(machine, label, module_names(app)), identify_code(machine, label)
     return version_notes(served.name(in_force), embedded.name(in_force), in_force)
 
 

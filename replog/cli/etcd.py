@@ -23,6 +23,7 @@ from replog.kv.mirror.users import UserCopy, copy_users
 from replog.net.certificates import HTTP2, Certificates, read_pem
 from replog.net.grpc.client import NodeChannel
 from replog.rpc.channel import GrpcioChannel
+from replog.server.state_machine import KEY_VALUE
 from replog.system import platform
 from replog.validation import parsing
 
@@ -75,7 +76,7 @@ def import_(
     requires a target that is new or holds only an earlier copy. Both sides are compared at the end;
     exits with 1 if they differ. Run the command again to resume after an interruption.
     """
-    where = cluster.find()
+    where = cluster.find(KEY_VALUE)
 
     async def copy() -> tuple[Copied, UserCopy | str]:
         async with (
@@ -102,7 +103,7 @@ def export(
     at the end; exits with 1 if they differ. After an interruption, run the command again with
     --replace.
     """
-    where = cluster.find()
+    where = cluster.find(KEY_VALUE)
 
     async def copy() -> tuple[Copied, UserCopy | str]:
         async with _etcd(target, "--to", options) as etcd, _replog(where, options.replog_user) as nodes:

@@ -20,6 +20,7 @@ from replog.cli.groups import Commands
 from replog.cli.options import Request
 from replog.cli.output import Form, emit, format_size, print_result, say, write_data
 from replog.errors import CommandFailed, QueryFailed, RecordsRemoved, WrongService
+from replog.server.state_machine import EVENTS
 
 if TYPE_CHECKING:
     from replog.blocking import EventLog
@@ -50,7 +51,7 @@ DataOnly = Annotated[bool, typer.Option("--data-only", help="Print only the data
 def _connected(request: Request) -> Iterator[EventLog]:
     from replog.blocking import EventLog, ReplogClient
 
-    addresses, cluster_id, tls = request.find()
+    addresses, cluster_id, tls = request.find(EVENTS)
     with ReplogClient(addresses, cluster_id=cluster_id, timeout=request.timeout, tls=tls) as client:
         try:
             yield EventLog(client)

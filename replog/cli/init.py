@@ -14,16 +14,17 @@ from replog.cli import values
 from replog.cli.exit_codes import EXIT_USAGE
 from replog.cli.groups import Commands
 from replog.cli.output import JSON_OPTION, print_result, print_warning, say
-from replog.deploy import env_file, layout
+from replog.deploy import env_file, layout, scaffold
 from replog.deploy.cluster import FIVE
 from replog.deploy.host import Failure, Host
-from replog.deploy.project_name import name_generated_project
-from replog.deploy.scaffold import SAMPLE, Choices, find_home, write_project
-from replog.errors import ConfigError
+from replog.deploy.project_name import create_backup_directory, name_generated_project
+from replog.deploy.scaffold import SAMPLE, Choices, Deployment
+from replog.errors import CallerError, ConfigError
 from replog.server.local_files import taken_port
-from replog.server.state_machine import KEY_VALUE, MACHINE_HELP, check_machine, module_names
+from replog.server.services import Service, service_of, split_services
+from replog.server.state_machine import KEY_VALUE, MACHINE_HELP, module_names
 
-_FIRST_PORT: Final = 7001
+_PAGE_PORT: Final = 7080
 
 app = Commands()
 
@@ -49,50 +50,116 @@ def init(
     """Write a Docker Compose deployment of the project in the current directory.
 
     Commit the files, and run this command again in each clone, which gives that clone its own
-    cluster. Existing files are kept. If the directory already uses Docker, the deployment goes
-    into the subdirectory replog-cluster.
+    clusters. Existing files are kept. If the directory already uses Docker or pydantic-settings,
+    the deployment goes into the subdirectory replog-cluster.
+
+    kv, sql, events and each StateMachine are a service each, and all replicated objects are one.
+    Several services get a cluster and a directory each, such as replog-sql and replog-objects.
     """
-    chosen = ",".join(machine) if machine else SAMPLE if sample else None
-    if chosen is not None:
-        check_machine("MACHINE", chosen)
-        if not chosen.isprintable() or {"$", "#"} & set(chosen):
-            raise ConfigError("MACHINE", chosen, "one line without $ or #, which Compose would interpret")
+    for name in machine or ():
+        if not name.isprintable() or {"$", "#"} & set(name):
+            raise ConfigError("MACHINE", name, "one line without $ or #, which Compose would interpret")
     host = Host()
-    home = find_home(host)
+    deployments = _plan(host, split_services("MACHINE", machine or ([SAMPLE] if sample else [])))
+    choices = Choices(sample=sample, systemd=systemd, monitoring=monitoring, helm=helm)
+    files: dict[str, str] = {}
+    reports = []
+    has_rules = scaffold.has_ignore_rules(host)
     try:
-        hosted, files = write_project(
-            host, home, Choices(app=chosen, sample=sample, systemd=systemd, monitoring=monitoring, helm=helm)
-        )
+        for each in deployments:
+            scaffold.check_settings(host, each)
+        for each in deployments:
+            written = scaffold.write_deployment(host, each, choices)
+            reports.append(_set_up_clone(host, each, written))
+            files |= {path: outcome for path, outcome in written.items() if files.get(path, "kept") == "kept"}
     except Failure as failure:
         say(f"replog: {failure}", stderr=True)
         raise typer.Exit(EXIT_USAGE) from None
-    if home != Path() and files[".dockerignore"] != "kept":
+    _print_warnings(host, deployments, files, has_rules=has_rules)
+
+    lines = [f"{outcome:<9}{path}" for path, outcome in files.items()]
+    for each, report in zip(deployments, reports, strict=True):
+        lines += _describe(each, report)
+    # The fields of the first service are at the top too, where a project with one service has them.
+    print_result(as_json, {**reports[0], "files": files, "services": reports}, *lines)
+
+
+def _plan(host: Host, named: list[Service]) -> list[Deployment]:
+    """Give each service its home. If none is named, the services are those that the project has."""
+    present = {home: service_of(layout.app_of(host, str(home)) or KEY_VALUE) for home in scaffold.present_homes(host)}
+    if not named:
+        present = present or {(home := scaffold.first_home(host)): service_of(layout.app_of(host, str(home)) or "kv")}
+        return [
+            Deployment(
+                home=home,
+                service=each.name,
+                app=each.app,
+                is_provisional=layout.app_of(host, str(home)) is None or scaffold.is_provisional(host, home),
+            )
+            for home, each in present.items()
+        ]
+    # A home without settings, or with the unused default, is free for a service that has none.
+    free = [
+        home
+        for home, each in present.items()
+        if layout.app_of(host, str(home)) is None or (scaffold.is_provisional(host, home) and each not in named)
+    ]
+    if not present and len(named) == 1:
+        free = [scaffold.first_home(host)]
+    planned: list[Deployment] = []
+    for service in named:
+        matching = [home for home, each in present.items() if service.continues(each) and home not in free]
+        if matching:
+            home = next((home for home in matching if present[home] == service), matching[0])
+        elif free:
+            home = free.pop(0)
+        elif layout.is_below_project(host):
+            raise CallerError(f"this is the directory of one service; add {service.app} in the parent directory")
+        else:
+            home = scaffold.further_home(service.directory_names(), {*present, *(each.home for each in planned)})
+        planned.append(Deployment(home=home, service=service.name, app=service.app))
+    return planned
+
+
+def _set_up_clone(host: Host, deployment: Deployment, outcomes: dict[str, str]) -> dict[str, str]:
+    """Record what belongs to this clone, add it to `outcomes`, and describe the service."""
+    home, local = str(deployment.home), str(deployment.home / env_file.FILE)
+    before = host.read(local)
+    name = name_generated_project(host, home)
+    if name != env_file.parse(before or "").get("COMPOSE_PROJECT_NAME"):
+        _avoid_taken_ports(host, home)
+    outcomes[local] = "created" if before is None else "kept" if before == host.read(local) else "extended"
+    if backups := create_backup_directory(host, home):
+        outcomes[backups] = "created"
+    endpoints, certificates = layout.access_to(host, home)
+    report = {"project": name, "service": deployment.service, "app": deployment.app, "directory": home}
+    return report | {"endpoint": endpoints[0], "certificates": certificates}
+
+
+def _describe(deployment: Deployment, report: dict[str, str]) -> list[str]:
+    home, hosted = deployment.home, deployment.app
+    hint = "To host your own class instead, run `replog init MODULE:CLASS` before the first start."
+    return [
+        f"The project {report['project']} hosts {'the key-value store' if hosted == KEY_VALUE else hosted}.",
+        *([hint] if deployment.is_provisional else []),
+        f"Start it with: {'' if home == Path() else f'cd {home} && '}docker compose up --detach",
+        f"Its first node will be at {report['endpoint']}, and your client certificate in {report['certificates']}.",
+    ]
+
+
+def _print_warnings(host: Host, deployments: list[Deployment], files: dict[str, str], *, has_rules: bool) -> None:
+    if not has_rules and deployments[0].home != Path():
         print_warning(
             ".dockerignore now keeps .git, *.env, .env.* and keys out of your other images too; "
             "add a line such as `!.env.production` for a file that one of them needs"
         )
-    local = str(home / env_file.FILE)
-    former = env_file.recorded(host, local).get("COMPOSE_PROJECT_NAME")
-    name = name_generated_project(host, str(home))
-    if name != former:
-        _avoid_taken_ports(host, local)
-    for module in module_names(hosted):
-        if doubt := _doubt_about(module, hosted):
-            print_warning(doubt)
-
-    port = host.variable("REPLOG_PORT_1") or env_file.recorded(host, local).get("REPLOG_PORT_1", str(_FIRST_PORT))
-    endpoint = f"127.0.0.1:{port}"
-    certificates = str(home / layout.CLIENT)
-    hint = "To host your own class instead, run `replog init MODULE:CLASS` before the first start."
-    print_result(
-        as_json,
-        {"project": name, "app": hosted, "files": files, "endpoint": endpoint, "certificates": certificates},
-        *(f"{outcome:<9}{path}" for path, outcome in files.items()),
-        f"The project {name} hosts {'the key-value store' if hosted == KEY_VALUE else hosted}.",
-        *([hint] if chosen is None and hosted == KEY_VALUE else []),
-        f"Start it with: {'' if home == Path() else f'cd {home} && '}docker compose up --detach",
-        f"Its first node will be at {endpoint}, and your client certificate in {certificates}.",
-    )
+    # A project can adopt the library after its deployment has taken the project's own directory.
+    if files.get(env_file.FILE, "kept") != "kept" and scaffold.uses_pydantic_settings(host):
+        print_warning('pydantic-settings rejects the variables of Compose in .env, unless you set extra="ignore"')
+    for each in deployments:
+        for module in module_names(each.app):
+            if doubt := _doubt_about(module, each.app):
+                print_warning(doubt)
 
 
 def _doubt_about(module: str, hosted: str) -> str:
@@ -113,12 +180,18 @@ def _local_paths(module: str) -> list[Path]:
     return [path for parent in (".", "src") for name in names if (path := Path(parent, name)).exists()]
 
 
-def _avoid_taken_ports(host: Host, path: str) -> None:
-    """Record other ports if another cluster is listening on this one's."""
-    present = env_file.recorded(host, path).get("REPLOG_PORT_1", "")
-    wanted = int(present) if present.isdecimal() and int(present) < 60_000 else _FIRST_PORT
-    first = next((port for port in range(wanted, wanted + 1000, 10) if taken_port(port, len(FIVE)) is None), wanted)
+def _avoid_taken_ports(host: Host, home: str) -> None:
+    """Record other ports if another cluster listens on this one's, or another service has them."""
+
+    def first_port(directory: str) -> int:
+        present = env_file.recorded(host, f"{directory}/{env_file.FILE}").get("REPLOG_PORT_1", "")
+        return int(present) if present.isdecimal() and int(present) < 60_000 else layout.FIRST_PORT
+
+    wanted = first_port(home)
+    others = [first_port(each) for each in layout.homes(host) if each != home and Path(each, env_file.FILE).is_file()]
+    unassigned = (port for port in range(wanted, wanted + 1000, 10) if all(abs(port - each) >= 5 for each in others))
+    first = next((port for port in unassigned if taken_port(port, len(FIVE)) is None), wanted)
     if first != wanted:
-        env_file.record(
-            host, {f"REPLOG_PORT_{number + 1}": str(first + number) for number in range(len(FIVE))}, path=path
-        )
+        ports = {f"REPLOG_PORT_{number + 1}": str(first + number) for number in range(len(FIVE))}
+        ports["REPLOG_PAGE_PORT"] = str(_PAGE_PORT + first - layout.FIRST_PORT)
+        env_file.record(host, ports, path=f"{home}/{env_file.FILE}")

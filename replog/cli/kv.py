@@ -43,6 +43,7 @@ from replog.kv.commands import (
 )
 from replog.kv.errors import RevisionCompacted
 from replog.kv.lock import KeyValueLock
+from replog.server.state_machine import KEY_VALUE
 from replog.system import platform
 from replog.validation import parsing
 
@@ -418,7 +419,7 @@ def revoke(lease: Lease, request: Request = Request()) -> None:
 
 def ask(cluster: ClusterOptions, request: Callable[[KeyValueClient], Awaitable[_T]]) -> _T:
     """Connect to the cluster, run `request` with the client and return its result."""
-    where = cluster.find()
+    where = cluster.find(KEY_VALUE)
 
     async def run() -> _T:
         async with KeyValueClient(ReplogClient(where.addresses, cluster_id=where.cluster_id, tls=where.tls)) as client:

@@ -21,6 +21,7 @@ from replog.cli.output import Form, emit, print_result, say
 from replog.errors import CallerError, OutcomeUnknown, PeerRefused, Unavailable
 from replog.net.certificates import Certificates
 from replog.net.dial import CertificateRejected, ConnectFailed, NoResponse, fetch, needs_certificate
+from replog.server.services import OBJECTS
 
 _RETRIED: Final = (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT)
 _OF_USAGE: Final = (400, 403, 404, 413, 422)
@@ -94,7 +95,7 @@ def _print(request: Request, response: dict[str, Any], field: str) -> None:
 
 def _ask(request: Request, method: str, path: str, body: bytes = b"", key: str = "") -> dict[str, Any]:
     """Try the nodes in turn until one serves the request. `key` makes that safe for a command."""
-    where = request.find()
+    where = request.find(OBJECTS)
     certificates = Certificates(where.tls, listens=False) if where.tls else None
     headers = [("content-type", "application/json"), *([("idempotency-key", key)] if key else [])]
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
@@ -11,13 +12,15 @@ from typing import Annotated, Final, Literal, NamedTuple
 import typer
 
 from replog.cli import values
+from replog.cli.clusters import ProjectCluster, ambiguity, deployed_by_init, started_by_up, suitable
 from replog.cli.exit_codes import NegativeAnswer
 from replog.cli.output import AsJson, print_warning
 from replog.config import CertificateFiles
+from replog.deploy import layout
+from replog.deploy.host import Host
 from replog.errors import ConfigError
 from replog.security.description import expiry_of, remaining
 from replog.security.discovery import (
-    CLUSTER_FILE,
     DIRECTORY_DEFAULT,
     chosen,
     dir_option,
@@ -41,6 +44,16 @@ Directory = Annotated[
     str,
     typer.Option(
         "--dir", envvar="REPLOG_DIR", parser=values.path, help="Directory of the local cluster and its certificates."
+    ),
+]
+ClusterDirectory = Annotated[
+    str,
+    typer.Option(
+        "--dir",
+        envvar="REPLOG_DIR",
+        parser=values.path,
+        help="Directory of a cluster of `replog up` or `replog init`. If the default has none, the project's "
+        "deployment is used.",
     ),
 ]
 ClientCertificates = Annotated[
@@ -89,27 +102,48 @@ class ClusterOptions:
     """The option group that names a running cluster."""
 
     endpoints: Endpoints = None
-    directory: Directory = DIRECTORY_DEFAULT
+    directory: ClusterDirectory = DIRECTORY_DEFAULT
     certificates: ClientCertificates = None
     typed: frozenset[str] = field(default=frozenset(), kw_only=True)
     """The fields that were given on the command line, rather than by a variable or a default."""
 
-    def find(self) -> Where:
-        """Like `find_cluster`, but a typed --dir overrides variables that name another cluster."""
-        endpoints, certificates = self.endpoints, self.certificates
-        if "directory" not in self.typed or "endpoints" in self.typed:
-            return find_cluster(endpoints, self.directory, certificates)
-        local = LocalCluster.open(self.directory) if Path(self.directory, CLUSTER_FILE).exists() else None
-        if local is None:
+    def clusters(self, app: str = "") -> list[ProjectCluster]:
+        """Return the clusters that the options can mean, preferring those that host `app`.
+
+        A cluster of `replog up` hides the deployments even while it is stopped, so that a command
+        that is meant for it never reaches production.
+        """
+        is_typed = "directory" in self.typed
+        if self.endpoints is not None and not is_typed:
+            return []
+        is_default = not is_typed and "REPLOG_DIR" not in os.environ and self.directory == DIRECTORY_DEFAULT
+        found = started_by_up(self.directory) or deployed_by_init("." if is_default else self.directory)
+        found = suitable(found, app)
+        return found[:1] if not is_default and found and found[0].directory == self.directory else found
+
+    def find(self, app: str = "") -> Where:
+        """Like `find_cluster`, but a typed --dir overrides variables that name another cluster.
+
+        `app` is what the command needs the cluster to host, which selects one of several.
+        """
+        endpoints, certificates, found = self.endpoints, self.certificates, self.clusters(app)
+        if "endpoints" in self.typed:
+            return find_cluster(endpoints, found[0].directory if len(found) == 1 else self.directory, certificates)
+        if len(found) > 1:
+            raise ambiguity(found)
+        if not found:
             # A directory from `replog cert ca` names no nodes. It only supplies a certificate.
-            if endpoints is not None and not Path(self.directory, "certificates").is_dir():
+            is_useless = "directory" in self.typed and not Path(self.directory, "certificates").is_dir()
+            if is_useless and endpoints is not None:
                 print_warning(f"--dir {self.directory} holds no cluster; using REPLOG_ENDPOINTS={endpoints}")
             return find_cluster(endpoints, self.directory, certificates)
-        if endpoints is not None and not _are_nodes_of(local, endpoints):
-            endpoints = None
-        if certificates and "certificates" not in self.typed and _is_foreign_to(local, certificates):
-            certificates = None
-        return find_cluster(endpoints, self.directory, certificates)
+        if "directory" in self.typed:
+            addresses, certified = _nodes_of(found[0])
+            if endpoints is not None and not parsing.endpoints("--endpoints", endpoints).keys() <= set(addresses):
+                endpoints = None
+            if certificates and "certificates" not in self.typed and _is_foreign_to(certified, certificates):
+                certificates = None
+        return find_cluster(endpoints, found[0].directory, certificates)
 
 
 @dataclass(frozen=True)
@@ -121,12 +155,18 @@ class Request(ClusterOptions):
 
 
 def find_cluster(endpoints: str | None, directory: str, certificates: str | None) -> Where:
-    """Resolve `endpoints`, or else the local cluster in `directory`, to connection settings.
+    """Resolve `endpoints`, or else the cluster in `directory`, to connection settings.
 
     If `certificates` is None, those in `directory` are used if they belong to these nodes. Raises
     `ConfigError`, or `NegativeAnswer` if the local cluster is not running.
     """
     named = chosen(certificates, ()) if certificates is not None else None
+    if (access := _deployment_in(directory)) is not None:
+        if certificates is None and not Path(CertificateFiles.in_directory(access.certificates).certificate).exists():
+            raise NegativeAnswer(f"{access.certificates} has no client certificate yet; start the cluster first")
+        named = named if certificates is not None else chosen(access.certificates, ())
+        addresses = access.endpoints if endpoints is None else list(parsing.endpoints("--endpoints", endpoints))
+        return Where(addresses, tls=_warned(named, directory))
     if endpoints is not None:
         needs_tls = parsing.endpoints("--endpoints", endpoints)
         found = named if certificates is not None else of_local_cluster(directory, needs_tls)
@@ -134,9 +174,8 @@ def find_cluster(endpoints: str | None, directory: str, certificates: str | None
             raise ConfigError("--endpoints", endpoints, "https:// only with a certificate: name it with --certificates")
         return Where(list(needs_tls), tls=_warned(found, directory))
     if not Path(directory).is_dir():
-        raise ConfigError(
-            "--dir", directory, "the directory of a cluster that `replog up` started; or name nodes with --endpoints"
-        )
+        allowed = "the directory of a cluster that `replog up` started or `replog init` wrote"
+        raise ConfigError("--dir", directory, f"{allowed}; or name nodes with --endpoints")
     local = LocalCluster.open(directory)
     if is_stopped(local.directory, local.nodes.values()):
         nodes = f" --nodes {len(local.nodes)}" if len(local.nodes) != NODES_DEFAULT else ""
@@ -146,17 +185,27 @@ def find_cluster(endpoints: str | None, directory: str, certificates: str | None
     return Where(local.addresses, local.cluster_id, _warned(found, directory))
 
 
-def _are_nodes_of(local: LocalCluster, endpoints: str) -> bool:
-    return parsing.endpoints("--endpoints", endpoints).keys() <= set(local.addresses)
+def _deployment_in(directory: str) -> layout.Access | None:
+    is_home = not started_by_up(directory) and directory in (each.directory for each in deployed_by_init(directory))
+    return layout.access_to(Host(), directory) if is_home else None
 
 
-def _is_foreign_to(local: LocalCluster, certificates: str) -> bool:
-    """Whether the directory `certificates` shares no CA with `local`. Raises `ConfigError`.
+def _nodes_of(cluster: ProjectCluster) -> tuple[list[str], list[str]]:
+    """Return a cluster's addresses, and directories with certificates of its CA."""
+    if cluster.is_deployed:
+        access = layout.access_to(Host(), cluster.directory)
+        return access.endpoints, [access.certificates]
+    local = LocalCluster.open(cluster.directory)
+    return local.addresses, [node.certificates for node in local.nodes.values()]
+
+
+def _is_foreign_to(certified: list[str], certificates: str) -> bool:
+    """Whether the directory `certificates` shares no CA with `certified`. Raises `ConfigError`.
 
     A certificate of the same CA must stay in use: it may have fewer rights than the admin's.
     """
     named = chosen(certificates, ())
-    ours = (each for node in local.nodes.values() for each in _authorities(Path(node.certificates, "ca.crt")))
+    ours = (each for directory in certified for each in _authorities(Path(directory, "ca.crt")))
     return named is not None and _authorities(Path(named.authority)).isdisjoint(ours)
 
 

@@ -22,6 +22,7 @@ from replog.cli.groups import Commands
 from replog.cli.options import ClusterOptions, Timeout
 from replog.cli.output import JSON_OPTION, Form, emit, say, write_data
 from replog.errors import ConfigError
+from replog.server.state_machine import SQL
 from replog.text.escaping import escape
 
 if TYPE_CHECKING:
@@ -110,7 +111,7 @@ def sql(
         raise ConfigError("--export", target, "a new file in an existing directory")
     print_csv = partial(_print_csv, null=null, escape_formulas=escape_formulas)
     printer: _Printer = print_csv if as_csv else _print_json if as_json else _print_table
-    addresses, cluster_id, tls = cluster.find()
+    addresses, cluster_id, tls = cluster.find(SQL)
     try:
         connection = dbapi.connect(addresses, timeout=timeout, isolation_level=None, cluster_id=cluster_id, tls=tls)
         with closing(connection):

@@ -8,6 +8,8 @@ import shutil
 import sys
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
+from itertools import chain
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -28,6 +30,7 @@ from replog.cli.backup_restore import (
     require_machine,
     restore_local_nodes,
 )
+from replog.cli.clusters import ProjectCluster, started_by_up
 from replog.cli.groups import Commands
 from replog.cli.options import NODES_DEFAULT, BackupRecipients, Directory
 from replog.cli.output import console, format_size, say
@@ -37,12 +40,13 @@ from replog.config import CertificateFiles
 from replog.errors import ConfigError
 from replog.net.scheduling import loop_factory, sleep_unless
 from replog.restore import RestorePlan
-from replog.security.discovery import DIRECTORY_DEFAULT
+from replog.security.discovery import DIRECTORY_DEFAULT, SERVICES_DIRECTORY
 from replog.server.cluster_lock import lock_cluster
 from replog.server.config_file import known_variables, load
 from replog.server.local import CLUSTER_FILE, LocalCluster, NodeNotStarted
 from replog.server.local_files import change_app, taken_port
-from replog.server.state_machine import EVENTS, KEY_VALUE, MACHINE_HELP, SQL, check_machine, make_machine
+from replog.server.services import is_loaded_state_machine, split_services
+from replog.server.state_machine import EVENTS, KEY_VALUE, MACHINE_HELP, SQL, check_machine, make_machine, split_list
 from replog.system import platform
 from replog.system.directories import relative_path
 from replog.system.ownership import keeping_owner
@@ -63,7 +67,7 @@ def up(
         typer.Argument(
             metavar="[MACHINE]...",
             parser=values.word,
-            help=f"{MACHINE_HELP} Default: what the cluster ran last, or kv.",
+            help=f"{MACHINE_HELP} Default: what this directory has run, or kv.",
         ),
     ] = None,
     nodes: Annotated[int, typer.Option("--nodes", min=1, max=7, help="Number of nodes.")] = NODES_DEFAULT,
@@ -101,22 +105,34 @@ def up(
 
     Data persists between runs. The first run creates certificates, which commands in this directory
     use automatically.
+
+    kv, sql, events and each StateMachine are a service each, and all replicated objects are one.
+    Several services get a cluster each, in DIR/services, and a subfolder each of --backup-to.
     """
-    check_machine("--app", app)
-    if machine:
-        if app != "kv":
-            raise typer.BadParameter("give either MACHINE or --app")
-        check_machine("MACHINE", app := ",".join(machine))
+    if machine and app != "kv":
+        raise typer.BadParameter("give either MACHINE or --app")
+    names = machine or ([app] if app != "kv" else [])
+    for part in (part for name in names for part in split_list(name)):
+        check_machine("MACHINE" if machine else "--app", part.strip())
     if restore is None and (point != PointOptions() or force):
         raise typer.BadParameter("--backup, --to-index, --to-time and --force need --restore")
     if backup_to:
         open_store(parse_location("--backup-to", backup_to))  # report a mistake once, and not from each node
     parse_recipients("--backup-recipient", backup_recipient or [])
     plan = plan_of(restore, point, keys) if restore is not None else None
-    flags = [f"--backup-to={backup_to}"] if backup_to else []
-    flags += [f"--backup-recipient={key}" for key in backup_recipient or ()]
+    flags = [f"--backup-recipient={key}" for key in backup_recipient or ()]
     with keeping_owner(directory), asyncio.Runner(loop_factory=loop_factory()) as runner:
-        running = run_up(directory, nodes, port, insecure=insecure, app=app, plan=plan, force=force, flags=flags)
+        running = run_up(
+            directory,
+            nodes,
+            port,
+            insecure=insecure,
+            names=names,
+            plan=plan,
+            force=force,
+            backup_to=backup_to,
+            flags=flags,
+        )
         raise typer.Exit(runner.run(running))
 
 
@@ -126,40 +142,99 @@ async def run_up(
     port: int,
     *,
     insecure: bool = False,
-    app: str = "kv",
+    names: Sequence[str] = (),
     plan: RestorePlan | None = None,
     force: bool = False,
+    backup_to: str = "",
     flags: Sequence[str] = (),
 ) -> int:
-    """Run the cluster in `directory` until SIGINT or SIGTERM, and return the exit code.
+    """Run the services `names` in `directory` until SIGINT or SIGTERM, and return the exit code.
 
-    The cluster is created if necessary, and restored if there is a `plan`. If a minority of nodes
-    fails to start, the rest keep serving. Raises `ConfigError` if the directory has a different
-    number of nodes, `ClusterRuns` if the cluster is already running, and `NodeNotStarted` if no
-    majority starts. `flags` go to `replog serve`.
+    A cluster is created if necessary, and restored if there is a `plan`. If a minority of its nodes
+    fails to start, the rest keep serving. Raises `ConfigError` if a cluster has a different
+    number of nodes, `ClusterRuns` if one is already running, and `NodeNotStarted` if one starts no
+    majority. `flags` go to `replog serve`.
     """
     if unused := known_variables(os.environ):
         say(f"ignoring variables that apply only to `replog serve`: {', '.join(unused)}", stderr=True)
-    known = _known_cluster(directory, count, port, insecure=insecure)
-    if app != "kv":
-        make_machine(app)  # report a mistake once, and before it is written to the configuration
-    with lock_cluster(directory, known.nodes.values() if known is not None else ()):
-        if known is None or (app != "kv" and not _has_data(known)):
+    apps = _place_services(directory, names)
+    if plan is not None and len(apps) > 1:
+        raise typer.BadParameter("--restore applies to one service: name only that, or select its cluster with --dir")
+    ports = _first_ports(directory, list(apps), count, port)
+    known = {place: _known_cluster(place, count, ports[place], insecure=insecure) for place in apps}
+    for app in apps.values():
+        if app != "kv":
+            make_machine(app)  # report a mistake once, and before it is written to the configuration
+    clusters = {}
+    with ExitStack() as locks:
+        for place, found in known.items():
+            locks.enter_context(lock_cluster(place, found.nodes.values() if found is not None else ()))
+        for place, app in apps.items():
+            if (cluster := known[place]) is None or (app != "kv" and not _has_data(cluster)):
+                if plan is not None:
+                    require_machine(plan, app)
+                process = {"app": app} if app != "kv" else None
+                cluster = LocalCluster.create(place, count, port=ports[place], secure=not insecure, process=process)
+            else:
+                _update(cluster, place, app, insecure=insecure)
             if plan is not None:
-                require_machine(plan, app)
-            process = {"app": app} if app != "kv" else None
-            cluster = LocalCluster.create(directory, count, port=port, secure=not insecure, process=process)
-        else:
-            cluster = known
-            if choose_transport_security(known, insecure=insecure) and not insecure:
-                say(f"{directory} had no certificates: they were created, and clients need them now", stderr=True)
-            known.renew_certificates()
-            for local in known.nodes.values() if app != "kv" else ():
-                change_app(local, app)
-        if plan is not None:
-            restore_local_nodes(plan, [local.config_path for local in cluster.nodes.values()], force=force)
-        cluster.command += tuple(flags)
-        return await _run(cluster, directory)
+                restore_local_nodes(plan, [local.config_path for local in cluster.nodes.values()], force=force)
+            if backup_to:
+                location = backup_to if place == directory else _subfolder(backup_to, Path(place).name)
+                cluster.command += (f"--backup-to={location}",)
+            cluster.command += tuple(flags)
+            clusters[place] = cluster
+        return await _run(clusters)
+
+
+def _place_services(directory: str, names: Sequence[str]) -> dict[str, str]:
+    """Return the directory of each cluster to run, with its application.
+
+    The application `kv` leaves an existing cluster with the one that it ran last.
+    """
+    existing = started_by_up(directory)
+    if not names:
+        return {each.directory: "kv" for each in existing} or {directory: "kv"}
+    is_alone = all(each.directory == directory for each in existing)
+    if is_alone and len(split_list(app := ",".join(names))) == 1:
+        return {directory: app}
+    services = split_services("MACHINE", names, is_loaded_state_machine)
+    if is_alone and len(services) == 1:
+        return {directory: services[0].app}
+    apps: dict[str, str] = {}
+    for service in services:
+        taken = {*apps, *(each.directory for each in existing)}
+        continued = (each.directory for each in existing if service.continues(each.service))
+        unused = (Path(directory, SERVICES_DIRECTORY, name).as_posix() for name in service.directory_names())
+        apps[next(chain(continued, (place for place in unused if place not in taken)))] = service.app
+    return apps
+
+
+def _first_ports(directory: str, places: list[str], count: int, port: int) -> dict[str, int]:
+    """Divide the ports from `port` on among the clusters. One that has its ports already gets 0."""
+    if not port or places == [directory]:
+        return dict.fromkeys(places, port)
+    clusters = {each.directory: LocalCluster.open(each.directory) for each in started_by_up(directory)}
+    fixed = {place: cluster for place, cluster in clusters.items() if _has_data(cluster)}
+    used = {int(address.rpartition(":")[2]) for cluster in fixed.values() for address in cluster.addresses}
+    if port not in used and fixed.keys() >= set(places):
+        raise ConfigError("--port", port, f"{min(used)}, as in {directory}; or another --dir")
+    unused = (first for first in range(port, 65_000, count) if used.isdisjoint(range(first, first + count)))
+    return {place: 0 if place in fixed else next(unused) for place in places}
+
+
+def _subfolder(location: str, name: str) -> str:
+    """Only a URL of S3 has options, which follow its path."""
+    path, mark, options = location.partition("?") if parse_location("", location).bucket else (location, "", "")
+    return f"{path.strip().rstrip('/')}/{name}{mark}{options}"
+
+
+def _update(cluster: LocalCluster, directory: str, app: str, *, insecure: bool) -> None:
+    if choose_transport_security(cluster, insecure=insecure) and not insecure:
+        say(f"{directory} had no certificates: they were created, and clients need them now", stderr=True)
+    cluster.renew_certificates()
+    for local in cluster.nodes.values() if app != "kv" else ():
+        change_app(local, app)
 
 
 def _known_cluster(directory: str, count: int, port: int, *, insecure: bool) -> LocalCluster | None:
@@ -190,33 +265,43 @@ def _has_data(cluster: LocalCluster) -> bool:
     return any(Path(local.data_dir).exists() for local in cluster.nodes.values())
 
 
-async def _run(cluster: LocalCluster, directory: str) -> int:
-    """Run it until SIGINT or SIGTERM. Returns the exit code."""
+async def _run(clusters: Mapping[str, LocalCluster]) -> int:
+    """Run the cluster of each directory until SIGINT or SIGTERM. Returns the exit code."""
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
     platform.on_signals(loop, ("SIGINT", "SIGTERM"), lambda _: stop.set())
-    with cluster:
-        cluster.start_all()
-        failures = await cluster.wait_started()
-        if len(cluster.nodes) - len(failures) < len(cluster.nodes) // 2 + 1:
-            raise NodeNotStarted("; ".join(failures.values()))
-        await cluster.wait_leader(among=[node_id for node_id in cluster.nodes if node_id not in failures])
-        for node_id, failure in failures.items():
-            _print_restart_hint(cluster, node_id, failure)
-        _print_usage_hints(cluster, directory)
-        renewing = loop.create_task(_renew_certificates(cluster))
-        await _show(cluster, stop)
-        renewing.cancel()
+    with ExitStack() as running:
+        for cluster in clusters.values():
+            running.enter_context(cluster).start_all()
+        for directory, cluster in clusters.items():
+            await _wait_until_serving(cluster)
+            _print_usage_hints(cluster, directory)
+        say("ctrl-C stops them all.")
+        renewing = [loop.create_task(_renew_certificates(cluster)) for cluster in clusters.values()]
+        await _show(clusters, stop)
+        for task in renewing:
+            task.cancel()
         say("stopping ...")
-        codes = await asyncio.to_thread(cluster.stop_all)
-        await cluster.disconnect()
-    unclean = {node_id: code for node_id, code in codes.items() if code}
-    say(
-        "all nodes stopped"
-        if not unclean
-        else f"nodes failed with exit codes {unclean}; logs are under {cluster.directory}"
-    )
-    return 1 if unclean else 0
+        codes = await asyncio.gather(*(asyncio.to_thread(cluster.stop_all) for cluster in clusters.values()))
+        for cluster in clusters.values():
+            await cluster.disconnect()
+    failures = [
+        f"nodes failed with exit codes {unclean}; logs are under {cluster.directory}"
+        for cluster, of_nodes in zip(clusters.values(), codes, strict=True)
+        if (unclean := {node_id: code for node_id, code in of_nodes.items() if code})
+    ]
+    for line in failures or ["all nodes stopped"]:
+        say(line)
+    return 1 if failures else 0
+
+
+async def _wait_until_serving(cluster: LocalCluster) -> None:
+    failures = await cluster.wait_started()
+    if len(cluster.nodes) - len(failures) < len(cluster.nodes) // 2 + 1:
+        raise NodeNotStarted("; ".join(failures.values()))
+    await cluster.wait_leader(among=[node_id for node_id in cluster.nodes if node_id not in failures])
+    for node_id, failure in failures.items():
+        _print_restart_hint(cluster, node_id, failure)
 
 
 def _print_usage_hints(cluster: LocalCluster, directory: str) -> None:
@@ -245,7 +330,6 @@ def _print_usage_hints(cluster: LocalCluster, directory: str) -> None:
         say("  TLS is off: the cluster was first started with --insecure.")
     if machine == KEY_VALUE:
         say(f"  for etcdctl: export {etcdctl_variables([node.address for node in running], tls)}")
-    say("ctrl-C stops them all.")
 
 
 def etcdctl_variables(addresses: Sequence[str], tls: CertificateFiles | None) -> str:
@@ -270,29 +354,36 @@ def _print_restart_hint(cluster: LocalCluster, node_id: NodeId, failure: str) ->
     say(f"  commands of replog need: --dir {quote(cluster.directory)}")
 
 
-async def _show(cluster: LocalCluster, stop: asyncio.Event) -> None:
-    """The live table on a terminal; elsewhere one line for each change of a role.
+async def _show(clusters: Mapping[str, LocalCluster], stop: asyncio.Event) -> None:
+    """The live tables on a terminal; elsewhere one line for each change of a role.
 
     Both also say why a rollout is blocked, since such a cluster has a leader but does not serve.
     """
-    rates = _Rates()
+    labels = {each: f"{ProjectCluster(each).service.name}: " if len(clusters) > 1 else "" for each in clusters}
+    rates = {directory: _Rates() for directory in clusters}
     out = console()
     if out.is_terminal:
         with Live(console=out, auto_refresh=False) as live:
             while not stop.is_set():
-                statuses = await cluster.statuses()
-                table, notes = status_table(statuses, rates=rates.of(statuses)), _blocked_notes(statuses)
-                live.update(Group(table, *(styled(each, "red") for each in notes)), refresh=True)
+                parts: list[RenderableType] = []
+                for directory, cluster in clusters.items():
+                    statuses = await cluster.statuses()
+                    parts += [styled(labels[directory], "bold")] if labels[directory] else []
+                    parts.append(status_table(statuses, rates=rates[directory].of(statuses)))
+                    parts += (styled(each, "red") for each in _blocked_notes(statuses))
+                live.update(Group(*parts), refresh=True)
                 await sleep_unless(stop, REFRESH_SECONDS)
         return
     shown: list[str] = []
     while not stop.is_set():
-        statuses = await cluster.statuses()
-        line = ", ".join(
-            f"{name}: " + (f"{found['role']} in term {found['term']}" if found else "no answer")
-            for name, found in statuses.items()
-        )
-        lines = [line, *_blocked_notes(statuses)]
+        lines: list[str] = []
+        for directory, cluster in clusters.items():
+            statuses = await cluster.statuses()
+            roles = ", ".join(
+                f"{name}: " + (f"{found['role']} in term {found['term']}" if found else "no answer")
+                for name, found in statuses.items()
+            )
+            lines += (labels[directory] + each for each in (roles, *_blocked_notes(statuses)))
         for each in lines:
             if each not in shown:
                 say(each)

@@ -30,5 +30,10 @@ def setting(host: Host, name: str) -> str:
 
 def record(host: Host, values: dict[str, str], *, comment: str = "", path: str = FILE) -> None:
     lines = [comment] if comment else []
-    lines += [f"{name}={value}" for name, value in values.items()]
+    lines += [f"{name}={_quoted(value)}" for name, value in values.items()]
     host.append(path, "\n" + "\n".join(lines) + "\n")
+
+
+def _quoted(value: str) -> str:
+    """A path can contain characters that Compose would otherwise interpret."""
+    return f"'{value}'" if re.search(r"[\s#$\\]", value) and "'" not in value else value

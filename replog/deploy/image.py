@@ -27,7 +27,7 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from replog.deploy import locks, requirements
-from replog.deploy.layout import LOCAL, SUBDIRECTORY, WHEELS
+from replog.deploy.layout import HOME_PREFIX, LOCAL, SUBDIRECTORY, WHEELS
 from replog.deploy.sources import UNAVAILABLE, Sources, name_of, read_toml
 
 _PYPI: Final = ("pypi.org", "/simple")
@@ -263,8 +263,12 @@ def _required_by(wheel: Path, extras: str) -> list[str]:
 
 def _tidy(directory: Path) -> None:
     """Remove what `.dockerignore` has left of replog's files, and let any user read the rest."""
-    for name in (LOCAL, SUBDIRECTORY):
-        shutil.rmtree(directory / name, ignore_errors=True)
+    recipes = (path for path in directory.glob(f"{HOME_PREFIX}*/Dockerfile") if path.is_file())
+    homes = [path.parent for path in recipes if f"COPY {path.parent.name}/{WHEELS} ".encode() in path.read_bytes()]
+    # The rules that an earlier release wrote do not cover the further services of `replog up`.
+    local = [path.parent for path in directory.glob("data/services/*/cluster.json")]
+    for path in (directory / LOCAL, directory / SUBDIRECTORY, *homes, *local):
+        shutil.rmtree(path, ignore_errors=True)
     for parent, _, _ in os.walk(directory / "data", topdown=False):
         if not os.listdir(parent):  # setuptools would take the directory of `replog up` for a package
             os.rmdir(parent)

@@ -6,11 +6,12 @@ containers and volumes. `.env` therefore records a name, and the directory for w
 
 from __future__ import annotations
 
+import os
 import re
 import secrets
-from pathlib import PurePosixPath
+from pathlib import Path, PurePosixPath
 
-from replog.deploy import env_file
+from replog.deploy import env_file, layout
 from replog.deploy.host import Failure, Host, Streams
 from replog.deploy.one_host import MARKER, PROJECT_VARIABLE, OneHost, marked_directory
 
@@ -35,9 +36,55 @@ def name_generated_project(host: Host, directory: str) -> str:
     is_copy = bool(marked) and not is_marked_here and host.real_path(f"{marked}/{env_file.FILE}") is not None
     name, image = ("", "") if is_copy else (values.get(PROJECT_VARIABLE, ""), values.get("REPLOG_IMAGE", ""))
     if not (name and image and is_marked_here):
-        name = name or _new_name(PurePosixPath(host.real_path(".") or "").name)
-        _record(host, {PROJECT_VARIABLE: name, "REPLOG_IMAGE": image or f"{name}-node"}, directory)
+        name = name or _new_name(_base_name(host, directory))
+        chosen = {PROJECT_VARIABLE: name, "REPLOG_IMAGE": image or f"{name}-node"}
+        _record(host, chosen | _backups_of(host, name, directory), directory)
     return name
+
+
+def _base_name(host: Host, directory: str) -> str:
+    """Return the name of the repository's directory, with that of the service if it has several."""
+    home = PurePosixPath(host.real_path(directory) or "")
+    if not layout.is_below_project(host, directory):
+        return home.name
+    service = "" if home.name == layout.SUBDIRECTORY else home.name.removeprefix(layout.HOME_PREFIX)
+    return f"{home.parent.name[:24]}-{service}"
+
+
+def _backups_of(host: Host, name: str, directory: str) -> dict[str, str]:
+    """Return the variable that gives the project `name` its own directory for backups.
+
+    It is left out if the user has chosen a directory, or if the deployment already uses one.
+    """
+
+    values = env_file.recorded(host, f"{directory}/{env_file.FILE}")
+    former, present = values.get(PROJECT_VARIABLE, ""), values.get(layout.BACKUPS_VARIABLE, "")
+    if present:  # the default of the former name, perhaps in another user's home
+        is_free = present.endswith(f"/replog/{former}/backups")
+    else:
+        compose_file = host.read(f"{directory}/{layout.generated_compose_file(host, directory)}") or ""
+        is_free = layout.BACKUPS_VARIABLE in compose_file and not host.real_path(f"{directory}/replog-backups")
+    backups = layout.kept_directory(name) / "backups"
+    return {layout.BACKUPS_VARIABLE: backups.as_posix()} if is_free and name != former else {}
+
+
+def create_backup_directory(host: Host, directory: str) -> str:
+    """Create the recorded directory for backups, and return its path if it is new.
+
+    Docker would create it too, but would give its parents in the user's home to root.
+    """
+    local = f"{directory}/{env_file.FILE}"
+    backups = Path(env_file.recorded(host, local).get(layout.BACKUPS_VARIABLE, ""))
+    if not backups.is_absolute() or os.path.lexists(backups):
+        return ""
+    try:
+        backups.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        backups.mkdir()
+    except OSError as error:
+        remedy = f"set {layout.BACKUPS_VARIABLE} in {Path(local)}"
+        host.say(f"warning: cannot create {backups} ({error.strerror}); {remedy}", stderr=True)
+        return ""
+    return str(backups)
 
 
 def _current_name(cluster: OneHost) -> str:
@@ -63,9 +110,11 @@ def setup(cluster: OneHost, name: str) -> None:
         name = _set_up_checkout(cluster, name)
     elif name:
         _check_name(host, name, env_file.setting(host, PROJECT_VARIABLE))
-        _record(host, {PROJECT_VARIABLE: name, "REPLOG_IMAGE": f"{name}-node"})
+        _record(host, {PROJECT_VARIABLE: name, "REPLOG_IMAGE": f"{name}-node"} | _backups_of(host, name, "."))
     else:
         name = name_generated_project(host, ".")
+    if cluster.is_generated:
+        create_backup_directory(host, ".")
     cluster.pull_missing_image()
     host.say(f"This checkout's project is {name}. Keep .env, which records that.")
     if not cluster.is_generated and not env_file.setting(host, "REPLOG_BACKUP_VOLUME"):

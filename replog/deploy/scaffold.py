@@ -6,8 +6,10 @@ import json
 import os
 import re
 import sys
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
@@ -18,23 +20,36 @@ from replog.deploy.repack import write_wheel
 SAMPLE: Final = "visits:Visits"
 _TEMPLATES: Final = Path(__file__).with_name("templates")
 _IGNORE_HEADING: Final = "# replog:"
+_PROVISIONAL: Final = ". Until this default is started or committed, `replog init NAME` replaces it."
+_OTHER_DIRECTORIES: Final = ("backups", "chart", "cluster", "monitoring")
+_NAMES_LIBRARIES: Final = re.compile(r".*\.py|pyproject\.toml|requirements.*\.(txt|in)|Pipfile")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Deployment:
+    """One service of the project."""
+
+    home: Path
+    service: str
+    app: str
+    """What the nodes host."""
+    is_provisional: bool = False
+    """The user has named no service, so the first one that they name replaces this default."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Choices:
-    app: str | None
-    """What the nodes host. None keeps the present setting, or selects the key-value store."""
     sample: bool = False
     systemd: bool = False
     monitoring: bool = False
     helm: bool = False
 
 
-def find_home(host: Host) -> Path:
-    """Return the directory of the compose file. The user's own Compose project keeps its place."""
-    for directory in (".", layout.SUBDIRECTORY):
-        if layout.generated_compose_file(host, directory):
-            return Path(directory)
+def first_home(host: Host) -> Path:
+    """Return the home of a project's only service. The user's own Compose project keeps its place.
+
+    Compose finds a project's name only in `.env`. If that file is not free, a subdirectory has one.
+    """
     dockerfile = host.read("Dockerfile")
     is_taken = (
         any(Path(name).exists() for name in layout.COMPOSE_FILES)
@@ -42,42 +57,108 @@ def find_home(host: Host) -> Path:
         or Path(env_file.FILE).is_dir()  # a virtual environment
         or "COMPOSE_FILE" in env_file.recorded(host)
         # All clones would get the project's name from a `.env` that is committed.
-        or host.run("git", "ls-files", "--error-unmatch", env_file.FILE, streams=Streams.SILENT).has_succeeded
+        or _is_committed(host, env_file.FILE)
+        or uses_pydantic_settings(host)
     )
     return Path(layout.SUBDIRECTORY if is_taken else ".")
 
 
-def write_project(host: Host, home: Path, choices: Choices) -> tuple[str, dict[str, str]]:
-    """Write the files that are missing. Returns what the nodes host, and each file's outcome."""
-    settings = home / layout.SETTINGS
-    present = host.read(str(settings))
-    former = None if present is None else env_file.parse(present).get("REPLOG_APP", "kv")
-    app = choices.app or former or "kv"
-    if former is not None and app != former:
-        if present != _render("settings.env", home, former):
-            raise Failure(f"{settings} was edited, and selects {former}; set REPLOG_APP there. Nothing was changed")
-        settings.unlink()
+def further_home(names: Iterable[str], taken: Collection[Path]) -> Path:
+    """Return a home for one of several services, with the first of `names` that is unused."""
+    paths = (Path(layout.HOME_PREFIX + name) for name in names if name not in _OTHER_DIRECTORIES)
+    return next(path for path in paths if path not in taken and not os.path.lexists(path))
 
+
+def present_homes(host: Host) -> list[Path]:
+    """Return the homes, including those whose compose file was deleted to get the current one."""
+    incomplete = (
+        home
+        for home in (Path(), *Path().glob(f"{layout.HOME_PREFIX}*"))
+        if os.path.exists(home / layout.SECRETS) and not any((home / name).exists() for name in layout.COMPOSE_FILES)
+    )
+    return sorted({*map(Path, layout.homes(host)), *incomplete})
+
+
+def _is_committed(host: Host, path: str) -> bool:
+    return host.run("git", "ls-files", "--error-unmatch", path, streams=Streams.SILENT).has_succeeded
+
+
+def uses_pydantic_settings(host: Host) -> bool:
+    """That library rejects the variables in `.env` that the application does not declare."""
+    if Path(env_file.FILE).is_file() and find_spec("pydantic_settings") is not None:
+        return True
+    for parent, directories, names in os.walk("."):
+        is_foreign = "pyvenv.cfg" in names or "conda-meta" in directories  # a virtual environment
+        directories[:] = [each for each in directories if not (is_foreign or each[0] == "." or each == "node_modules")]
+        for name in filter(_NAMES_LIBRARIES.fullmatch, names):
+            with suppress(OSError):
+                if re.search(r"pydantic[-_]settings", host.read(f"{parent}/{name}") or ""):
+                    return True
+    return False
+
+
+def is_provisional(host: Host, home: Path) -> bool:
+    """Whether `home` has the default of a bare `replog init`, which nobody has used yet."""
+    settings = home / layout.SETTINGS
+    default = Deployment(home=home, service="kv", app="kv", is_provisional=True)
+    return (
+        host.read(str(settings)) == _render("settings.env", default)
+        and not any((home / layout.CLIENT).glob("*"))
+        and not _is_committed(host, str(settings))
+    )
+
+
+def check_settings(host: Host, deployment: Deployment) -> None:
+    """Raise `Failure` if the application would change in settings that the user has edited."""
+    settings, former = deployment.home / layout.SETTINGS, layout.app_of(host, str(deployment.home))
+    if former is None or former == deployment.app:
+        return
+    unedited = _render("settings.env", replace(deployment, app=former))
+    # Comments do not count, because they differ between releases.
+    if env_file.parse(host.read(str(settings)) or "") != env_file.parse(unedited):
+        raise Failure(f"{settings} was edited, and selects {former}; set REPLOG_APP there. Nothing was changed")
+
+
+def write_deployment(host: Host, deployment: Deployment, choices: Choices) -> dict[str, str]:
+    """Write the files that are missing, after `check_settings`. Returns each file's outcome."""
+    home = deployment.home
     # The rules come first, so that nothing private exists without them.
+    is_new = layout.generated_compose_file(host, str(home)) is None
     rules = {home / ".gitignore": "gitignore", Path(".dockerignore"): "dockerignore"}
-    outcomes = {str(path): _add_rules(host, path, _render(name, home, app)) for path, name in rules.items()}
-    for path, text in _files(host, home, app, choices):
+    outcomes = {
+        str(path): _add_rules(host, path, _render(name, deployment), f"{home}/" if is_new and home != Path() else None)
+        for path, name in rules.items()
+    }
+    for path, text in _files(host, deployment, choices):
         outcomes[str(path)] = "kept" if os.path.lexists(path) else "created"
         if outcomes[str(path)] == "created":
             host.append(str(path), text)
-    if former not in (None, app):
-        outcomes[str(settings)] = "replaced"
-    _write_local_files(host, home)
-    return app, outcomes
+    if _select_app(host, deployment):
+        outcomes[str(home / layout.SETTINGS)] = "replaced"
+    return outcomes | _write_local_files(host, home)
 
 
-def _render(template: str, home: Path, app: str) -> str:
+def _select_app(host: Host, deployment: Deployment) -> bool:
+    """Make the settings name the application, and return whether that has changed them."""
+    path = deployment.home / layout.SETTINGS
+    is_chosen_now = not deployment.is_provisional and is_provisional(host, deployment.home)
+    if layout.app_of(host, str(deployment.home)) == deployment.app and not is_chosen_now:
+        return False
+    text = (host.read(str(path)) or "").replace(_PROVISIONAL, "")
+    text = re.sub(r"(?m)^.*\bREPLOG_APP[ \t]*=.*$", lambda _: f"REPLOG_APP={deployment.app}", text)
+    path.write_text(text, encoding="utf-8", errors="surrogateescape")
+    return True
+
+
+def _render(template: str, deployment: Deployment) -> str:
+    home = deployment.home
     values = {
-        "app": app,
+        "app": deployment.app,
+        "provisional": _PROVISIONAL if deployment.is_provisional else "",
         "home": "" if home == Path() else f"{home}/",
         "context": "." if home == Path() else "..",
         "python": "{}.{}".format(*sys.version_info),
-        "extras": "speed,s3,age,otel" + (",disk" if app == "kv" else ""),
+        "extras": "speed,s3,age,otel" + (",disk" if deployment.app == "kv" else ""),
     }
     text = (_TEMPLATES / f"{template}.in").read_text(encoding="utf-8")
     return re.sub(r"@(\w+)@", lambda found: values[found[1]], text)
@@ -88,7 +169,8 @@ def _shipped(name: str) -> Path:
     return _TEMPLATES / name if (_TEMPLATES / name).exists() else _TEMPLATES.parents[2] / "cluster" / name
 
 
-def _files(host: Host, home: Path, app: str, choices: Choices) -> Iterator[tuple[Path, str]]:
+def _files(host: Host, deployment: Deployment, choices: Choices) -> Iterator[tuple[Path, str]]:
+    home = deployment.home
     compose_file = layout.generated_compose_file(host, str(home)) or "compose.yaml"
     rendered = {
         home / compose_file: "compose.yaml",
@@ -97,7 +179,7 @@ def _files(host: Host, home: Path, app: str, choices: Choices) -> Iterator[tuple
     }
     if choices.sample:
         rendered |= {Path(name): Path(name).name for name in ("visits.py", "tests/test_visits.py", "pyproject.toml")}
-    yield from ((path, _render(template, home, app)) for path, template in rendered.items())
+    yield from ((path, _render(template, deployment)) for path, template in rendered.items())
 
     copied = {}
     if choices.systemd:
@@ -111,25 +193,45 @@ def _files(host: Host, home: Path, app: str, choices: Choices) -> Iterator[tuple
     for name, source in copied.items():
         text = source.read_text(encoding="utf-8")
         if source.name == "values.yaml":
-            text = text.replace("\napp: kv\n", f"\napp: {json.dumps(app)}\n")
+            text = text.replace("\napp: kv\n", f"\napp: {json.dumps(deployment.app)}\n")
         yield home / name, text
 
 
-def _add_rules(host: Host, path: Path, rules: str) -> str:
-    """Append to an ignore file once, so that a rule that the user deletes stays deleted."""
+def has_ignore_rules(host: Host) -> bool:
+    """Whether an earlier run has written the rules that apply to all of the project's images."""
+    return _IGNORE_HEADING in (host.read(".dockerignore") or "")
+
+
+def _add_rules(host: Host, path: Path, rules: str, new_home: str | None) -> str:
+    """Append to an ignore file once, so that a rule that the user deletes stays deleted.
+
+    A file that has the rules for other homes gets only those that mention `new_home`.
+    """
     present = host.read(str(path))
     if present and _IGNORE_HEADING in present:
+        missing = (line for line in rules.splitlines() if line not in present.splitlines())
+        rules = "".join(f"{line}\n" for line in missing if new_home and new_home in line)
+    if not rules:
         return "kept"
     host.append(str(path), f"\n{rules}" if present else rules)
     return "created" if present is None else "extended"
 
 
-def _write_local_files(host: Host, home: Path) -> None:
+def _write_local_files(host: Host, home: Path) -> dict[str, str]:
     (home / layout.LOCAL).mkdir(exist_ok=True)
-    (home / layout.LOCAL / ".gitignore").write_text("*\n", encoding="utf-8")
     (home / layout.CLIENT).mkdir(mode=0o700, exist_ok=True)  # Docker would create it for root
-    if not (secrets := home / layout.SECRETS).exists():
-        host.create_private(
-            str(secrets), "# Variables for the nodes that must stay out of git, such as S3 credentials.\n"
-        )
+    outcomes = {}
+    for path, text in {
+        home / layout.LOCAL / ".gitignore": "*\n",
+        home / layout.SECRETS: "# Variables for the nodes that must stay out of git, such as S3 credentials.\n",
+    }.items():
+        outcomes[str(path)] = "kept" if path.exists() else "created"
+        if not path.exists():
+            host.create_private(str(path), text)
+    former = {path: path.read_bytes() for path in (home / layout.WHEELS).glob("replog-[0-9]*.whl")}
     write_wheel(home / layout.WHEELS)
+    outcomes |= dict.fromkeys(map(str, former), "deleted")
+    for path in (home / layout.WHEELS).glob("replog-[0-9]*.whl"):
+        is_same = former.get(path) == path.read_bytes()
+        outcomes[str(path)] = "kept" if is_same else "replaced" if path in former else "created"
+    return outcomes

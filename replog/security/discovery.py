@@ -30,6 +30,8 @@ DIRECTORY_DEFAULT: Final = "data"
 """Default directory of `replog up`."""
 CLUSTER_FILE: Final = "cluster.json"
 """The list of a local cluster's nodes."""
+SERVICES_DIRECTORY: Final = "services"
+"""The subdirectory in which each of several services of `replog up` has a cluster."""
 
 Tls = CertificateFiles | str | os.PathLike[str] | None
 """A client's TLS setting: files, their directory, "" for plaintext, or None for discovery."""
@@ -78,8 +80,20 @@ def in_directory(directory: str) -> CertificateFiles:
     raise ConfigError("certificates", directory, allowed)
 
 
+def local_clusters(directory: str) -> list[str]:
+    """Return the directories of the clusters that `replog up --dir DIRECTORY` has created."""
+    services = sorted(Path(directory).glob(f"{SERVICES_DIRECTORY}/*/{CLUSTER_FILE}"))
+    own = [directory] if os.path.exists(f"{directory}/{CLUSTER_FILE}") else []
+    return [*own, *(path.parent.as_posix() for path in services)]
+
+
 def of_local_cluster(directory: str, addresses: Iterable[str]) -> CertificateFiles | None:
-    """The client certificate in `directory`, if it is meant for one of `addresses`."""
+    """The client certificate in `directory` that is meant for one of `addresses`, if any."""
+    wanted = list(addresses)
+    return next(filter(None, (_if_meant_for(each, wanted) for each in (directory, *local_clusters(directory)))), None)
+
+
+def _if_meant_for(directory: str, addresses: list[str]) -> CertificateFiles | None:
     files = CertificateFiles.in_directory(f"{directory}/certificates/client")
     if not os.path.exists(files.certificate):
         return None

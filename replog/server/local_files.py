@@ -127,7 +127,7 @@ def change_app(local: LocalNode, app: str) -> None:
     old = load(local.config_path, {}).process.app
     if old == KEY_VALUE or (old != app and {SQL, EVENTS} & {old, app}):
         error = ConfigError("MACHINE", app, f"{old}, or another --dir")
-        remedy = f"Run `replog up {quote(old)}`, or choose another directory with --dir"
+        remedy = f"Run `replog up {quote(old)}`, or choose another directory with --dir, or name both services"
         error.args = (f"cannot run {app}: {local.data_dir} holds the data of {old}. {remedy}",)
         raise error
     if old != app:

@@ -53,8 +53,8 @@ def check_machine(field: str, name: str) -> None:
         raise ConfigError(field, name, _ALLOWED)
 
 
-def _parts(name: str) -> list[re.Match[str]]:
-    """The comma-separated parts of `name`; none if one is malformed."""
+def split_list(name: str) -> list[str]:
+    """Split `name` at the commas that are outside of brackets."""
     texts, depth = [""], 0
     for character in name:
         depth += (character == "[") - (character == "]")
@@ -62,6 +62,12 @@ def _parts(name: str) -> list[re.Match[str]]:
             texts.append("")
         else:
             texts[-1] += character
+    return texts
+
+
+def _parts(name: str) -> list[re.Match[str]]:
+    """The comma-separated parts of `name`; none if one is malformed."""
+    texts = split_list(name)
     found = [part for text in texts if (part := _PART.fullmatch(text.strip()))]
     words = (word for part in found for word in f"{part['module']}.{part['path']}".split("."))
     return found if len(found) == len(texts) and all(map(str.isidentifier, words)) else []

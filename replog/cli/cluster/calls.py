@@ -170,9 +170,9 @@ def _missing(found: Mapping[str, Status | str]) -> list[str]:
     return [address for address in unknown if address and address not in found]
 
 
-def ask(request: Request, call: Callable[[ClusterCalls], Awaitable[_T]]) -> _T:
-    """Connect to the cluster, run `call` and return its result."""
-    where = request.find()
+def ask(request: Request, call: Callable[[ClusterCalls], Awaitable[_T]], *, app: str = "") -> _T:
+    """Connect to the cluster, run `call` and return its result. `app` is as for `Request.find`."""
+    where = request.find(app)
 
     async def run() -> _T:
         async with ClusterCalls(where.addresses, request.timeout, tls=where.tls) as calls:
@@ -202,8 +202,8 @@ def do_at_leader(
     print_result(request.as_json, {"done": message}, message)
 
 
-def show_report(request: Request, show: Callable[..., None], *, checks_progress: bool = False) -> None:
-    """Query every node's status and print it with `show`.
+def show_report(request: Request, show: Callable[..., None], *, checks_progress: bool = False, **labels: str) -> None:
+    """Query every node's status and print it with `show`, or as JSON that has `labels` too.
 
     Exits with 1 if there is no leader or, with `checks_progress`, if a node is stuck.
     """
@@ -218,7 +218,7 @@ def show_report(request: Request, show: Callable[..., None], *, checks_progress:
         complete = f"{advice[:-1]}{dir_option(request.directory)}`"
         report = replace(report, notes=tuple(note.replace(advice, complete) for note in report.notes))
     if request.as_json:
-        emit_one(Form.JSON, report.as_json())
+        emit_one(Form.JSON, {**labels, **report.as_json()})
     else:
         show(console(), report)
     if report.leader is None or (checks_progress and is_stuck(statuses.values(), report.leader)):

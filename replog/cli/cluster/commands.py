@@ -7,6 +7,7 @@ the request and nothing was changed.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from typing import Annotated
 
 import typer
@@ -15,12 +16,14 @@ from replog.cli.cluster import offline
 from replog.cli.cluster.calls import ask, checked_name, do_at_leader, show_report
 from replog.cli.cluster.members import member
 from replog.cli.cluster.tables import print_status
-from replog.cli.exit_codes import EXIT_FAILURE
+from replog.cli.clusters import ProjectCluster
+from replog.cli.exit_codes import EXIT_FAILURE, NegativeAnswer
 from replog.cli.groups import Commands
 from replog.cli.options import Request
-from replog.cli.output import Form, emit_one, say
+from replog.cli.output import Form, emit_one, print_result, say
 from replog.client.admin import AdminClient
 from replog.errors import ReplogError
+from replog.text.escaping import quote
 
 app = Commands()
 snapshot = Commands(name="snapshot", help="Take, verify, export and import snapshots.")
@@ -34,8 +37,30 @@ def status(request: Request = Request(timeout=5.0)) -> None:
     """Show each node's role and replication progress.
 
     Exits with 1 if the leader is missing or too busy to answer, or if a node is stuck in a query.
+    In a project with several services, it shows each cluster, and exits with 1 if any has failed.
     """
-    show_report(request, print_status, checks_progress=True)
+    if "endpoints" in request.typed or len(clusters := request.clusters()) < 2:
+        show_report(request, print_status, checks_progress=True)
+    elif not all([_show_one_of_several(request, each, is_first=each is clusters[0]) for each in clusters]):  # noqa: C419 - each is shown
+        raise typer.Exit(EXIT_FAILURE)
+
+
+def _show_one_of_several(request: Request, cluster: ProjectCluster, *, is_first: bool) -> bool:
+    """Return whether the cluster is healthy."""
+    labels = {"service": cluster.service.name, "directory": cluster.directory}
+    if not request.as_json:
+        if not is_first:
+            say("")
+        say(f"{cluster.service.app} (--dir {quote(cluster.directory)})")
+    selected = replace(request, directory=cluster.directory, typed=request.typed | {"directory"})
+    try:
+        show_report(selected, print_status, checks_progress=True, **labels)
+    except typer.Exit:
+        return False
+    except (NegativeAnswer, ReplogError) as error:
+        print_result(request.as_json, {**labels, "failed": str(error)}, str(error))
+        return False
+    return True
 
 
 @app.command()

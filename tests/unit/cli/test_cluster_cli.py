@@ -137,8 +137,8 @@ def test_a_snapshot_is_taken_by_every_node_named(live: Live, replog: Replog) -> 
         (
             ("status",),
             (
-                "--dir: found 'data', allowed: the directory of a cluster that `replog up` started; "
-                "or name nodes with --endpoints"
+                "--dir: found 'data', allowed: the directory of a cluster that `replog up` started or "
+                "`replog init` wrote; or name nodes with --endpoints"
             ),
         ),
         (("status", "-e", "nowhere"), "--endpoints: found 'nowhere', allowed: host:port"),

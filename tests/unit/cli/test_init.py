@@ -13,7 +13,8 @@ from packaging.utils import parse_wheel_filename
 from packaging.version import Version
 
 from replog import __version__
-from replog.deploy import env_file, repack
+from replog.deploy import env_file, layout, repack
+from replog.deploy.host import Host, Result
 from replog.server.config_file import load
 from tests import ROOT
 
@@ -100,14 +101,16 @@ def test_a_repetition_keeps_every_edit(init, replog):
     assert (files(), report["app"], set(report["files"].values())) == (before, "sql", {"kept"})
 
 
-def test_the_application_changes_only_in_unedited_settings(init, replog):
-    init()
-    assert json.loads(replog("init", "events", "--json").out)["files"]["replog.env"] == "replaced"
-    assert variables("replog.env")["REPLOG_APP"] == "events"
-    Path("replog.env").write_text("REPLOG_APP=events\nREPLOG_LOG_LEVEL=debug\n")
+def test_the_objects_change_only_in_unedited_settings(init, replog):
+    init("a:B")
+    Path("replog.env").write_text(Path("replog.env").read_text() + "# my note\n")
+    assert json.loads(replog("init", "a:B", "a:C", "--json").out)["files"]["replog.env"] == "replaced"
+    assert variables("replog.env")["REPLOG_APP"] == "a:B,a:C"
+    assert "# my note" in Path("replog.env").read_text()
+    Path("replog.env").write_text("REPLOG_APP=a:B\nREPLOG_LOG_LEVEL=debug\n")
     before = files()
 
-    done = replog("init", "sql", "--helm")
+    done = replog("init", "sql", "a:D", "--helm")
 
     assert (done.code, "REPLOG_APP" in done.err, files()) == (2, True, before)
 
@@ -119,7 +122,176 @@ def test_a_clone_or_a_copy_gets_its_own_names_and_a_moved_directory_keeps_them(i
     (tmp_path / "a").rename(tmp_path / "moved")
 
     assert init(directory="moved/shop") == first
-    assert len({value for each in (first, *others) for value in each.values()}) == 6
+    assert len({value for each in (first, *others) for value in each.values()}) == 9
+
+
+def test_every_file_that_is_created_or_changed_is_reported(replog, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("replog.deploy.scaffold.write_wheel", write_small_wheel)
+    Path(".env").write_text("DATABASE_URL=sqlite://\n")
+    Path(layout.WHEELS).mkdir(parents=True)
+    Path(layout.WHEELS, "replog-0.1-py3-none-any.whl").touch()
+
+    for arguments in ([], ["--sample", "--systemd"], ["sql", "events", "--monitoring"], []):
+        before = files()
+        reported = json.loads(replog("init", *arguments, "--json").out)["files"]
+
+        after = files()
+        changed = {name for name in before.keys() | after.keys() if before.get(name) != after.get(name)}
+        assert {name for name, outcome in reported.items() if outcome != "kept" and not Path(name).is_dir()} == changed
+
+
+def write_small_wheel(directory):
+    shutil.rmtree(directory, ignore_errors=True)
+    directory.mkdir()
+    (directory / "replog-1.0-py3-none-any.whl").touch()
+
+
+@pytest.mark.parametrize("dotenv", [None, "DATABASE_URL=sqlite://\n"])
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("src/shop/config.py", "from pydantic_settings import BaseSettings"),
+        ("pyproject.toml", 'dependencies = ["pydantic-settings>=2"]'),
+        ("requirements.txt", "pydantic-settings"),
+    ],
+)
+def test_an_application_with_pydantic_settings_keeps_its_dotenv(init, name, text, dotenv):
+    Path(name).parent.mkdir(parents=True, exist_ok=True)
+    Path(name).write_text(text)
+    if dotenv:
+        Path(".env").write_text(dotenv)
+
+    assert init(home="replog-cluster")
+
+    assert Host().read(".env") == dotenv
+
+
+def test_a_library_in_a_virtual_environment_does_not_move_the_deployment(init):
+    Path("venv/lib").mkdir(parents=True)
+    Path("venv/pyvenv.cfg").touch()
+    Path("venv/lib/other.py").write_text("import pydantic_settings")
+
+    assert init()
+
+
+def test_a_clone_is_warned_if_the_project_has_adopted_pydantic_settings_since(init, replog):
+    init()
+    Path(".env").unlink()
+    Path("config.py").write_text("import pydantic_settings")
+
+    assert 'extra="ignore"' in replog("init").err
+
+
+def test_the_backups_are_outside_of_the_repository(init, tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "my #1 $data"))
+
+    recorded = init()
+
+    backups = layout.kept_directory(recorded["COMPOSE_PROJECT_NAME"]) / "backups"
+    assert (recorded["REPLOG_BACKUP_VOLUME"], backups.is_dir()) == (str(backups), True)
+    services = yaml.safe_load(Path("compose.yaml").read_text())["services"]
+    mounts = [each for service in services.values() for each in service["volumes"] if each.endswith(":/backups")]
+    assert mounts == ["${REPLOG_BACKUP_VOLUME:-./replog-backups}:/backups"] * 6
+
+
+def test_a_lost_project_gets_its_backups_back(init, replog, monkeypatch):
+    former = init()
+    Path(".env").unlink()
+    assert init() != former
+    monkeypatch.setattr(Host, "run", lambda *_, **__: Result(0, ""))
+
+    assert replog("compose", "setup", former["COMPOSE_PROJECT_NAME"]).code == 0
+
+    assert variables(".env") == former
+
+
+def test_backups_that_are_in_the_repository_already_stay_in_use(init):
+    Path("replog-backups").mkdir()
+
+    assert "REPLOG_BACKUP_VOLUME" not in init()
+
+
+def apps():
+    return {home: layout.app_of(Host(), home) for home in layout.homes(Host())}
+
+
+def test_each_service_gets_a_directory_a_project_and_ports(init, replog):
+    Path("shop.py").write_text("import replog\nclass Store(replog.StateMachine): ...\nclass Visits: ...")
+
+    done = replog("init", "sql", "shop:Visits", "shop:Store", "jobs=replog.objects:Queue[str]")
+
+    objects = "shop:Visits,jobs=replog.objects:Queue[str]"
+    assert apps() == {"replog-objects": objects, "replog-sql": "sql", "replog-store": "shop:Store"}
+    assert "cd replog-store && docker compose up" in done.out
+    assert len({variables(f"{home}/.env")["COMPOSE_PROJECT_NAME"] for home in apps()}) == 3
+    assert len({each for home in apps() for each in layout.access_to(Host(), home).endpoints}) == 9
+    assert {f"{home}/.replog" for home in apps()} <= set(Path(".dockerignore").read_text().split())
+    assert not Path(".env").exists()
+
+
+@pytest.mark.parametrize("first", ["kv", "sql", "a:B"])
+def test_a_further_service_leaves_the_first_one_alone(init, replog, first):
+    init(first)
+    before = files()
+
+    assert replog("init", "events").code == replog("init", first, "events").code == 0
+
+    assert apps() == {".": first, "replog-events": "events"}
+    assert {name for name, content in files().items() if before.get(name, content) != content} == {".dockerignore"}
+    assert variables("replog-events/.env")["REPLOG_PORT_1"] == "7011"
+
+
+@pytest.mark.parametrize("use", ["", "start", "commit", "name"])
+def test_the_default_service_is_replaced_until_it_is_used(init, use):
+    git("init", "-q")
+    init()
+    init()
+    if use == "start":
+        Path(".replog/client/tls.crt").touch()
+    elif use == "commit":
+        git("add", "-A")
+    elif use == "name":
+        init("kv")
+
+    init("sql")
+
+    assert apps() == ({".": "kv", "replog-sql": "sql"} if use else {".": "sql"})
+
+
+def test_a_bare_command_sets_up_every_service_of_a_clone(init, replog):
+    git("init", "-q")
+    replog("init", "sql", "events")
+    git("add", "-A")
+    git("clean", "-xdfq")
+    Path("replog-sql/.replog").mkdir()
+    Path("replog-sql/.replog/secrets.env").touch()
+    Path("replog-sql/compose.yaml").unlink()  # to get the current one
+
+    report = json.loads(replog("init", "--json").out)
+
+    assert [(each["directory"], each["endpoint"]) for each in report["services"]] == [
+        ("replog-events", "127.0.0.1:7001"),
+        ("replog-sql", "127.0.0.1:7011"),
+    ]
+    assert git("status", "--porcelain").count("A  ") == len(git("status", "--porcelain").splitlines())
+
+
+def test_other_directories_are_no_homes(init, replog):
+    init("sql", directory="a/shop/replog-sql")  # another project
+    init("events")
+    Path("replog-notes").touch()
+
+    replog("init", "sql")
+
+    assert apps() == {".": "events", "replog-sql-2": "sql"}
+
+
+def test_no_service_is_added_inside_the_directory_of_another(init, replog, monkeypatch):
+    replog("init", "sql", "events")
+    monkeypatch.chdir("replog-sql")
+
+    assert (replog("init", "kv").code, replog("init", "--monitoring").code) == (2, 0)
 
 
 def test_a_second_cluster_gets_free_ports(init, monkeypatch):

@@ -1,0 +1,58 @@
+"""The clusters of a project, from `replog up` or `replog init`, and the choice of one of them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+
+from replog.deploy import layout
+from replog.deploy.host import Host
+from replog.errors import CallerError
+from replog.security.discovery import SERVICES_DIRECTORY, local_clusters
+from replog.server.config_file import load
+from replog.server.local import LocalCluster
+from replog.server.services import OBJECTS, Service, service_of
+from replog.server.state_machine import KEY_VALUE
+from replog.text.escaping import quote
+
+
+@dataclass(frozen=True)
+class ProjectCluster:
+    directory: str
+    is_deployed: bool = False
+    """The directory is a home of `replog init`, rather than a cluster of `replog up`."""
+
+    @cached_property
+    def service(self) -> Service:
+        if self.is_deployed:
+            return service_of(layout.app_of(Host(), self.directory) or KEY_VALUE)
+        path, first = Path(self.directory), next(iter(LocalCluster.open(self.directory).nodes.values()))
+        app = load(first.config_path, {}).process.app
+        if path.parent.name == SERVICES_DIRECTORY:  # `replog up` has imported the classes to name it
+            return service_of(app, lambda _: path.name != OBJECTS)
+        return service_of(app)
+
+
+def started_by_up(directory: str) -> list[ProjectCluster]:
+    return [ProjectCluster(each) for each in local_clusters(directory)]
+
+
+def deployed_by_init(project: str) -> list[ProjectCluster]:
+    homes = layout.homes(Host(), project) if Path(project).is_dir() else []
+    return [ProjectCluster(each, is_deployed=True) for each in homes]
+
+
+def suitable(clusters: Sequence[ProjectCluster], app: str) -> list[ProjectCluster]:
+    """Return the clusters that host `app`, or all if none does. `app` can also be `OBJECTS`."""
+    if not app or len(clusters) < 2:
+        return list(clusters)
+    wanted = Service(name=OBJECTS, app="") if app == OBJECTS else service_of(app)
+    same = [each for each in clusters if each.service.app == app]
+    return same or [each for each in clusters if wanted.continues(each.service)] or list(clusters)
+
+
+def ambiguity(clusters: Sequence[ProjectCluster]) -> CallerError:
+    choices = " or ".join(f"--dir {quote(each.directory)} ({each.service.app})" for each in clusters)
+    return CallerError(f"this project has several clusters; choose one with {choices}")
