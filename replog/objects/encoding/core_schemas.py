@@ -25,7 +25,8 @@ class Field(NamedTuple):
     keys: frozenset[str]
     """Its name and its alias. It is empty if the alias is a path, or a choice of several."""
     is_required: bool
-    literals: list[Any] | None
+    literals: dict[str, list[Any]]
+    """For a `Literal`, the key that pydantic looks at first, and the allowed values."""
 
 
 def compiled(cls: Callable[..., Any], schema: Schema, config: Any = None) -> Any:
@@ -116,6 +117,7 @@ def unwrapped(schema: Schema, originals: dict[str, Schema], *, any_function: boo
 
 def fields_of(schema: Schema, originals: dict[str, Schema]) -> list[Field] | None:
     """None unless `schema` is that of a class whose fields get an object's values unchanged."""
+    uses_aliases = schema.get("config", {}).get("validate_by_alias", True)
     if schema["type"] in ("model", "dataclass") and not (schema.get("custom_init") or schema.get("root_model")):
         schema = unwrapped(schema["schema"], originals)
     if schema["type"] not in ("model-fields", "dataclass-args", "typed-dict"):
@@ -128,14 +130,15 @@ def fields_of(schema: Schema, originals: dict[str, Schema]) -> list[Field] | Non
         inner = unwrapped(inner["schema"] if has_default else inner, originals)
         is_required = is_checked and not has_default and field.get("required", schema.get("total", True))
         is_literal = inner["type"] == "literal" and all(isinstance(each, str | int) for each in inner["expected"])
-        literals = inner["expected"] if is_checked and is_literal else None
+        key = alias if uses_aliases else name
+        literals = {key: inner["expected"]} if is_checked and is_literal and isinstance(key, str) else {}
         fields.append(Field(frozenset((name, alias) if isinstance(alias, str) else ()), is_required, literals))
     return fields
 
 
 def literals_of(fields: list[Field] | None) -> dict[str, list[Any]]:
-    """The allowed values of each `Literal` field that has no alias, by its name."""
-    return {key: it.literals for it in fields or () if it.literals and len(it.keys) == 1 for key in it.keys}
+    """The allowed values of each `Literal` field, by its key."""
+    return {key: values for each in fields or () for key, values in each.literals.items()}
 
 
 def literal_fields(schema: Schema) -> dict[str, list[Any]]:

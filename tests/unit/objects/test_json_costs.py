@@ -60,6 +60,7 @@ def counted(limit):
         yield calls
     finally:
         sys.setprofile(None)
+    assert calls[0] <= limit  # pydantic's serializer swallows the failure above
 
 
 def recursive_union(kind, link, marks, is_in_model, monkeypatch):
@@ -144,6 +145,22 @@ def test_twice_the_depth_of_a_model_takes_twice_the_work(fields):
         assert found.model_dump() == nested(depth, op="or")
         costs += calls
     assert costs[2] < 2.1 * costs[1]
+
+
+class Some(pydantic.BaseModel):
+    args: "list[All | Some | int]"
+    op: Literal["or"] = pydantic.Field(alias="nodeType")
+
+
+class All(Some):
+    op: Literal["and"] = pydantic.Field(alias="nodeType")
+
+
+def test_a_large_and_deep_tree_of_models_is_accepted():
+    tree = {"args": [1] * 20_000, "nodeType": "or"}
+    for _ in range(15):
+        tree = {"args": [tree], "nodeType": "or"}
+    assert to_json(read(All | Some, json.dumps(tree))) == tree
 
 
 class Built(pydantic.BaseModel):
