@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from replog.errors import NodeStopped
+from replog.leases.idle_workers import OFFER_SECONDS, IdleWorkers
 from replog.net.scheduling import BackgroundBudget
 from replog.node.gate import Gate
 from replog.node.service_context import NodeContext
@@ -26,8 +27,6 @@ _PAUSE_SHARE: Final = 3.0
 """After re-evaluating, pause for this multiple of the time it took."""
 _CONDITION_SECONDS_MAX: Final = 15.0
 """The deadline for one evaluation of a waiter's query."""
-OFFER_SECONDS: Final = 0.1
-"""The time that woken workers have to take a job before it is offered to others."""
 
 
 class ObjectWaiters:
@@ -41,7 +40,7 @@ class ObjectWaiters:
         """The waiters other than idle workers, by key. Those under None depend on any change."""
         self._notified: dict[WaitKey | None, None] = {}
         self._workers = {
-            name: IdleWorkers(each.instance)
+            name: IdleWorkers(partial(_ready_jobs, each.instance))
             for name, each in machine.hosted.items()
             if isinstance(each.instance, Queue)
         }
@@ -201,36 +200,5 @@ def _may_read(gate: Gate) -> bool:
     return refusal is None
 
 
-class IdleWorkers:
-    """The workers that wait here for jobs of one queue, in the order of their arrival.
-
-    Every woken worker proposes a `get`, so each job wakes only one, to avoid a thundering herd.
-    That worker may be gone; a job that is still there a moment later wakes twice as many.
-    """
-
-    def __init__(self, queue: Queue[Any]) -> None:
-        self.waiting: OrderedDict[asyncio.Future[object], None] = OrderedDict()
-        self._queue = queue
-        self._offers: dict[tuple[int, int], tuple[float, int]] = {}
-        """By job number and attempt: when the offer expires, and how many workers it has woken."""
-
-    def offer(self, now: float) -> bool:
-        """Wake workers for ready jobs. Returns whether both workers and jobs remain."""
-        waiting, queue = self.waiting, self._queue
-        if not waiting:
-            return False
-        former, self._offers = self._offers, {}
-        for _, number in queue.ready[: len(waiting) + len(former)]:
-            job = number, queue.jobs[number].attempt
-            expires, count = former.get(job, (now, 0))
-            if expires <= now and waiting:
-                expires, count = now + OFFER_SECONDS, 2 * count or 1
-                self._wake(count)
-            self._offers[job] = expires, count
-        return bool(waiting and self._offers)
-
-    def _wake(self, count: int) -> None:
-        for _ in range(min(count, len(self.waiting))):
-            future, _ = self.waiting.popitem(last=False)
-            if not future.done():
-                future.set_result(True)
+def _ready_jobs(queue: Queue[Any], count: int) -> list[tuple[int, int]]:
+    return [(number, queue.jobs[number].attempt) for _, number in queue.ready[:count]]
