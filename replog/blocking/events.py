@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import datetime
+from functools import partial
 from types import TracebackType
 from typing import Self
 
@@ -33,6 +35,19 @@ class Consumer(Proxy[events.Consumer]):
         return self._inner.name
 
     commit = blocking(events.Consumer.commit)
+    attempt = blocking(events.Consumer.attempt)
+    retry = blocking(events.Consumer.retry)
+
+    @contextmanager
+    def working_on(self, record: Record) -> Iterator[None]:
+        """Keep the claim on `record` for a block. See `replog.events.Consumer.working_on`."""
+        end = self._loop_thread.run(partial(self._inner._begin_work, record))
+        try:
+            yield
+        except BaseException as error:
+            self._loop_thread.run(partial(end, error))
+            raise
+        self._loop_thread.run(partial(end, None))
 
     def __enter__(self) -> Self:
         try:
@@ -74,6 +89,8 @@ class EventLog(Proxy[events.EventLog]):
     consumer = proxying(events.EventLog.consumer, lambda: Consumer)
     consumers = blocking(events.EventLog.consumers)
     reset_consumer = blocking(events.EventLog.reset_consumer)
+    redeliver_dead_letters = blocking(events.EventLog.redeliver_dead_letters)
+    discard_dead_letters = blocking(events.EventLog.discard_dead_letters)
     delete_consumer = blocking(events.EventLog.delete_consumer)
     set_retention = blocking(events.EventLog.set_retention)
 

@@ -44,6 +44,7 @@ Since = Annotated[
     typer.Option("--since", metavar="TIME", help="Begin at a time, such as 2030-01-31T12:00Z or '15m ago'."),
 ]
 Prefix = Annotated[str, typer.Option("--prefix", help="Print only the streams whose names begin with this.")]
+ConsumerName = Annotated[str, typer.Argument(help="The consumer's name.")]
 DataOnly = Annotated[bool, typer.Option("--data-only", help="Print only the data of each record.")]
 
 
@@ -215,40 +216,68 @@ def erase(
 
 @events.command()
 def consumers(request: Request = Request()) -> None:
-    """List the named consumers, each with its stream, progress and lag."""
+    """List the named consumers, each with its stream, progress, lag and dead letters."""
     with _connected(request) as log:
         for each in log.consumers():
             state = "shared" if each.is_shared else "held" if each.is_held else "free"
             source = each.stream or (f"(prefix {each.prefix})" if each.prefix else "(whole log)")
             fields = each.name, source, f"committed {each.committed}", f"lag {each.lag}", state
-            loss = [f"expired {each.expired}"] if each.expired else []
-            _print(request, [(asdict(each), [field.encode() for field in (*fields, *loss)])])
+            counts = {"expired": each.expired, "dead letters": each.dead_letters}
+            setbacks = [f"{label} {count}" for label, count in counts.items() if count]
+            _print(request, [(asdict(each), [field.encode() for field in (*fields, *setbacks)])])
 
 
 @events.command("reset-consumer")
 def reset_consumer(
-    name: Annotated[str, typer.Argument(help="The consumer's name.")], start: Start = None, request: Request = Request()
+    name: ConsumerName,
+    start: Start = None,
+    keep_commits: Annotated[
+        bool, typer.Option("--keep-commits", help="Only pass what retention has removed, and repeat nothing.")
+    ] = False,
+    request: Request = Request(),
 ) -> None:
     """Rewind a named consumer to the oldest retained record, or move it to --start.
 
-    If a shared consumer has expired records, the command without --start only accepts their loss.
+    A rewind delivers committed records again. To accept the loss of expired records, pass
+    --keep-commits instead.
+    """
+    if keep_commits and start is not None:
+        raise typer.BadParameter("give either --start or --keep-commits")
+    with _connected(request) as log:
+        if not log.reset_consumer(name, start=start, keep_commits=keep_commits):
+            raise NegativeAnswer(f"there is no consumer {name!r}")
+    done = f"the consumer {name} keeps its commits, and is past all expired records"
+    print_result(request.as_json, {"reset": name}, done if keep_commits else f"reset the consumer {name}")
+
+
+@events.command()
+def redeliver(name: ConsumerName, request: Request = Request()) -> None:
+    """Give a shared consumer's dead letters back to its workers.
+
+    No other consumer sees the records again. Each is redelivered once, so a repeat is safe.
     """
     with _connected(request) as log:
-        has_loss = start is None and any(each.name == name and each.expired for each in log.consumers())
-        if not log.reset_consumer(name, start=start):
-            raise NegativeAnswer(f"there is no consumer {name!r}")
-    done = (
-        f"the consumer {name} has accepted its loss, and keeps its commits"
-        if has_loss
-        else f"reset the consumer {name}"
-    )
-    print_result(request.as_json, {"reset": name}, done)
+        _check_consumer(log, name)
+        count = log.redeliver_dead_letters(name)
+    print_result(request.as_json, {"redelivered": count}, f"dead letters redelivered to {name}: {count}")
+
+
+@events.command("discard-dead-letters")
+def discard_dead_letters(name: ConsumerName, request: Request = Request()) -> None:
+    """Give up a shared consumer's dead letters for good. Their copies stay in the log."""
+    with _connected(request) as log:
+        _check_consumer(log, name)
+        count = log.discard_dead_letters(name)
+    print_result(request.as_json, {"discarded": count}, f"dead letters of {name} discarded: {count}")
+
+
+def _check_consumer(log: EventLog, name: str) -> None:
+    if all(each.name != name for each in log.consumers()):
+        raise NegativeAnswer(f"there is no consumer {name!r}")
 
 
 @events.command("delete-consumer")
-def delete_consumer(
-    name: Annotated[str, typer.Argument(help="The consumer's name.")], request: Request = Request()
-) -> None:
+def delete_consumer(name: ConsumerName, request: Request = Request()) -> None:
     """Forget a named consumer and its position."""
     with _connected(request) as log:
         if not log.delete_consumer(name):

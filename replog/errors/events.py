@@ -50,7 +50,7 @@ class RecordsRemoved(ReplogError):
 
     The log now begins at `first_position`. For a read of one stream, `first_version` is the version
     at which that stream now begins; otherwise it is `None`. To accept the loss, read from there,
-    or call `reset_consumer` for a named consumer.
+    or call `reset_consumer` with `keep_commits=True` for a named consumer.
     """
 
     def __init__(self, first_position: int, first_version: int | None = None) -> None:

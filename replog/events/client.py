@@ -17,12 +17,14 @@ from replog.events.gate import Gate
 from replog.events.protocol import NAME_LENGTH_MAX, pack, result_of
 from replog.events.reader import Reader, Subscriber, first_read
 from replog.events.requests import (
+    NEEDS_VERSION_15,
     Access,
     answer_of,
     check_name,
     check_optional,
     checked_append,
     checked_record,
+    has_version_15,
     outcome_of,
 )
 from replog.events.values import ConsumerInfo, LogInfo, NewRecord, Record
@@ -237,8 +239,9 @@ class EventLog:
         ttl: float = 10.0,
         idle_timeout: float | None = None,
         shared: bool = False,
-        max_attempts: int = ATTEMPTS_DEFAULT,
+        max_attempts: int | None = None,
         dead_letter_stream: str | None = None,
+        max_in_flight: int | None = None,
     ) -> Consumer:
         """Return the consumer `name` of `stream`, of a `prefix`, or for None of the whole log.
 
@@ -247,8 +250,12 @@ class EventLog:
         `ttl` seconds. `idle_timeout` is as in `subscribe`.
 
         With `shared`, several clients work at once, each stream's records in order. A record that
-        is not committed within `ttl` is delivered again. After `max_attempts` deliveries it is
-        copied to `dead_letter_stream`, by default `dead/NAME/STREAM`, and its stream continues.
+        is not committed within `ttl` is delivered again; time in the worker's own queue does not
+        count. After `max_attempts` deliveries it is copied to `dead_letter_stream`, by default
+        `dead/NAME/STREAM`, and its stream continues. The default is 5, or 20 with `Consumer.retry`.
+
+        The iteration waits while the worker has `max_in_flight` uncommitted records. By default
+        that limit begins at 64, and grows if the program needs more.
         """
         if stream is ...:
             if not prefix:  # `consumer("orders")` would otherwise consume everything, with its own output
@@ -256,28 +263,66 @@ class EventLog:
             stream = None
         if shared:
             read = first_read(stream, start, None, None, prefix=prefix)
-            return Worker(self._replog_gate.access, name, read, ttl, idle_timeout, max_attempts, dead_letter_stream)
-        if max_attempts != ATTEMPTS_DEFAULT or dead_letter_stream is not None:
-            raise ConfigError("shared", shared, "True, since max_attempts or dead_letter_stream is given")
+            options = max_attempts, dead_letter_stream, max_in_flight
+            return Worker(self._replog_gate.access, name, read, ttl, idle_timeout, *options)
+        if max_attempts not in (None, ATTEMPTS_DEFAULT) or dead_letter_stream is not None or max_in_flight is not None:
+            raise ConfigError(
+                "shared", shared, "True, since max_attempts, max_in_flight or dead_letter_stream is given"
+            )
         return Consumer(self._replog_gate.access, name, stream, start, ttl, idle_timeout, prefix)
 
     async def consumers(self) -> list[ConsumerInfo]:
         """Return the progress of all named consumers, by name."""
         return list(await self._ask(protocol.ListConsumers(), _CONSUMERS))
 
-    async def reset_consumer(self, name: str, *, start: int | None = None) -> bool:
+    async def reset_consumer(self, name: str, *, start: int | None = None, keep_commits: bool = False) -> bool:
         """Make a consumer continue at `start`, by default the oldest retained record.
 
         Without `start`, a holder begins at the record that is then the oldest, until one commits.
         Returns whether it exists. A holder gets `LeaseLost`, and the consumer can be entered again
         once that hold would have expired. Raises the errors of `read` for `start`.
 
-        If a shared consumer has lost unfinished records to retention, a call without `start` only
-        accepts that loss, and keeps the commits.
+        A rewind delivers committed records again. With `keep_commits`, the consumer only passes
+        what retention has removed, and its count of expired records is cleared. That repeats
+        nothing, however often it is called.
         """
         check_name("name", name)
         check_optional("start", start)
+        check_type("keep_commits", keep_commits, bool)
+        if keep_commits:
+            if start is not None:
+                raise ConfigError("the new position", "start and keep_commits", "only one of them")
+            await self._need_version_15()
+            return bool(await outcome_of(self._replog_gate.access.propose(pack(protocol.AcceptLoss(name)))))
         return bool(result_of(await self._replog_gate.access.propose(pack(protocol.ResetConsumer(name, start)))))
+
+    async def redeliver_dead_letters(self, name: str) -> int:
+        """Give a shared consumer's dead letters back to its workers, and return their number.
+
+        The records come as they were, with new attempts. No other consumer or reader sees them
+        again. Each letter is redelivered once, so the call is safe to repeat.
+        Raises `ConfigError` if the consumer does not exist.
+        """
+        return await self._settle_letters(name, redelivers=True)
+
+    async def discard_dead_letters(self, name: str) -> int:
+        """As `redeliver_dead_letters`, but give the records up for good. Their copies remain."""
+        return await self._settle_letters(name, redelivers=False)
+
+    async def _settle_letters(self, name: str, *, redelivers: bool) -> int:
+        check_name("name", name)
+        await self._need_version_15()
+        # Without this bound, records that fail again could keep the call going for ever.
+        settle, total = pack(protocol.SettleLetters(name, (await self.info()).last_position + 1, redelivers)), 0
+        while count := await outcome_of(self._replog_gate.access.propose(settle)):
+            total += count
+        if count is None:
+            raise ConfigError("name", name, "the name of an existing consumer")
+        return total
+
+    async def _need_version_15(self) -> None:
+        if not await has_version_15(self._replog_gate.access):
+            raise UpgradePending(NEEDS_VERSION_15)
 
     async def delete_consumer(self, name: str) -> bool:
         """Forget a consumer and its position, and return whether it existed. A holder loses it."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections import deque
-from collections.abc import Iterable, Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
+from contextlib import asynccontextmanager, suppress
 from types import TracebackType
 from typing import Any, Final, Self
 
@@ -35,11 +35,14 @@ from replog.events.requests import (
     through_outages,
 )
 from replog.events.values import NewRecord, Record
+from replog.leases.keeper import RENEWALS
 from replog.validation.arguments import check_seconds, check_timeout, check_type
 
 _TTL_SECONDS_MIN: Final = 0.1
 _FRESH_SECONDS: Final = 1.0
 _RELEASE_SECONDS: Final = 2.0
+EndOfWork = Callable[[BaseException | None], Coroutine[Any, Any, None]]
+"""Ends a `working_on` block, and takes the exception that it has raised."""
 
 
 class Consumer:
@@ -57,7 +60,8 @@ class Consumer:
     raise `LeaseLost`; enter the block again to continue. All calls wait through outages.
 
     With `shared=True`, many clients can be in the block at once. Each holds only the records that
-    it has received, for `ttl` seconds, and must commit every one of them.
+    it has received, and must commit every one of them. `working_on`, `retry` and `attempt` are for
+    such a consumer.
     """
 
     def __init__(
@@ -222,9 +226,49 @@ class Consumer:
         For a shared consumer, the commit covers only `record`. `LeaseLost` then means that another
         worker has taken it, or that it is committed or deleted, and the loop can go on.
         """
-        await self._commit(checked_append(append, expected_versions, self._commit_of(record)))
+        await self._commit(record, checked_append(append, expected_versions, self._commit_of(record)))
 
-    async def _commit(self, command: protocol.Append | protocol.AppendFull) -> None:
+    def attempt(self, record: Record) -> int:
+        """Return how often a shared consumer has delivered `record`, including this time.
+
+        Above 1, an earlier handler may have done a part of the work.
+        """
+        return self._attempt(record)
+
+    async def retry(self, record: Record, *, delay: float | None = None) -> None:
+        """Give `record` back to a shared consumer, which delivers it again after `delay` seconds.
+
+        The default is exponential backoff, from one second to one hour. The record's stream waits
+        meanwhile. It does nothing if the record is committed, or another worker has it.
+        """
+        await self._retry(record, delay)
+
+    @asynccontextmanager
+    async def working_on(self, record: Record) -> AsyncIterator[None]:
+        """Keep the claim on a shared consumer's `record` for a block, however long that takes.
+
+        The end of the block commits the record, unless you have called `commit` or `retry`. An
+        exception calls `retry`, and is raised again. Entering raises `LeaseLost` if the record is
+        no longer this worker's.
+        """
+        end = await self._begin_work(record)
+        try:
+            yield
+        except BaseException as error:
+            await end(error)
+            raise
+        await end(None)
+
+    def _attempt(self, record: Record) -> int:  # noqa: ARG002 - for `Worker`
+        raise _needs_sharing("attempt")
+
+    async def _retry(self, record: Record, delay: float | None) -> None:  # noqa: ARG002 - for `Worker`
+        raise _needs_sharing("retry")
+
+    async def _begin_work(self, record: Record) -> EndOfWork:  # noqa: ARG002 - for `Worker`
+        raise _needs_sharing("working_on")
+
+    async def _commit(self, record: Record, command: protocol.Append | protocol.AppendFull) -> None:  # noqa: ARG002 - for `Worker`
         async with self._storing_output:
             if command.records:
                 await self._advance(command)
@@ -301,8 +345,12 @@ class Consumer:
 
     async def _keep_renewing(self) -> None:
         while not self._is_lost:
-            await asyncio.sleep(self._ttl / 3)
+            await asyncio.sleep(self._ttl / RENEWALS)
             with suppress(ReplogError):  # the holder's next call meets the same error
                 await self._renew()
                 if (passed := self._passed(self._held())) is not None:
                     await self._advance(passed)
+
+
+def _needs_sharing(method: str) -> ConfigError:
+    return ConfigError("shared", False, f"True, since `{method}` is used")

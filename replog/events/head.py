@@ -14,8 +14,9 @@ from msgspec import Struct
 from msgspec.structs import astuple
 
 from replog.errors import PositionUnknown
-from replog.events.pool import Pool
+from replog.events.pool import PoolState
 from replog.events.protocol import UNCHANGED, Anchor, Refusal, encode
+from replog.events.setbacks import Setbacks
 
 BLOCK_BYTES: Final = 4096
 BLOCK_MS: Final = 1000
@@ -82,7 +83,7 @@ class Extension(Struct, array_like=True):
     """From this position on, the index has the newest position of each stream."""
     id_count: int = 0
     prefixes: dict[str, str] = {}
-    pools: dict[str, Pool] = {}
+    pools: dict[str, PoolState] = {}
     """The prefixes and the pools are keyed by the name of their consumer."""
     ever_shared: list[str] = []
     """The consumers that may have left dead letters, including deleted ones."""
@@ -96,8 +97,10 @@ class Extension(Struct, array_like=True):
     """A stream is forgotten if it was last appended to or deleted before this position."""
     kept_versions: dict[str, int] = {}
     """The streams that had a consumer when the horizon last moved, and so are not forgotten."""
-    expired: dict[str, int] = {}
-    """From version 15 on: the unfinished records that each pool has lost since its reset."""
+    setbacks: dict[str, Setbacks] = {}
+    """By the name of the pool. This and the next field stay empty before version 15."""
+    letter_streams: dict[str, int] = {}
+    """The dead-letter streams that workers have chosen, each with its newest letter's position."""
 
 
 class Head(Struct, array_like=True):
@@ -122,7 +125,11 @@ class Head(Struct, array_like=True):
         """Trailing fields that are unused are left out, which gives earlier releases' bytes."""
         if (extension := self.extension) is None:
             return encode(astuple(self)[:-1])
-        return encode(self if extension.expired else (*astuple(self)[:-1], astuple(extension)[:-1]))
+        added = {name: each for name, each in sorted(extension.setbacks.items()) if each}, extension.letter_streams
+        return encode((*astuple(self)[:-1], astuple(extension)[:-2] + (added if any(added) else ())))
+
+    def prefix_of(self, consumer: str) -> str:
+        return self.extension.prefixes.get(consumer, "") if self.extension is not None else ""
 
     def consumed_streams(self) -> list[str]:
         return sorted({each.stream for each in self.consumers.values() if each.stream is not None})

@@ -40,6 +40,10 @@ BUSY_SECONDS = 5.0
 _KEYS_AT_ONCE: Final = 64
 _VACUUM_IN_MEMORY_BYTES: Final = 64 << 20
 _DELETION: Final = struct.Struct("<5Q")
+_OF_PREFIX: Final = "bucket = ? AND stream >= ? AND stream < CAST(? AS TEXT)"
+"""The last parameter is the prefix followed by a byte that UTF-8 never has."""
+_FIRST_IN_HEX: Final = " || ".join(f"hex(substr(positions, {byte}, 1))" for byte in range(6, 0, -1))
+"""The first position of a run, in a form that SQLite can compare."""
 _SCHEMA: Final = """
     BEGIN;
     CREATE TABLE checkpoint (id INTEGER PRIMARY KEY, record BLOB, head BLOB, segments BLOB, checksum INTEGER);
@@ -200,6 +204,22 @@ class Index:
                 version = last + 1
                 yield version - len(positions), positions
 
+    def prefix_runs(self, prefix: str, bucket: int, position: int, runs_max: int, bytes_max: int) -> list[int] | None:
+        """The positions in a bucket's runs for `prefix` that reach `position`; None if too many."""
+        where, parameters = f"FROM runs WHERE {_OF_PREFIX}", (bucket, prefix, prefix.encode() + b"\xff")
+        sql = f"SELECT count(*), total(size) FROM (SELECT length(positions) AS size {where} LIMIT ?)"  # noqa: S608 - a literal
+        ((count, size_bytes),) = self._rows(sql, *parameters, runs_max + 1)
+        if count > runs_max or size_bytes > bytes_max:
+            return None
+        return _unpacked(self._rows(f"SELECT positions {where} AND last_position >= ?", *parameters, position))
+
+    def prefix_overhang(self, prefix: str, bucket: int) -> list[int]:
+        """The positions in a bucket's runs for `prefix` that precede the bucket itself."""
+        first = bucket * BUCKET_RECORDS
+        sql = f"SELECT positions FROM runs WHERE {_OF_PREFIX} AND length(positions) > 8 AND {_FIRST_IN_HEX} < ?"  # noqa: S608 - literals
+        rows = self._rows(sql, bucket, prefix, prefix.encode() + b"\xff", f"{first:012X}")
+        return [position for position in _unpacked(rows) if position < first]
+
     # -- writing --
 
     def prepare_to_write(self) -> None:
@@ -310,3 +330,8 @@ class Index:
 
     def set_checkpoint(self, record: bytes, head: bytes, segments: bytes, checksum: int) -> None:
         self._db.execute("REPLACE INTO checkpoint VALUES (1, ?, ?, ?, ?)", [record, head, segments, checksum])
+
+
+def _unpacked(rows: list[tuple[bytes]]) -> list[int]:
+    packed = b"".join([row[0] for row in rows])
+    return list(struct.unpack(f"<{len(packed) // 8}Q", packed))

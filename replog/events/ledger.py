@@ -15,6 +15,7 @@ from replog.events import protocol
 from replog.events.head import BLOCK_BYTES, BLOCK_MS, Block, Epoch, Erasure, Extension, Head
 from replog.events.ids import ENTRY, id_key
 from replog.events.pages import Pager
+from replog.events.prefixes import PrefixFinder
 from replog.events.protocol import Refusal, encode
 from replog.events.segments import FRAME_BYTES
 from replog.events.store import Store
@@ -52,6 +53,7 @@ class Ledger:
         self.versions: dict[str, int] = {}
         """A cache of the versions of streams. It always has those with a consumer."""
         self._reset_versions()
+        self._prefixes = PrefixFinder()
 
     def extension(self) -> Extension:
         """Return the state of cluster version 14, which its first use creates."""
@@ -60,7 +62,11 @@ class Ledger:
         return self.head.extension
 
     def pager(self, read: protocol.Read) -> Pager:
-        return Pager(read, self.head, self.store.view, self.newest(read.stream))
+        return Pager(read, self.head, self.store.view, self.newest(read.stream), self._prefixes)
+
+    def start(self, stream: str | None, number: int | None = None) -> int:
+        """Check that a read can begin at `number`, or find that of the oldest retained record."""
+        return self.pager(protocol.Read(stream, number, None, False, 0, None)).start()
 
     # -- versions ---------------------------------------------------------------------------------
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, Protocol
 
 from msgspec.msgpack import Decoder
 
 from replog.events import protocol
+from replog.events.pool import Pool
 from replog.events.requests import check_name, outcome_of
 from replog.events.routes import route_of
 from replog.service import Request, Route, ServiceContext
@@ -22,7 +23,9 @@ class ServedLog(Protocol):
 
     def query(self, request: bytes) -> bytes: ...
 
-    def _replog_conditions(self) -> dict[str, str]: ...
+    def _replog_pools(self) -> Mapping[str, Pool]: ...
+
+    def _replog_letter_streams(self) -> list[str]: ...
 
 
 class EventsOnNode(BuiltInService):
@@ -35,7 +38,20 @@ class EventsOnNode(BuiltInService):
         return {"events": route_of}
 
     def conditions(self) -> dict[str, str]:
-        return self._log._replog_conditions()
+        pools = sorted(self._log._replog_pools().items())
+        dead = _listed(f"{name!r} has {count}" for name, pool in pools if (count := pool.setbacks.letter_count))
+        lost = _listed(f"{name!r} has lost {count}" for name, pool in pools if (count := pool.setbacks.expired))
+        return {
+            "event_dead_letters": dead
+            and f"shared consumers have dead letters ({dead}); fix the cause, and run `replog events redeliver NAME`",
+            "event_records_expired": lost
+            and f"retention has removed unfinished records of shared consumers ({lost});"
+            " `replog events reset-consumer NAME --keep-commits` accepts the loss",
+        }
+
+
+def _listed(items: Iterable[str]) -> str:
+    return f"{', '.join(items):.500}"
 
 
 class _StreamEraser:
@@ -55,6 +71,11 @@ class _StreamEraser:
         response = self._log.query(protocol.pack(protocol.GetErasure(number)))
         status: protocol.ErasureStatus = protocol.result_of(response, _STATUS)
         return status.completed_index, status.problem
+
+    def remaining_copies(self) -> list[str]:
+        if not (streams := _listed(map(repr, self._log._replog_letter_streams()))):
+            return []
+        return [f"The dead-letter streams {streams} may still hold copies of them. To remove those, erase these too."]
 
     async def advance_log(self) -> None:
         await self._propose(protocol.Append([], {}, None))

@@ -1,7 +1,7 @@
 """Answers a `Read` with one page of records.
 
-Pages are small, since they are read on the event loop. Their limits depend only on the records, so
-every node gives the same page. Records are sent as they are stored, without being encoded again.
+Pages are small, since they are read on the event loop. Records are sent as they are stored, without
+being encoded again.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from msgspec.msgpack import Decoder
 
 from replog.errors import PositionUnknown, RecordsRemoved, StateCorrupt, Unavailable
 from replog.events.head import BLOCK_BYTES, Head
-from replog.events.protocol import Read, Refusal, Scan, encode
+from replog.events.prefixes import PrefixFinder
+from replog.events.protocol import Follow, Read, Refusal, Scan, encode
 from replog.events.values import Record
 from replog.events.view import View, as_array
 
@@ -34,8 +35,8 @@ RECORD: Final = Decoder(Record)
 class Pager:
     """One read of a stream or of the whole log, whose newest record has the number `newest`."""
 
-    def __init__(self, read: Read, head: Head, view: View, newest: int) -> None:
-        self._read, self._head, self._view, self._newest = read, head, view, newest
+    def __init__(self, read: Read, head: Head, view: View, newest: int, prefixes: PrefixFinder) -> None:
+        self._read, self._head, self._view, self._newest, self._prefixes = read, head, view, newest, prefixes
         self._deleted = view.deletion(read.stream).version if read.stream is not None else 0
 
     def start(self) -> int:
@@ -43,9 +44,18 @@ class Pager:
         read, head = self._read, self._head
         if read.anchor is not None:
             head.check_anchor(read.anchor)
-            # The stream may have been forgotten, and have issued the reader's versions again.
-            if read.stream and read.anchor.position < self._view.horizon and read.stream not in head.consumed_streams():
-                raise Refusal(RecordsRemoved, head.oldest.position, self._number_at(head.oldest.position))
+        if (
+            self._view.horizon
+            and isinstance(read, Follow)
+            and read.searched is not None
+            and read.searched.position + 1 >= head.oldest.position
+            and head.has(read.searched)
+        ):
+            return self._number_at(read.searched.position + 1)
+        # The stream may have been forgotten, and have issued the reader's versions again.
+        is_old = read.anchor is not None and read.anchor.position < self._view.horizon
+        if is_old and read.stream and read.stream not in head.consumed_streams():
+            raise Refusal(RecordsRemoved, head.oldest.position, self._number_at(head.oldest.position))
         if read.start is None:
             return self._newest if read.backwards else self._earliest()
         start = min(read.start, self._newest) if read.backwards else max(read.start, self._deleted + 1)
@@ -65,10 +75,11 @@ class Pager:
         if read.stream is not None:
             entries = self._of_stream(read.stream, number, min(read.limit, PAGE_RECORDS, available))
             return entries, number + step * len(entries), last
-        entries, number = (
-            self._of_log(number, available) if isinstance(read, Scan) else self._beyond_gap(number, last, step)
-        )
-        return entries, number, last
+        if not isinstance(read, Scan):
+            return *self._beyond_gap(number, last, step), last
+        if read.prefix and available > _NEAR_RECORDS:
+            return *self._of_prefix(read.prefix, number, last, step), last
+        return *self._of_log(number, available), last
 
     def _beyond_gap(self, start: int, last: int, step: int) -> tuple[list[bytes], int]:
         """As `_of_log`, for a client before 0.16, which takes an empty page for the end."""
@@ -91,6 +102,9 @@ class Pager:
             return encode((Raw(as_array(entries)), following, last))
         searched = following + 1 if read.backwards else following - 1
         has_anchor = read.stream is None and following != read.start and 1 <= searched <= self._newest
+        if isinstance(read, Follow) and following > last and read.since_ms is None:
+            searched = self._head.last_position
+            has_anchor = searched > 0
         return encode((Raw(as_array(entries)), following, last, self._head.anchor_at(searched) if has_anchor else None))
 
     # -- finding the start --
@@ -128,6 +142,27 @@ class Pager:
             if len(searched) < size:
                 break
         return entries, start + step * len(searched)
+
+    def _of_prefix(self, prefix: str, start: int, last: int, step: int) -> tuple[list[bytes], int]:
+        """As `_of_log`, but let the index pass the records of other streams."""
+        positions, following = self._prefixes.find(self._view, prefix, range(start, last + step, step), _SEEKS_MAX)
+        if len(positions) == _SEEKS_MAX and abs(positions[-1] - positions[0]) < _SEEKS_MAX * _NEAR_RECORDS:
+            positions, following = [], positions[0]  # searching a page is cheaper than these seeks
+        if not positions:
+            available = (last - following) * step + 1
+            return self._of_log(following, available) if available else ([], following)
+        entries: list[bytes] = []
+        window: list[bytes] = []
+        window_start = size_bytes = 0
+        for position in positions:
+            if len(entries) >= self._read.limit or size_bytes >= PAGE_BYTES:
+                following = position
+                break
+            if not 0 <= position - window_start < len(window):
+                window_start, window = position, self._view.entries(position, _NEAR_RECORDS, 0)
+            entries.append(window[position - window_start])
+            size_bytes += len(entries[-1])
+        return self._view.visible(entries, prefix), following
 
     def _forwards(self, position: int, count: int, bytes_max: int) -> list[bytes]:
         entries: list[bytes] = []

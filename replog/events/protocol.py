@@ -5,6 +5,7 @@ tag of its class. A response is a MessagePack value, or `_REFUSED` and an array 
 error. A *number* is a version if the request names a stream, and otherwise a position.
 
 Release 0.16 has added requests, and has changed none. Its commands need cluster version 14.
+Those of release 0.17 need version 15.
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ UNKNOWN_REQUEST: Final = "this cluster hosts the event log, and the request is n
 CONSUMER_HEADER: Final = "replog-consumer"
 DEAD_LETTERS_HEADER: Final = "replog-dead-letter-stream"
 """A dead letter names who gave up, and its own stream, to tell it from a later copy."""
+STREAM_HEADER: Final = "replog-stream"
 _REFUSED: Final = b"\xc1"
 """No MessagePack value begins with this byte."""
 _ERRORS: Final = {
@@ -89,6 +91,11 @@ class Offer(Message, frozen=True):
     anchor: Anchor
     records: list[tuple[Number, bytes]]
 
+    @property
+    def only_passes(self) -> bool:
+        """Whether an offer of positions reaches the end of the log without a record."""
+        return not self.records and self.end > self.anchor.position
+
 
 class Delivery(Message, frozen=True):
     """A record that a worker has taken. Results are cached in snapshots, so it has no data."""
@@ -96,6 +103,19 @@ class Delivery(Message, frozen=True):
     number: Number
     attempt: Number
     anchor: Anchor
+
+
+class Assignment(Delivery, frozen=True):
+    """A `Delivery` with the ways in which the earlier attempts have ended."""
+
+    retries: Number = 0
+    stops: Number = 0
+    is_suspect: bool = False
+    """The worker of the last attempt has failed with several records, so the cause is unknown."""
+    has_more: bool = True
+    """Another record is free, or will be after this one's commit."""
+    letter: tuple[Number, Anchor] | None = None
+    """For a redelivered record: the position of its dead letter, and its own anchor."""
 
 
 class ErasureStatus(Message, frozen=True):
@@ -213,6 +233,53 @@ class LimitExpiredStreams(Message, frozen=True, tag=14):
     count: Number | None
 
 
+# -- Commands of cluster version 15 --
+
+
+class Assign(Take, frozen=True, tag=32):
+    """As `Take`, but returns an `Assignment`."""
+
+
+class Extend(Message, frozen=True, tag=33):
+    """Renew the records of some tickets, and free others. Returns the kept ones that are lost."""
+
+    consumer: Name
+    holder: Number
+    ttl_ms: Number
+    kept: list[Number]
+    overdue: list[Number]
+
+
+class Retry(Message, frozen=True, tag=34):
+    """End an attempt, unless it has ended already. The next one begins after the delay."""
+
+    consumer: Name
+    holder: Number
+    ticket: Number
+    delay_ms: Number
+
+
+class Stop(Leave, frozen=True, tag=35):
+    """As `Leave`, but the interrupted attempts are no failures of their records."""
+
+
+class SettleLetters(Message, frozen=True, tag=36):
+    """Redeliver some dead letters before a position, or discard all of those.
+
+    Returns their number, or None if the consumer does not exist.
+    """
+
+    consumer: Name
+    before: Number
+    redelivers: bool
+
+
+class AcceptLoss(Message, frozen=True, tag=37):
+    """Move a consumer past the expired records, and never back. Returns whether it exists."""
+
+    consumer: Name
+
+
 # -- Queries --
 
 
@@ -280,10 +347,27 @@ class GetErasure(Message, frozen=True, tag=25):
     erasure: Number
 
 
+class GetClusterVersion(Message, frozen=True, tag=26):
+    """A worker asks before it uses version 15, since every node would log a refused command."""
+
+
+class Follow(Scan, frozen=True, tag=27):
+    """As `Scan`, for a subscriber that has all records of its stream up to `searched`.
+
+    It continues there even if the stream was forgotten since, and its versions began again. At the
+    end of the stream, the result's anchor is the next value for `searched`.
+    """
+
+    searched: Anchor | None
+
+
 _CommandBefore14 = Append | Claim | Renew | Release | DeleteConsumer | SetRetention | ResetConsumer
-Command = _CommandBefore14 | AppendFull | Join | Take | Leave | DeleteStream | Erase | LimitExpiredStreams
-Query = Read | GetVersion | ListStreams | GetInfo | ListConsumers | IsFree | Scan | GetOffer | GetDetails | GetErasure
+_CommandBefore15 = _CommandBefore14 | AppendFull | Join | Take | Leave | DeleteStream | Erase | LimitExpiredStreams
+Command = _CommandBefore15 | Assign | Extend | Retry | Stop | SettleLetters | AcceptLoss
+_LogQuery = Read | Scan | Follow | GetVersion | ListStreams | GetInfo | GetDetails | GetErasure | GetClusterVersion
+Query = _LogQuery | ListConsumers | IsFree | GetOffer
 COMMANDS_BEFORE_14: Final[Decoder[Command]] = Decoder(_CommandBefore14)
+COMMANDS_BEFORE_15: Final[Decoder[Command]] = Decoder(_CommandBefore15)
 COMMANDS: Final[Decoder[Command]] = Decoder(Command)
 QUERIES: Final[Decoder[Query]] = Decoder(Query)
 

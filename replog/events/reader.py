@@ -15,10 +15,10 @@ from functools import partial
 from typing import Any, Final
 
 from msgspec.msgpack import Decoder
-from msgspec.structs import astuple, replace
+from msgspec.structs import asdict, astuple, replace
 
 from replog.errors import ConfigError, PositionUnknown, RepairPending, UpgradePending
-from replog.events.protocol import NUMBER_MAX, Anchor, Read, Scan, pack
+from replog.events.protocol import NUMBER_MAX, Anchor, Follow, Read, Scan, pack
 from replog.events.requests import (
     PAUSE_SECONDS_MIN,
     Access,
@@ -32,8 +32,9 @@ from replog.events.values import UNIX_EPOCH, Record, stream_tag
 from replog.types import Consistency
 from replog.validation.arguments import WrongArgument, check_seconds, check_type
 
+_Page = tuple[list[Record], int, int, Anchor | None]
 _PAGE: Final = Decoder(tuple[list[Record], int, int])
-_SCANNED: Final = Decoder(tuple[list[Record], int, int, Anchor | None])
+_SCANNED: Final = Decoder(_Page)
 _OLDER_NODE_SECONDS: Final = 30.0
 _REPAIR_ATTEMPTS: Final = 100
 _REPAIR_PAUSE_SECONDS: Final = 0.1
@@ -137,14 +138,14 @@ class Reader:
         self._move(records, following, read.limit - len(records), anchor if left >= -1 else None)
         return records
 
-    async def _ask(self, send: Callable[[bytes], Awaitable[bytes]]) -> tuple[list[Record], int, int, Anchor | None]:
+    async def _ask(self, send: Callable[[bytes], Awaitable[bytes]]) -> _Page:
         read, anchor, clock = self._read, None, asyncio.get_running_loop().time
         is_node_older = clock() < self._scans_from
         try:
             if is_node_older:
                 records, following, last = await answer_of(send(pack(Read(*astuple(read)[:-1]))), _PAGE)
             else:
-                records, following, last, anchor = await answer_of(send(pack(read)), _SCANNED)
+                records, following, last, anchor = await self._scan(send)
         except UpgradePending:
             if read.prefix or is_node_older:
                 raise
@@ -155,6 +156,10 @@ class Reader:
             if not records and (name := read.stream or read.prefix).endswith("*"):
                 logger.warning("%r is not a pattern; to read several streams, give the prefix %r", name, name[:-1])
         return records, following, last, anchor
+
+    async def _scan(self, send: Callable[[bytes], Awaitable[bytes]]) -> _Page:
+        page: _Page = await answer_of(send(pack(self._read)), _SCANNED)
+        return page
 
     async def _query(self, consistency: Consistency, request: bytes) -> bytes:
         """A client retries by itself, but an embedded node raises while it repairs a file."""
@@ -180,6 +185,10 @@ class Subscriber(Reader):
         if idle_timeout is not None:
             check_seconds("idle_timeout", idle_timeout)
         self._idle_timeout, self._check = idle_timeout, check
+        self._searched: Anchor | None = None
+        """For one stream: the end of the log when the subscriber had last caught up."""
+        self._follows_from = 0.0
+        """Until this time the node is taken for one before 0.17, which has no `Follow`."""
 
     async def next_page(self) -> list[Record]:
         """The next records; none after `idle_timeout`, which counts only at the end of the log."""
@@ -211,9 +220,23 @@ class Subscriber(Reader):
         self._check()
         records, following, last, anchor = await self._ask(self._access.long_poll if waits else self._access.query)
         self.has_caught_up = following > last
+        if self._read.stream is not None:
+            self._searched, anchor = anchor, None
         if records or self._read.since_ms is None or not self.has_caught_up:  # a future time has no number yet
             self._move(records, following, self._read.limit, anchor)
         return records
+
+    async def _scan(self, send: Callable[[bytes], Awaitable[bytes]]) -> _Page:
+        """Read a stream in a way that outlasts `max_expired_streams`, if the node can."""
+        clock = asyncio.get_running_loop().time
+        if self._read.stream is not None and clock() >= self._follows_from:
+            with suppress(UpgradePending):
+                page: _Page = await answer_of(
+                    send(pack(Follow(**asdict(self._read), searched=self._searched))), _SCANNED
+                )
+                return page
+            self._follows_from = clock() + _OLDER_NODE_SECONDS
+        return await super()._scan(send)
 
 
 class _Records(AsyncGenerator[Record, None]):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
 from typing import Any, Final, Protocol, TypeVar
 
 from msgspec.msgpack import Decoder
@@ -29,6 +30,8 @@ from replog.events.protocol import (
     AppendFull,
     Commit,
     FullRecord,
+    GetClusterVersion,
+    pack,
     result_of,
 )
 from replog.events.values import NewRecord
@@ -42,10 +45,12 @@ logger = named_logger("replog")
 _T = TypeVar("_T")
 PAUSE_SECONDS_MIN: Final = 0.05
 _PAUSE_SECONDS_MAX: Final = 1.0
+_VERSION_15: Final = 15
 _NEEDS_UPGRADE: Final = (
     "this feature of the event log needs cluster version 14; start all members, and upgrade them to replog 0.16"
     " or raise their cluster_version_max"
 )
+NEEDS_VERSION_15: Final = _NEEDS_UPGRADE.replace("version 14", "version 15").replace("0.16", "0.17")
 _FAILURES_OF_A_NODE: Final = ("StateCorrupt", "LocalFailure", "Unavailable")
 
 
@@ -146,6 +151,12 @@ async def outcome_of(proposal: Awaitable[bytes], decoder: Decoder[Any] | None = 
         if failure.detail == UNKNOWN_REQUEST:
             raise UpgradePending(_NEEDS_UPGRADE) from None
         raise
+
+
+async def has_version_15(access: Access) -> bool:
+    with suppress(UpgradePending):  # a node before 0.17 lacks the query
+        return bool(await answer_of(access.query(pack(GetClusterVersion()))) >= _VERSION_15)
+    return False
 
 
 async def through_outages(attempt: Callable[[], Awaitable[_T]]) -> _T:

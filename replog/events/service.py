@@ -7,7 +7,7 @@ The rules are in `replog.events.ledger` for records, and in `replog.events.holds
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from hashlib import blake2b
 from itertools import islice, takewhile
 from typing import BinaryIO, Final, assert_never
@@ -21,11 +21,12 @@ from replog.events.head import Head
 from replog.events.holds import Holds
 from replog.events.ledger import Batch, Ledger
 from replog.events.on_node import EventsOnNode
-from replog.events.pages import PAGE_BYTES, PAGE_RECORDS
+from replog.events.pool import Pool
 from replog.events.protocol import QUERIES, Refusal, encode, unpack
 from replog.events.segments import Place
 from replog.events.store import Store
-from replog.events.values import LogInfo
+from replog.events.values import ConsumerInfo, LogInfo
+from replog.events.waiters import Waiters
 from replog.service import HasServices, Service, ServiceContext
 from replog.statemachine import (
     Checkpoint,
@@ -44,7 +45,7 @@ _STREAMS_PER_PAGE: Final = 1000
 _VERSION_14: Final = 14
 """The cluster version that has added the files' hashes, and the commands of the `Extension`."""
 _VERSION_15: Final = 15
-"""From this cluster version on, a shared consumer continues after an unfinished record expires."""
+"""The cluster version that has added the `Setbacks` of shared consumers, and their commands."""
 
 
 @HasServices.register  # as a base, it would conflict with a subclass that lists the mixin first
@@ -64,6 +65,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
         self._opened: Store | None = None
         self._commands = protocol.COMMANDS_BEFORE_14
         self._is_loaded = False
+        self._waiters = Waiters()
         self._failure: LocalFailure | None = None
         """What a query has met. Only `needs_checkpoint` can stop the node with it."""
 
@@ -76,7 +78,9 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
     def set_cluster_version(self, version: int) -> None:
         """Select the rules for the following entries."""
         self._cluster_version = version
-        self._commands = protocol.COMMANDS if version >= _VERSION_14 else protocol.COMMANDS_BEFORE_14
+        self._commands = protocol.COMMANDS if version >= _VERSION_15 else protocol.COMMANDS_BEFORE_15
+        if version < _VERSION_14:
+            self._commands = protocol.COMMANDS_BEFORE_14
         if self._opened is not None:
             self._opened.keeps_hashes = version >= _VERSION_14
 
@@ -119,7 +123,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
         return results
 
     def _execute(self, command: protocol.Command, entry: Entry) -> bytes:
-        ledger, holds, is_14 = self._ledger, self._holds, self._cluster_version >= _VERSION_14
+        ledger, holds, pools, is_15 = self._ledger, self._holds, self._holds.pools, self._cluster_version >= _VERSION_15
         result: object = None
         try:
             match command:
@@ -132,14 +136,21 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
                 case protocol.Release():
                     holds.release(command)
                 case protocol.Take():
-                    result = holds.take(command, entry.time, passes_expired=self._cluster_version >= _VERSION_15)
+                    result = pools.take(command, entry.time, is_15=is_15)
+                case protocol.Extend():
+                    result = pools.extend(command, entry.time)
+                case protocol.Retry():
+                    pools.retry(command, entry.time)
                 case protocol.Leave():
-                    holds.leave(command)
+                    pools.leave(command, is_15=is_15)
+                case protocol.SettleLetters():
+                    result = pools.settle(command)
                 case protocol.DeleteConsumer():
                     result = holds.delete(command.consumer)
                 case protocol.ResetConsumer():
-                    is_15 = self._cluster_version >= _VERSION_15
-                    result = holds.reset(command, may_follow_oldest=is_14, passes_expired=is_15)
+                    result = holds.reset(command, may_follow_oldest=self._cluster_version >= _VERSION_14)
+                case protocol.AcceptLoss():
+                    result = holds.accept_loss(command.consumer)
                 case protocol.DeleteStream():
                     result = self._delete(command)
                 case protocol.Erase():
@@ -159,7 +170,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
             self._holds.check_commit(command.commit, has_output=bool(command.records))
         result = self._ledger.accept(command, batch := Batch())
         if command.commit is not None:
-            self._holds.commit(command.commit)
+            self._holds.commit(command.commit, batch.records if self._cluster_version >= _VERSION_15 else ())
         if batch.records:
             if isinstance(command, protocol.AppendFull):
                 self._ledger.extension()
@@ -204,7 +215,9 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
     def advance(self, time: int) -> None:
         """Expire the holds of consumers, old records, and the streams that have none left."""
         self._holds.expire(time)
+        self._holds.pools.expire(time, is_15=self._cluster_version >= _VERSION_15)
         self._ledger.remove_old(time)
+        self._holds.pools.drop_expired_letters()
         self._ledger.forget_streams()
 
     def wakes_at(self) -> int | None:
@@ -238,12 +251,12 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
             case protocol.IsFree(name):
                 return self._holds.is_free(name)
             case protocol.ListConsumers():
-                return [
-                    each if each.expired else astuple(each)[: 7 if each.prefix or each.is_shared else 5]
-                    for each in self._holds.describe()
-                ]
+                return [_without_unused_fields(each) for each in self._holds.describe()]
             case protocol.GetOffer(source):
-                return self._holds.offer(source)
+                offer = self._holds.pools.offer(source)
+                return offer if self._waiters.may_answer(source, offer) else False
+            case protocol.GetClusterVersion():
+                return self._cluster_version
             case protocol.GetErasure(number):
                 self._store.eraser.retry()
                 progress, problem = self._store.eraser.progress, self._store.eraser.problem
@@ -260,43 +273,19 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
         """A subscriber or a worker waits for a record, and a standby for its consumer's release."""
         match query := unpack(QUERIES, request):
             case protocol.Read(backwards=False):
-                return self._arrival(query)
+                return self._waiters.reader(query)
             case protocol.IsFree(name):
                 return lambda: self._holds.is_free(name)
             case protocol.GetOffer(source):
-                if (scan := self._holds.next_scan(source)) is None:
-                    return lambda: (pool := self._holds.pools[source.consumer]).has_free_lane or pool.wants_records
-                has_arrived = self._arrival(scan)
-                return lambda: has_arrived() or self._holds.next_scan(source) != scan
+                return self._waiters.worker(source)
         return None
-
-    def _arrival(self, read: protocol.Read) -> Callable[[], bool]:
-        """Return the condition that `read` has a record, or a whole page to pass."""
-        start = searched = self._ledger.pager(read).start()
-        if not (prefix := read.prefix if isinstance(read, protocol.Scan) else ""):
-            return lambda: self._ledger.newest(read.stream) >= start
-        view, size_bytes = self._store.view, 0
-
-        def has_arrived() -> bool:
-            nonlocal searched, size_bytes
-            while searched <= self._head.last_position:
-                if view is not self._store.view or searched < view.buffers[0].first:
-                    return True  # a condition must not wait for the disk
-                entries = view.entries(searched, PAGE_RECORDS, 0)
-                size_bytes += sum(map(len, entries))
-                searched += len(entries)
-                if size_bytes >= PAGE_BYTES or searched - start >= PAGE_RECORDS or view.visible(entries, prefix):
-                    return True
-            return False
-
-        return has_arrived
 
     def state_digest(self) -> bytes:
         """The head has a running checksum of the records, so this reads none of them."""
         return blake2b(self._head.encode(), digest_size=16).digest()
 
     def state_metrics(self) -> Iterator[Metric]:
-        """The extent of the log, and the lag of each consumer."""
+        """The extent of the log, and the lag and the failed records of each consumer."""
         head = self._head
         yield GaugeMetricFamily(
             "replog_events_first_position", "Event log: oldest retained position", head.oldest.position
@@ -310,18 +299,24 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
         lag = GaugeMetricFamily(
             "replog_events_consumer_lag_records", "Event log: records after a consumer's commit", labels=["consumer"]
         )
+        dead = GaugeMetricFamily(
+            "replog_events_consumer_dead_letters",
+            "Event log: records that a shared consumer has given up, until they are redelivered or discarded",
+            labels=["consumer"],
+        )
         for consumer in self._holds.describe() if self._is_loaded else ():
             lag.add_metric([consumer.name], consumer.lag)
-        yield lag
+            if consumer.is_shared:
+                dead.add_metric([consumer.name], consumer.dead_letters)
+        yield from (lag, dead)
 
-    def _replog_conditions(self) -> dict[str, str]:
-        if not (self._is_loaded and (expired := self._holds.expired.copy())):
-            return {"event_records_expired": ""}
-        return {
-            "event_records_expired": "retention has removed unfinished records of the consumer"
-            f" {', '.join(map(repr, sorted(expired))):.500}; `replog events consumers` counts them,"
-            " and `replog events reset-consumer NAME` accepts the loss"
-        }
+    def _replog_pools(self) -> Mapping[str, Pool]:
+        return self._holds.pools.by_name if self._is_loaded else {}
+
+    def _replog_letter_streams(self) -> list[str]:
+        """The dead-letter streams of the workers' choice that still have letters."""
+        streams = self._head.extension.letter_streams if self._head.extension is not None else {}
+        return sorted(name for name, position in streams.items() if position >= self._head.oldest.position)
 
     # -- files ------------------------------------------------------------------------------------
 
@@ -348,6 +343,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
         self._head, self._failure = head, None
         self._ledger = Ledger(head, self._store)
         self._holds, self._is_loaded = Holds(self._ledger), True
+        self._waiters.state = self._ledger, self._holds.pools
 
     def needs_checkpoint(self) -> bool:
         """Whether the buffer is full, or a file must be removed, hashed or erased."""
@@ -404,3 +400,8 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
         """Release the files, without a flush."""
         if self._opened is not None:
             self._opened.close()
+
+
+def _without_unused_fields(info: ConsumerInfo) -> tuple[object, ...]:
+    """Give the response of the earliest release that can express it."""
+    return astuple(info)[: None if info.expired or info.dead_letters else 7 if info.prefix or info.is_shared else 5]

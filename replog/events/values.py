@@ -110,3 +110,5 @@ class ConsumerInfo(Struct, frozen=True, array_like=True):
     """Whether several workers share it."""
     expired: int = 0
     """The unfinished records that the workers have lost to retention since the last reset."""
+    dead_letters: int = 0
+    """The records that the workers have given up, until they are redelivered or discarded."""

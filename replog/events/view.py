@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import errno
 import heapq
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from itertools import chain
+from itertools import chain, islice
 from operator import attrgetter
 from typing import Final
 
@@ -32,6 +32,7 @@ class _Located(Struct, array_like=True, gc=False):
 
 
 _LOCATED: Final = Decoder(list[_Located])
+_INSERTS_MAX: Final = 256
 
 
 def as_array(entries: Sequence[bytes]) -> bytes:
@@ -58,10 +59,26 @@ class Buffer:
     memory_bytes: int = 0
     """An estimate, which includes Python's overhead."""
     is_flushed: bool = False
+    _names: list[str] = field(default_factory=list)
+    """The streams in order. Only reads update it, so that appends pay nothing."""
 
     @property
     def end(self) -> int:
         return self.first + len(self.entries)
+
+    def streams_with(self, prefix: str, count_max: int) -> list[str] | None:
+        """Return the streams that begin with `prefix`, or None if they exceed `count_max`."""
+        names = self._names
+        added = list(islice(reversed(self.positions), len(self.positions) - len(names)))
+        if len(added) > _INSERTS_MAX:
+            names += added
+            names.sort()
+        else:
+            for name in added:
+                insort(names, name)
+        first = bisect_left(names, prefix)
+        end = bisect_right(names, prefix, first, key=lambda name: name[: len(prefix)])
+        return names[first:end] if end - first <= count_max else None
 
 
 @dataclass(slots=True)
@@ -221,6 +238,13 @@ class View:
             for entry, record in zip(entries, records, strict=True)
             if record.stream.startswith(prefix) and record.position >= deletions.get(record.stream, NO_DELETION).before
         ]
+
+    def streams_from(self, position: int) -> set[str] | None:
+        """Return the streams of the records from `position` on; None unless all are buffered."""
+        if position < self.buffers[0].first:
+            return None
+        entries = [entry for each in self.buffers for entry in each.entries[max(0, position - each.first) :]]
+        return {each.stream for each in _LOCATED.decode(as_array(entries))}
 
     def erased(self, entries: list[bytes]) -> list[bytes]:
         """Return `entries` as the latest erasure leaves them."""

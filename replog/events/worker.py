@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from contextlib import suppress
+from functools import partial
 from types import TracebackType
 from typing import Any, Final, Self
 
@@ -19,33 +20,49 @@ from replog.errors import (
     ProposalTooLarge,
     RecordsRemoved,
     ReplogError,
+    UpgradePending,
 )
-from replog.events import protocol
-from replog.events.consumer import Consumer
-from replog.events.protocol import Delivery, Offer, Scan, pack
+from replog.events import letters, protocol
+from replog.events.claims import Claim, Claims
+from replog.events.consumer import Consumer, EndOfWork
+from replog.events.protocol import Assignment, Offer, Scan, pack
 from replog.events.reader import Reader
 from replog.events.requests import (
+    NEEDS_VERSION_15,
     PAUSE_SECONDS_MIN,
     Access,
     answer_of,
     check_name,
+    has_version_15,
     logger,
     outcome_of,
     through_outages,
 )
-from replog.events.values import NewRecord, Record
-from replog.validation.arguments import check_number
+from replog.events.values import Record
+from replog.leases.keeper import RENEWALS
+from replog.validation.arguments import check_number, check_seconds
 
 ATTEMPTS_DEFAULT: Final = 5
+_ATTEMPTS_WITH_RETRIES: Final = 20
+"""With the backoff, these take about eight hours, as in a `Queue`."""
+_BACKOFF_SECONDS_MAX: Final = 3600
 _PROMPT_SECONDS: Final = 0.02
+_AHEAD_SECONDS_MAX: Final = 0.1
+"""A record that was taken ahead is confirmed after this time, since it may have been deleted."""
+_REVIEW_SECONDS_MAX: Final = 5.0
+_REVIEWS_PER_TTL_MAX: Final = 20
+_OLDER_CLUSTER_SECONDS: Final = 30.0
 _NEARBY_RECORDS: Final = 64
 _NEARBY_BYTES: Final = 32 << 10
-_DELIVERY: Final = Decoder(Delivery | None)
+_ASSIGNMENT: Final = Decoder(Assignment | None)
 _OFFER: Final = Decoder(Offer | bool)
 
 
 class Worker(Consumer):
-    """Holds single records. It renews no hold, so that a hung handler loses its record."""
+    """Holds single records, and renews each one until `Claims` finds it overdue.
+
+    Before cluster version 15 nothing can be renewed, and a record expires `ttl` after its delivery.
+    """
 
     def __init__(
         self,
@@ -54,90 +71,198 @@ class Worker(Consumer):
         read: Scan,
         ttl: float,
         idle_timeout: float | None,
-        max_attempts: int,
+        max_attempts: int | None,
         dead_letter_stream: str | None,
+        max_in_flight: int | None,
     ) -> None:
         super().__init__(access, name, read.stream, read.start, ttl, idle_timeout, read.prefix)
-        check_number("max_attempts", max_attempts, 1, protocol.NUMBER_MAX)
+        for what, number in (("max_attempts", max_attempts), ("max_in_flight", max_in_flight)):
+            if number is not None:
+                check_number(what, number, 1, protocol.NUMBER_MAX)
         if dead_letter_stream is not None:
             check_name("dead_letter_stream", dead_letter_stream)
             if dead_letter_stream == read.stream:
                 raise ConfigError("dead_letter_stream", dead_letter_stream, "another stream than the consumer's")
         self._max_attempts, self._dead_letter_stream = max_attempts, dead_letter_stream
+        self._max_in_flight = max_in_flight
         self._source = protocol.Source(name, read.stream, read.prefix)
+        self._claims = Claims(ttl, max_in_flight)
+        self._has_version_15 = False
+        self._asks_version_at = -math.inf
         self._ticket = 1
         """The ticket changes only when the caller gets a record, so a cancelled wait loses none."""
         self._taking = asyncio.Lock()
+        self._expects_record = False
+        """Whether a `Take` is likely to succeed. Otherwise the worker waits, and writes nothing."""
+        self._is_exhausted = False
+        self._alone: Claim | None = None
+        """A record that has its last attempt while the worker has no other one."""
+        self._awaits_solitude = False
         self._committed_at = self._ahead_until = -math.inf
         self._nearby: dict[int, Record] = {}
         """A cache of the records that follow the last one read, by number."""
-        self._nearby_history = 0
+        self._nearby_history = self._nearby_uses = 0
         self._is_prompt = False
         """Whether the caller has last asked for a record directly after a commit."""
-        self._ahead: asyncio.Task[Delivery | None] | None = None
+        self._ahead: asyncio.Task[Assignment | None] | None = None
         """The `Take` that went out with the last commit, so that both share one round and sync."""
 
     async def __aenter__(self) -> Self:
         await self._claim(is_shared=True)
+        self._claims, self._alone = Claims(self._ttl, self._max_in_flight), None
+        self._has_claims, self._has_fewer_claims = asyncio.Event(), asyncio.Event()
+        self._renewals = asyncio.create_task(self._keep_renewing(), name=f"replog-consumer-{self.name}")
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         holder, self._holder = self._holder, None
-        if (ahead := self._ahead) is not None:
-            self._ahead = None
-            ahead.cancel()
-            await asyncio.wait([ahead])
-        if holder is not None:
-            await self._give_back(protocol.Leave(self.name, holder, self._ticket, isinstance(error, Exception)))
+        if holder is None:
+            return
+        tasks, self._ahead = [self._renewals, *filter(None, [self._ahead])], None
+        for task in tasks:
+            task.cancel()
+        self._has_fewer_claims.set()
+        await asyncio.wait(tasks)
+        has_failed = isinstance(error, Exception)
+        # A loop that has run to its end has abandoned whatever it has not committed.
+        is_stop = self._has_version_15 and not has_failed and (error is not None or not self._is_exhausted)
+        await self._give_back(
+            (protocol.Stop if is_stop else protocol.Leave)(self.name, holder, self._ticket, has_failed)
+        )
+
+    async def _learn_version(self) -> None:
+        if not self._has_version_15 and _now() >= self._asks_version_at:
+            self._has_version_15 = await through_outages(partial(has_version_15, self._access))
+            self._asks_version_at = _now() + _OLDER_CLUSTER_SECONDS
+
+    # -- receiving --------------------------------------------------------------------------------
 
     async def _next(self) -> Record | None:
         async with self._taking:
-            self._is_prompt = asyncio.get_running_loop().time() < self._committed_at + _PROMPT_SECONDS
-            while (delivery := await self._take()) is not None:
-                if (record := await self._record_of(delivery)) is None:
+            self._held()
+            self._claims.in_loop, self._is_exhausted = None, False
+            self._is_prompt = _now() < self._committed_at + _PROMPT_SECONDS
+            await self._until_room()
+            await self._learn_version()
+            while (assignment := await self._take()) is not None:
+                if (record := await self._record_of(assignment)) is None:
                     continue
-                if delivery.attempt <= self._max_attempts:
-                    self._ticket += 1
+                is_spent = self._is_spent(assignment.attempt - 1, assignment)
+                if is_spent and not assignment.is_suspect:
+                    self._claims.forget(record)
+                    with suppress(LeaseLost):
+                        await self._give_up(record, assignment.attempt - 1)
+                elif is_spent and self._claims.held.keys() - {(record.position, record.history)}:
+                    self._claims.forget(record)
+                    await self._until_alone()
+                else:
+                    claim = self._hand_out(record, assignment)
+                    self._alone = claim if is_spent else None
                     return record
-                with suppress(LeaseLost):
-                    await self._give_up(record, delivery.attempt - 1)
+            self._is_exhausted = True
             return None
 
-    async def _take(self) -> Delivery | None:
+    def _is_spent(self, attempts: int, assignment: Assignment) -> bool:
+        """Whether the record is given up after that many attempts."""
+        counted = attempts - assignment.stops
+        if self._max_attempts is not None:
+            return counted >= self._max_attempts
+        return counted - assignment.retries >= ATTEMPTS_DEFAULT or counted >= _ATTEMPTS_WITH_RETRIES
+
+    def _hand_out(self, record: Record, assignment: Assignment) -> Claim:
+        claim = Claim(
+            ticket=self._ticket,
+            attempt=assignment.attempt,
+            failures=assignment.attempt - 1 - assignment.stops - assignment.retries,
+            retries=assignment.retries,
+            is_last=self._is_spent(assignment.attempt, replace(assignment, retries=assignment.retries + 1)),
+            received_at=(now := _now()),
+            renewed_at=now,
+            since=now,
+            record_id=id(record),
+        )
+        self._ticket, self._expects_record = self._ticket + 1, assignment.has_more
+        self._has_claims.set()
+        return self._claims.add(record, claim)
+
+    async def _until_room(self) -> None:
+        claims = self._claims
+        while self._alone is not None and self._alone in claims.held.values():
+            await self._until_fewer_claims(None)
+        while claims.is_full:
+            if not await self._until_fewer_claims(seconds := claims.stall_seconds):
+                claims.widen(seconds or 0.0)
+
+    async def _until_alone(self) -> None:
+        """The ticket's record is renewed meanwhile, and the next `Take` gets it again."""
+        self._awaits_solitude = True
+        try:
+            while self._claims.held:
+                await self._until_fewer_claims(None)
+        finally:
+            self._awaits_solitude = False
+
+    async def _until_fewer_claims(self, seconds: float | None) -> bool:
+        self._has_fewer_claims.clear()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._has_fewer_claims.wait()
+        self._held()
+        return self._has_fewer_claims.is_set()
+
+    async def _take(self) -> Assignment | None:
         """Wait until a record is this worker's. Returns None after `idle_timeout`."""
-        idle_at = None if self._idle_timeout is None else asyncio.get_running_loop().time() + self._idle_timeout
+        idle_at = None if self._idle_timeout is None else _now() + self._idle_timeout
         if (ahead := self._ahead) is not None:
             await asyncio.wait([ahead])
             self._ahead = None
-            if asyncio.get_running_loop().time() < self._ahead_until and (delivery := ahead.result()) is not None:
-                return delivery  # otherwise the repeat of its ticket sets a new deadline
-        offer: Offer | bool = True
+            if _now() < self._ahead_until and (assignment := ahead.result()) is not None:
+                return assignment  # otherwise the repeat of its ticket sets a new deadline
+        offer: Offer | bool = self._expects_record or await self._until_offer(idle_at)
         while offer:
-            if (delivery := await self._try_to_take(offer if isinstance(offer, Offer) else None)) is not None:
-                return delivery
-            idle = asyncio.timeout_at(idle_at)
-            try:
-                async with idle:
-                    while not (offer := await self._offer(waits=True)):  # noqa: ASYNC110
-                        await asyncio.sleep(PAUSE_SECONDS_MIN)  # a node that forwards its reads does not wait
-            except TimeoutError:
-                if not idle.expired():
-                    raise
-                offer = await self._offer(waits=False)  # the cluster may have been unreachable
-                if isinstance(offer, Offer) and not offer.records and offer.end > offer.anchor.position:
-                    return None  # only other streams have grown
+            if (assignment := await self._try_to_take(offer if isinstance(offer, Offer) else None)) is not None:
+                return assignment
+            if isinstance(offer, Offer) and offer.only_passes and idle_at is not None and _now() >= idle_at:
+                break  # only other streams have grown
+            offer = await self._until_offer(idle_at)
         return None
 
-    async def _try_to_take(self, offer: Offer | None) -> Delivery | None:
-        take = pack(protocol.Take(self._source, self._held(), self._ticket, round(self._ttl * 1000), offer))
-        delivery: Delivery | None = await through_outages(lambda: outcome_of(self._access.propose(take), _DELIVERY))
-        return delivery
+    async def _until_offer(self, idle_at: float | None) -> Offer | bool:
+        idle = asyncio.timeout_at(idle_at)
+        try:
+            async with idle:
+                while not (offer := await self._offer(waits=True)):  # noqa: ASYNC110
+                    await asyncio.sleep(PAUSE_SECONDS_MIN)  # a node that forwards its reads does not wait
+        except TimeoutError:
+            if not idle.expired():
+                raise
+            return await self._offer(waits=False)  # the cluster may have been unreachable
+        return offer
 
-    async def _take_ahead(self) -> Delivery | None:
+    async def _try_to_take(self, offer: Offer | None) -> Assignment | None:
+        kind = protocol.Assign if self._has_version_15 else protocol.Take
+        take = pack(kind(self._source, self._held(), self._ticket, round(self._ttl * 1000), offer))
+        self._expects_record = True  # until the caller has the record, only this ticket finds it
+        try:
+            found: Assignment | None = await through_outages(
+                lambda: outcome_of(self._access.propose(take), _ASSIGNMENT)
+            )
+        except UpgradePending:
+            if kind is protocol.Take:
+                raise
+            self._has_version_15 = False  # the cluster was restored from an earlier backup
+            return await self._try_to_take(offer)
+        self._expects_record = found is not None
+        return found
+
+    async def _take_ahead(self) -> Assignment | None:
+        began = _now()
         with suppress(ReplogError):  # the next `Take` meets the same error
-            return await self._try_to_take(None)
+            assignment = await self._try_to_take(None)
+            self._ahead_until = min(began + self._ttl / 10, _now() + _AHEAD_SECONDS_MAX)
+            return assignment
         return None
 
     async def _offer(self, *, waits: bool) -> Offer | bool:
@@ -146,38 +271,127 @@ class Worker(Consumer):
         offer: Offer | bool = await through_outages(lambda: answer_of(ask(request), _OFFER))
         return offer
 
-    async def _record_of(self, delivery: Delivery) -> Record | None:
+    async def _record_of(self, assignment: Assignment) -> Record | None:
         """Returns None if the record has gone since. The next `Take` decides what that means."""
+        stream, number = self._source.stream, assignment.number
         # A number keeps its record within one history, so the cache or any node may answer.
-        if delivery.number not in self._nearby or delivery.anchor.history != self._nearby_history:
-            stream, largest = self._source.stream, max((len(each.data) for each in self._nearby.values()), default=0)
-            limit = max(1, min(_NEARBY_RECORDS, _NEARBY_BYTES // (largest + 1)))
-            reader = Reader(
-                self._access, Scan(stream, delivery.number, None, False, limit, delivery.anchor, ""), "stale"
-            )
-            self._nearby, self._nearby_history = {}, delivery.anchor.history
-            with suppress(RecordsRemoved, PositionUnknown):
-                page = await through_outages(reader.search_page)
-                self._nearby = {each.version if stream else each.position: each for each in page}
-        record = self._nearby.get(delivery.number)
-        return None if record is None else replace(record, headers=dict(record.headers))  # a handler may change them
+        if number not in self._nearby or assignment.anchor.history != self._nearby_history:
+            largest = max((len(each.data) for each in self._nearby.values()), default=0)
+            # Among many workers, most of the following records go to others.
+            limit = max(1, min(_NEARBY_RECORDS, _NEARBY_BYTES // (largest + 1), 2 * self._nearby_uses))
+            page = await self._page(stream, number, limit, assignment.anchor)
+            self._nearby = {each.version if stream else each.position: each for each in page}
+            self._nearby_history, self._nearby_uses = assignment.anchor.history, 0
+        self._nearby_uses += 1
+        if (record := self._nearby.get(number)) is not None:
+            return replace(record, headers=dict(record.headers))  # a handler may change them
+        if assignment.letter is not None:
+            position, anchor = assignment.letter
+            for letter in await self._page(None, position, 1, assignment.anchor):
+                if letter.position == position:
+                    return letters.original_of(letter, anchor, number if stream else 0)
+        return None
+
+    async def _page(self, stream: str | None, number: int, limit: int, anchor: protocol.Anchor) -> list[Record]:
+        reader = Reader(self._access, Scan(stream, number, None, False, limit, anchor, ""), "stale")
+        with suppress(RecordsRemoved, PositionUnknown):
+            return await through_outages(reader.search_page)
+        return []
+
+    # -- renewing ---------------------------------------------------------------------------------
+
+    async def _keep_renewing(self) -> None:
+        """A record that is committed within a third of `ttl` costs no renewal."""
+        claims, interval = self._claims, self._ttl / RENEWALS
+        while True:
+            if not claims.held:
+                self._has_claims.clear()
+                await self._has_claims.wait()
+            overdue, overdue_at = claims.end_overdue(began := _now())
+            renew_at = min((each.renewed_at for each in claims.held.values()), default=began) + interval
+            if overdue or renew_at <= began:
+                if overdue:
+                    self._has_fewer_claims.set()
+                with suppress(ReplogError):  # the records then expire
+                    await self._extend(overdue)
+                claims.postpone(_now() - began)  # cluster time has stood still too, in an outage
+                renew_at = began + interval
+            seconds = max(min(overdue_at, renew_at) - _now(), self._ttl / _REVIEWS_PER_TTL_MAX)
+            await asyncio.sleep(min(seconds, _REVIEW_SECONDS_MAX))
+
+    async def _extend(self, overdue: list[int]) -> None:
+        if not self._has_version_15:
+            return
+        held, sent_at = list(self._claims.held.values()), _now()
+        kept = [each.ticket for each in held] + [self._ticket] * self._awaits_solitude
+        extend = protocol.Extend(self.name, self._held(), round(self._ttl * 1000), kept, overdue)
+        lost = await through_outages(partial(self._send, extend, extend.holder))
+        for claim in held:
+            claim.renewed_at = max(claim.renewed_at, sent_at)
+        if lost:
+            self._claims.lose(set(lost))
+            self._has_fewer_claims.set()
+
+    # -- answering --------------------------------------------------------------------------------
+
+    def _claim_of(self, record: Record) -> Claim:
+        commit = self._commit_of(record)
+        if (claim := self._claims.find(record)) is None:
+            raise LeaseLost(protocol.describe_hold(commit))
+        return claim
+
+    def _attempt(self, record: Record) -> int:
+        return self._claim_of(record).attempt
+
+    async def _need_version_15(self) -> None:
+        if not self._has_version_15:
+            self._asks_version_at = -math.inf
+            await self._learn_version()
+            if not self._has_version_15:
+                raise UpgradePending(NEEDS_VERSION_15)
+
+    async def _retry(self, record: Record, delay: float | None) -> None:
+        if delay is not None:
+            check_seconds("delay", delay)
+        holder = self._commit_of(record).holder
+        await self._need_version_15()
+        if (claim := self._claims.find(record)) is None or claim.is_finished:
+            return
+        if delay is None:
+            delay = min(2 ** min(claim.retries, 32), _BACKOFF_SECONDS_MAX)
+        # No attempt follows the last one, so its stream need not wait.
+        retry = protocol.Retry(self.name, holder, claim.ticket, 0 if claim.is_last else round(delay * 1000))
+        self._finish(record)
+        await through_outages(partial(self._send, retry, holder))
+
+    async def _begin_work(self, record: Record) -> EndOfWork:
+        claim, holder = self._claim_of(record), self._held()
+        await self._need_version_15()
+        if not claim.is_finished and self._claims.hold_again(record, _now()):  # it was overdue
+            self._has_claims.set()
+            await self._extend([])
+        if not self._claims.is_held(record):
+            raise LeaseLost(protocol.describe_hold(self._commit_of(record)))
+        claim.users += 1
+
+        async def end(error: BaseException | None) -> None:
+            try:
+                if error is None and not claim.is_finished:
+                    await self.commit(record)
+                elif isinstance(error, Exception) and not claim.is_finished and self._holder == holder:
+                    await self._retry(record, None)
+            finally:
+                claim.users -= 1
+
+        return end
 
     async def _give_up(self, record: Record, attempts: int) -> None:
         """Commit `record` together with its dead letter, which is therefore stored exactly once."""
         target = self._dead_letter_stream or protocol.dead_letters_of(self.name, record.stream)
-        headers = {
-            protocol.CONSUMER_HEADER: self.name,
-            protocol.DEAD_LETTERS_HEADER: target,
-            "replog-stream": record.stream,
-            "replog-position": str(record.position),
-            "replog-attempts": str(attempts),
-            **({"replog-id": record.id} if record.id is not None else {}),
-        }
-        letter = NewRecord(target, record.data, headers=record.headers | headers)
         try:
-            await self.commit(record, append=[letter])
+            await self.commit(record, append=[letters.copy_of(record, self.name, target, attempts)])
         except ProposalTooLarge:  # the record alone fills a command
-            await self.commit(record, append=[replace(letter, data=b"", headers=headers | {"replog-omitted": "data"})])
+            await self.commit(record, append=[letters.note_of(record, self.name, target, attempts)])
         logger.warning(
             "consumer %r gave up the record at position %d after %d attempts; see the stream %r",
             self.name,
@@ -186,17 +400,35 @@ class Worker(Consumer):
             target,
         )
 
-    async def _commit(self, command: protocol.Append | protocol.AppendFull) -> None:
+    async def _commit(self, record: Record, command: protocol.Append | protocol.AppendFull) -> None:
         assert command.commit is not None
         # If the process dies now, the next record loses an attempt, which must not be its only one.
-        if self._is_prompt and self._ahead is None and self._max_attempts > 1 and not self._taking.locked():
+        is_due = self._is_prompt and self._expects_record and self._max_attempts != 1
+        if is_due and self._ahead is None and not self._taking.locked():
             self._ahead = asyncio.create_task(self._take_ahead(), name=f"replog-worker-{self.name}")
-            self._ahead_until = asyncio.get_running_loop().time() + self._ttl / 10
+        if (claim := self._claims.find(record)) is not None:
+            ticket, claim.users = claim.ticket, claim.users + 1
         try:
             await self._store(command)
-            self._committed_at = asyncio.get_running_loop().time()
-        except (AlreadyCommitted, PositionUnknown) as error:
+        except (AlreadyCommitted, PositionUnknown, LeaseLost) as error:
+            if claim is not None and claim.ticket == ticket:  # otherwise it has come again since
+                self._finish(record)
+            if isinstance(error, LeaseLost):
+                raise
             raise LeaseLost(protocol.describe_hold(command.commit)) from error
+        finally:
+            if claim is not None:
+                claim.users -= 1
+        self._committed_at = _now()
+        self._finish(record)
+
+    def _finish(self, record: Record) -> None:
+        self._claims.finish(record, _now(), is_loop_waiting=self._taking.locked())
+        self._has_fewer_claims.set()
 
     async def _send(self, command: protocol.Command, holder: int) -> Any:  # noqa: ARG002 - it is never lost as a whole
         return await outcome_of(self._access.propose(pack(command)))
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()

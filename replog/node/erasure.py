@@ -74,7 +74,7 @@ class Erasure:
         index = indexes.get(self._replica.core.leader or "", max(indexes.values()))  # the leader uploads
         backups = await self._shipper.describe_up_to(index) if self._shipper is not None else []
         manual = "Any backup or snapshot export that you have made earlier still holds them."
-        return "\n".join([done, *backups, manual])
+        return "\n".join([done, *self._eraser.remaining_copies(), *backups, manual])
 
     async def _at(self, node: NodeId, number: int) -> Index | ReplogError:
         config = self._group.config

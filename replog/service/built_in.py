@@ -6,8 +6,11 @@ command. Whatever another service could use belongs in `Service`.
 
 from __future__ import annotations
 
+from asyncio import Future
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Protocol
+from contextlib import AbstractContextManager
+from dataclasses import dataclass
+from typing import Any, Protocol
 
 from replog.service.interface import Service
 from replog.statemachine import ActiveAlarm
@@ -25,9 +28,34 @@ class Eraser(Protocol):
         """Return the index at which this node completed that erasure, or 0 and any obstacle."""
         ...
 
+    def remaining_copies(self) -> list[str]:
+        """Return a sentence about each place in the state that may have copies of erased data."""
+        ...
+
     async def advance_log(self) -> None:
         """Commit a command without an effect."""
         ...
+
+
+class WaiterGroup(Protocol):
+    """Long polls that are checked together, so that an entry costs only those that it wakes."""
+
+    def check(self) -> float | None:
+        """Wake the polls that are due. Return the seconds after which to check again, if any."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class GroupedCondition:
+    """A result of `long_poll_condition` that the node leaves to a group, and does not poll."""
+
+    is_met: Callable[[], bool]
+    group: WaiterGroup
+    waiting: Callable[[Future[Any]], AbstractContextManager[None]]
+    """While its block lasts, the group sets the future's result when the poll is due."""
+
+    def __call__(self) -> bool:
+        return self.is_met()
 
 
 class BuiltInService(Service):

@@ -12,7 +12,7 @@ from contextlib import closing, nullcontext
 import pytest
 
 from replog.errors import RecordsRemoved
-from replog.events import EventLogService, Record, head, ids, index, ledger, pool, protocol
+from replog.events import EventLogService, Record, head, ids, index, ledger, pool, pools, protocol
 from replog.types import Entry, EntryKind
 from tests import ROOT
 from tests.unit.events.support import Checkpoint, Driver
@@ -31,7 +31,7 @@ def perform(service, step):
 
 
 @pytest.mark.parametrize("source", ["commands", "snapshot", "files"])
-@pytest.mark.parametrize(("number", "version"), [(1, 13), (2, 14)])
+@pytest.mark.parametrize(("number", "version"), [(1, 13), (2, 14), (3, 15)])
 def test_a_format(number, version, source, tmp_path):
     fixture = ROOT / f"tests/data/compat/event-log-{number}"
     steps = [json.loads(line) for line in (fixture / "steps.jsonl").read_text(encoding="utf-8").splitlines()]
@@ -75,6 +75,7 @@ def test_a_cursor_keeps_its_text():
 def test_the_numbers_that_shape_the_state_and_the_index_stay():
     assert (head.BLOCK_BYTES, head.BLOCK_MS, index.BUCKET_RECORDS) == (4096, 1000, 524_288)
     assert (ids.WINDOW, ledger.STREAMS_PER_MARK, pool.WAITING_MAX) == (1_000_000, 1000, 65_536)
+    assert (pool.STOPS_MAX, pools.LETTERS_AT_ONCE) == (20, 4096)
 
 
 def test_the_commands_that_the_fixture_lacks_keep_their_bytes():
@@ -104,7 +105,9 @@ def test_a_reset_follows_the_oldest_record_from_cluster_version_14_on(version, p
         assert protocol.encode(service._head.consumers["c"]) == protocol.encode(["a", progress, 2**62, 1000, 1000])
 
 
-@pytest.mark.parametrize(("version", "ending"), [(14, b"\x90\x00\x80"), (15, b"\x90\x00\x80\x81\xa1c\x01")])
+@pytest.mark.parametrize(
+    ("version", "ending"), [(14, b"\x90\x00\x80"), (15, b"\x90\x00\x80\x81\xa1c\x94\x01\x80\xc4\x00\x80\x80")]
+)
 def test_a_pool_passes_and_counts_an_expired_record_from_cluster_version_15_on(version, ending, tmp_path):
     driver, source = Driver(tmp_path, version), protocol.Source("c", None, "in")
     driver.apply(protocol.Append([("in1", b""), *[("other", bytes(5000))] * 9, ("in2", b"")], {}, None))
@@ -119,5 +122,20 @@ def test_a_pool_passes_and_counts_an_expired_record_from_cluster_version_15_on(v
 
     with closing(driver.service) as service:
         assert service._head.encode().endswith(ending)
-        assert driver.ask(protocol.ListConsumers())[0][7:] == [1] * (version - 14)
-        assert bool(service._replog_conditions()["event_records_expired"]) == (version == 15)
+        assert driver.ask(protocol.ListConsumers())[0][7:] == [1, 0] * (version - 14)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        protocol.Assign(protocol.Source("c", None, ""), 1, 1, 1000, None),
+        protocol.Extend("c", 1, 1000, [], []),
+        protocol.Retry("c", 1, 1, 0),
+        protocol.Stop("c", 1, 1, False),
+        protocol.SettleLetters("c", 1, True),
+        protocol.AcceptLoss("c"),
+    ],
+)
+def test_cluster_version_14_refuses_the_later_commands_as_its_release_does(command, tmp_path):
+    with closing((driver := Driver(tmp_path, 14)).service), pytest.raises(ValueError, match=protocol.UNKNOWN_REQUEST):
+        driver.apply(command)

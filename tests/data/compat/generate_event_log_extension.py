@@ -48,16 +48,20 @@ def requests(ask):
     yield protocol.GetOffer(SOURCE)
 
 
-if __name__ == "__main__":
-    shutil.rmtree(TARGET, ignore_errors=True)
-    (TARGET / "files").mkdir(parents=True)
-    with closing(EventLogService()) as service, open(TARGET / "steps.jsonl", "w") as steps:
-        service.open(str(TARGET / "files"))
-        service.set_cluster_version(14)
+def write(target, version, requests):
+    shutil.rmtree(target, ignore_errors=True)
+    (target / "files").mkdir(parents=True)
+    with closing(EventLogService()) as service, open(target / "steps.jsonl", "w") as steps:
+        service.open(str(target / "files"))
+        service.set_cluster_version(version)
         for number, each in enumerate(requests(lambda query: protocol.result_of(service.query(protocol.pack(query))))):
             request, is_query = protocol.pack(each).decode("latin-1"), isinstance(each, protocol.Query)
             step = {"time": 100 * (number + 1), "term": 1, "is_query": is_query, "request": request}
             print(json.dumps(step | {"response": perform(service, step)}), file=steps)
         service.checkpoint(Record(1))()
-        with open(TARGET / "snapshot", "wb") as sink:
+        with open(target / "snapshot", "wb") as sink:
             service.snapshot().write(sink)
+
+
+if __name__ == "__main__":
+    write(TARGET, 14, requests)

@@ -125,3 +125,30 @@ def test_an_erasure_that_is_refused_deletes_nothing(replog, tmp_path):
 
         assert "role admin" in outcome.err
         assert [each.data for each in log.read()] == [b"kept"]
+
+
+def test_dead_letters_are_shown_redelivered_discarded_and_named_by_an_erasure(replog, node):
+    def give_up():
+        with log.consumer(
+            "c", "in", shared=True, max_attempts=1, dead_letter_stream="failed", idle_timeout=0
+        ) as worker:
+            return [worker.retry(each) or each.data for each in worker]
+
+    log = blocking.EventLog(node)
+    log.append("in", b"job", id="1")
+    assert give_up() == [b"job"]
+    assert replog("events", "consumers").out == "c\tin\tcommitted 1\tlag 0\tshared\tdead letters 1\n"
+    assert "dead letters ('c' has 1)" in replog("status").out
+
+    assert [replog("events", "redeliver", "c", "--json").out for _ in range(2)] == [
+        '{"redelivered":1}\n',
+        '{"redelivered":0}\n',
+    ]
+    assert give_up() == [b"job"]
+    assert replog("events", "discard-dead-letters", "c").out == "dead letters of c discarded: 1\n"
+    assert "keeps its commits" in replog("events", "reset-consumer", "c", "--keep-commits").out
+    assert give_up() == []
+    assert "no consumer" in replog("events", "redeliver", "nobody").err
+
+    assert "dead-letter streams 'failed' may still hold" in replog("events", "erase", "in").out
+    assert "dead-letter" not in replog("events", "erase", "failed").out

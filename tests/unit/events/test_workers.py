@@ -211,16 +211,53 @@ async def test_an_expired_record_is_counted_and_neither_stops_nor_repeats_the_ot
         await log.set_retention(max_bytes=11_000)
         await log.append("in3", b"c")
         if resets_first:
-            await log.reset_consumer("c")
+            await log.reset_consumer("c", keep_commits=True)
 
         assert await commit_all_but_stuck(log) == [b"b", b"c"]
 
         if not resets_first:
             assert (await log.consumers())[0].expired == 2
-            await log.reset_consumer("c")
+        for _ in range(2):
+            await log.reset_consumer("c", keep_commits=True)
         assert (await commit_all_but_stuck(log), (await log.consumers())[0].expired) == ([], 0)
-        await log.reset_consumer("c")  # without a loss, this asks for a rewind
+        await log.reset_consumer("c")
         assert await commit_all_but_stuck(log) == [b"a", b"b", b"c"]
+
+
+@virtual
+async def test_a_reset_without_arguments_rewinds_also_after_a_loss():
+    async with event_log() as (_, log):
+        await log.append_batch([("in1", b"stuck"), *FILLER, ("in2", b"a")])
+        await commit_all_but_stuck(log)
+        await log.set_retention(max_bytes=11_000)
+        assert (await commit_all_but_stuck(log), (await log.consumers())[0].expired) == ([], 1)
+
+        await log.reset_consumer("c")
+
+        assert await commit_all_but_stuck(log) == [b"a"]
+
+
+@pytest.mark.parametrize("shared", [False, True])
+@pytest.mark.parametrize("source", [{"stream": "in"}, {"prefix": "in"}])
+@virtual
+async def test_accepting_a_loss_moves_a_consumer_only_forwards(source, shared):
+    async def consume():
+        async with log.consumer("c", **source, shared=shared, idle_timeout=1) as consumer:
+            return [await consumer.commit(each) or each.data async for each in consumer]
+
+    async with event_log() as (_, log):
+        await consume()
+        await log.append_batch([("in", b"lost"), *FILLER, ("in", b"kept")])
+        await log.set_retention(max_bytes=11_000)
+        with pytest.raises(RecordsRemoved):
+            await consume()
+
+        for expected in ([b"kept"], []):
+            assert await log.reset_consumer("c", keep_commits=True)
+            assert await consume() == expected
+        assert not await log.reset_consumer("unknown", keep_commits=True)
+        with pytest.raises(ConfigError, match="start and keep_commits"):
+            await log.reset_consumer("c", start=1, keep_commits=True)
 
 
 @virtual
@@ -234,3 +271,16 @@ async def test_a_record_that_expires_during_its_handler_can_still_be_committed()
         await consumer.commit(slow)
 
         assert [(each.lag, each.expired) for each in await log.consumers()] == [(0, 0)]
+
+
+@virtual
+async def test_a_record_that_was_taken_with_a_commit_is_not_delivered_after_its_deletion():
+    async with event_log() as (_, log), worker(log, ttl=600) as consumer:
+        await log.append_batch([(name, name.encode()) for name in "abcd"])
+        for _ in range(2):
+            await consumer.commit(await anext(consumer))
+
+        await log.delete_stream("c")
+        await asyncio.sleep(1)
+
+        assert (await anext(consumer)).data == b"d"

@@ -1,0 +1,295 @@
+"""The rules for shared consumers: which record a worker gets, and what becomes of a failed one."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import asdict, replace
+
+from replog.errors import LeaseLost
+from replog.events import protocol
+from replog.events.head import ConsumerState
+from replog.events.ledger import Ledger
+from replog.events.pages import RECORD
+from replog.events.pool import Pool, PoolState
+from replog.events.protocol import CONSUMER_HEADER, DEAD_LETTERS_HEADER, Refusal
+from replog.events.setbacks import Endings, Letter, Setbacks
+from replog.events.streams import NO_DELETION, Deletion, key_of
+
+OFFER_RECORDS: Final = 128
+LETTERS_AT_ONCE = 4096
+"""One command redelivers this many dead letters. The number is part of the format."""
+_OFFER_PAGES_MAX: Final = 8
+_NO_ENDINGS: Final = Endings()
+
+
+class Pools:
+    """The shared consumers of one `Ledger`. `is_15` selects the rules of cluster version 15."""
+
+    def __init__(self, ledger: Ledger) -> None:
+        self._ledger, self._head, self._consumers = ledger, ledger.head, ledger.head.consumers
+        self.by_name: dict[str, Pool] = {}
+        self.deadlines: dict[str, int] = {}
+        """The next deadline of each pool that has one."""
+        self.changed: set[str] = set()
+        """The pools that have changed since `replog.events.waiters` has last looked."""
+        self._pruned_before = 0
+        for name, state in ledger.head.extension.pools.items() if ledger.head.extension is not None else ():
+            self._adopt(name, state)
+
+    def _adopt(self, name: str, state: PoolState) -> None:
+        extension = self._ledger.extension()
+        extension.pools[name] = state
+        self.by_name[name] = Pool(state, extension.setbacks.setdefault(name, Setbacks()))
+        self._note_change(name)
+
+    def _note_change(self, name: str) -> None:
+        self.changed.add(name)
+        if name in self.by_name and (deadline := self.by_name[name].next_deadline) is not None:
+            self.deadlines[name] = deadline
+        else:
+            self.deadlines.pop(name, None)
+
+    def _shared(self, source: protocol.Source) -> tuple[ConsumerState, Pool]:
+        """Find a worker's consumer, unless it was deleted or now has other streams."""
+        name = source.consumer
+        if name not in self.by_name or source != protocol.Source(
+            name, self._consumers[name].stream, self._head.prefix_of(name)
+        ):
+            raise Refusal(LeaseLost, f"the consumer {name!r}")
+        return self._consumers[name], self.by_name[name]
+
+    # -- whole consumers --------------------------------------------------------------------------
+
+    def share(self, name: str) -> None:
+        if name not in self.by_name:
+            self._adopt(name, PoolState(self._consumers[name].committed + 1))
+        if name not in (ever_shared := self._ledger.extension().ever_shared):
+            ever_shared.append(name)
+
+    def restart(self, name: str, start: int) -> None:
+        """The records from `start` on come again by themselves, so their letters are settled."""
+        setbacks = self.by_name[name].setbacks
+        setbacks.drop_letters(lambda letter: letter.number >= start)
+        setbacks.expired, setbacks.endings, setbacks.redelivered = 0, {}, {}
+        self._adopt(name, PoolState(start))
+
+    def accept_loss(self, name: str, oldest: int) -> bool:
+        """Pass the records before `oldest`, and return whether any were unfinished."""
+        pool = self.by_name[name]
+        is_behind = pool.state.next_number < oldest
+        pool.state.next_number, pool.setbacks.expired = max(pool.state.next_number, oldest), 0
+        count = sum(self._drop_expired(pool, key, oldest, uses_letters=True) for key in list(pool.lanes))
+        self._note_change(name)
+        return is_behind or count > 0
+
+    def delete(self, name: str) -> None:
+        if self.by_name.pop(name, None) is not None:
+            extension = self._ledger.extension()
+            del extension.pools[name], extension.setbacks[name]
+            self._note_change(name)
+
+    def stream_deleted(self, stream: str, deletion: Deletion) -> None:
+        """The stream may have records of a pool, or its dead letters."""
+        key = key_of(stream)
+
+        def is_deleted(letter: Letter) -> bool:
+            return (letter.key == key and letter.position < deletion.before) or (
+                letter.original_key == key and letter.original_position < deletion.before
+            )
+
+        for name, pool in self.by_name.items():
+            pool.drop(key, _first_kept(self._consumers[name], deletion).__gt__)
+            pool.setbacks.drop_letters(is_deleted, key)
+            for letter in list(filter(is_deleted, pool.setbacks.redelivered.values())):
+                del pool.setbacks.redelivered[letter.number]
+            self._note_change(name)
+        if deletion.version == deletion.newest:
+            self._ledger.extension().letter_streams.pop(stream, None)
+
+    def expire(self, time: int, *, is_15: bool) -> None:
+        if self.deadlines and min(self.deadlines.values()) <= time:
+            for name in [name for name, deadline in self.deadlines.items() if deadline <= time]:
+                self.by_name[name].expire(time, notes_failures=is_15)
+                self._note_change(name)
+
+    # -- offers -----------------------------------------------------------------------------------
+
+    def offer(self, source: protocol.Source) -> protocol.Offer | bool:
+        """Answer `GetOffer`."""
+        consumer, pool = self._shared(source)
+        if not pool.wants_records:
+            return pool.has_free_lane
+        start = following = max(
+            pool.state.next_number, self._ledger.start(source.stream) if consumer.follows_oldest else 0
+        )
+        scan = protocol.Scan(source.stream, start, None, False, OFFER_RECORDS, None, source.prefix)
+        for _ in range(_OFFER_PAGES_MAX):  # passing other streams costs a command for each offer
+            entries, following, last = self._ledger.pager(replace(scan, start=following)).entries()
+            if entries or following > last:
+                break
+        if following == start:
+            return False
+        records = []
+        for record in map(RECORD.decode, entries):
+            # A dead letter that came back as input would fail again, and be copied for ever.
+            origin = record.headers.get(CONSUMER_HEADER)
+            is_dead_letter = record.headers.get(DEAD_LETTERS_HEADER) == record.stream
+            if not (is_dead_letter and (origin == source.consumer or not (source.stream or source.prefix))):
+                records.append((record.version if source.stream else record.position, key_of(record.stream)))
+        return protocol.Offer(start, following, self._head.anchor_at(self._head.last_position), records)
+
+    def _accept(self, offer: protocol.Offer, consumer: ConsumerState, pool: Pool, *, is_15: bool) -> None:
+        """The offer is outdated if another worker was first, or the log was restored meanwhile."""
+        state = pool.state
+        if offer.start <= state.next_number < offer.end and self._head.has(offer.anchor) and pool.wants_records:
+            deletions = self._ledger.store.view.deletions_by_key({key for _, key in offer.records})
+            for number, key in offer.records:
+                if number >= max(state.next_number, _first_kept(consumer, deletions.get(key, NO_DELETION))):
+                    if not is_15:
+                        pool.add(key, number)
+                    elif number < offer.end:  # whatever a client sends, no number is queued twice
+                        pool.add(key, number)
+                        state.next_number = number + 1
+            state.next_number = offer.end
+
+    # -- attempts ---------------------------------------------------------------------------------
+
+    def take(self, take: protocol.Take, time: int, *, is_15: bool) -> protocol.Delivery | None:
+        (consumer, pool), head = self._shared(take.source), self._head
+        try:
+            if is_15:
+                self._pass_expired(take, consumer, pool)
+            else:
+                self._check_retention_before_15(consumer, pool)
+            if take.offer is not None:
+                self._accept(take.offer, consumer, pool, is_15=is_15)
+            lane = pool.take(take.holder, take.ticket, time + take.ttl_ms)
+        finally:
+            self._note_change(take.source.consumer)
+        if lane is None:
+            return None
+        delivery = protocol.Delivery(number := lane.numbers[0], lane.attempts, head.anchor_at(head.last_position))
+        if not isinstance(take, protocol.Assign):
+            return delivery
+        endings, letter = pool.setbacks.endings.get(number, _NO_ENDINGS), pool.setbacks.redelivered.get(number)
+        return protocol.Assignment(
+            **asdict(delivery),
+            retries=endings.retries,
+            stops=endings.stops,
+            is_suspect=endings.shared_attempt == lane.attempts - 1 > 0,
+            has_more=len(lane.numbers) > 1 or pool.has_free_lane,
+            letter=None if letter is None else (letter.position, head.anchor_at(letter.original_position)),
+        )
+
+    def _check_retention_before_15(self, consumer: ConsumerState, pool: Pool) -> None:
+        if consumer.follows_oldest:
+            oldest = self._ledger.start(consumer.stream)
+            pool.state.next_number = max(pool.state.next_number, oldest)
+            for key in list(pool.lanes):
+                pool.drop(key, oldest.__gt__)
+        elif self._head.oldest.position > 1:
+            self._ledger.start(consumer.stream, pool.first_unfinished)  # it refuses if retention has removed that
+
+    def _pass_expired(self, take: protocol.Take, consumer: ConsumerState, pool: Pool) -> None:
+        """Drop expired records until the one that the worker would get is retained.
+
+        Only that lane is examined. A handler that has its record already may still commit it.
+        """
+        if self._head.oldest.position == 1 and not consumer.follows_oldest:
+            return
+        oldest, uses_letters = self._ledger.start(consumer.stream), isinstance(take, protocol.Assign)
+        if consumer.follows_oldest:
+            pool.state.next_number = max(pool.state.next_number, oldest)
+        elif pool.state.next_number < oldest:
+            self._ledger.start(consumer.stream, pool.state.next_number)  # it refuses if unseen records are gone
+        while (key := pool.lane_of(take.holder, take.ticket) or pool.first_free) is not None:
+            if not self._is_expired(pool, first := pool.lanes[key].numbers[0], oldest, uses_letters=uses_letters):
+                break
+            if not (consumer.follows_oldest or first in pool.setbacks.redelivered or consumer.stream is None):
+                self._ledger.start(consumer.stream, first)  # it refuses, since there is no other stream to serve
+            count = self._drop_expired(pool, key, oldest, uses_letters=uses_letters)
+            pool.setbacks.expired += 0 if consumer.follows_oldest else count
+
+    def _is_expired(self, pool: Pool, number: int, oldest: int, *, uses_letters: bool) -> bool:
+        letter = pool.setbacks.redelivered.get(number) if uses_letters else None
+        return number < oldest and (letter is None or letter.position < self._head.oldest.position)
+
+    def _drop_expired(self, pool: Pool, key: bytes, oldest: int, *, uses_letters: bool) -> int:
+        waiting = pool.waiting
+        pool.drop(key, lambda number: self._is_expired(pool, number, oldest, uses_letters=uses_letters))
+        return waiting - pool.waiting
+
+    def extend(self, extend: protocol.Extend, time: int) -> list[int]:
+        if (pool := self.by_name.get(extend.consumer)) is None:
+            return extend.kept
+        pool.extend(extend.holder, extend.overdue, None)
+        lost = pool.extend(extend.holder, extend.kept, time + extend.ttl_ms)
+        self._note_change(extend.consumer)
+        return lost
+
+    def retry(self, retry: protocol.Retry, time: int) -> None:
+        if (pool := self.by_name.get(retry.consumer)) is not None:
+            pool.retry(retry.holder, retry.ticket, time + retry.delay_ms if retry.delay_ms else None)
+            self._note_change(retry.consumer)
+
+    def leave(self, leave: protocol.Leave, *, is_15: bool) -> None:
+        if (pool := self.by_name.get(leave.consumer)) is not None:
+            if isinstance(leave, protocol.Stop):
+                pool.note_stop(leave.holder, leave.unused_ticket)
+            elif is_15 and leave.has_failed:
+                pool.note_failure(leave.holder, leave.unused_ticket)
+            pool.leave(leave.holder, leave.unused_ticket, has_failed=leave.has_failed)
+            self._note_change(leave.consumer)
+
+    def commit(self, commit: protocol.Commit, output: Sequence[protocol.PlainRecord | protocol.FullRecord]) -> None:
+        """Finish a record, and note its dead letter if that is the `output` to be appended."""
+        pool = self.by_name[commit.consumer]
+        if (key := pool.lane_at(commit.number)) is None:
+            return
+        pool.finish(key)
+        self._consumers[commit.consumer].progress = 0  # the pool has it, and no longer follows the oldest record
+        self._note_change(commit.consumer)
+        match output:
+            case [(str(stream), _, _, dict(headers))] if (
+                headers.get(CONSUMER_HEADER) == commit.consumer and headers.get(DEAD_LETTERS_HEADER) == stream
+            ):
+                position = self._head.last_position + 1
+                pool.setbacks.add_letter(Letter(position, commit.number, commit.anchor.position, key_of(stream), key))
+                if stream != protocol.dead_letters_of(commit.consumer, headers.get(protocol.STREAM_HEADER, "")):
+                    self._ledger.extension().letter_streams[stream] = position
+
+    # -- dead letters -----------------------------------------------------------------------------
+
+    def settle(self, settle: protocol.SettleLetters) -> int | None:
+        if (pool := self.by_name.get(settle.consumer)) is None:
+            return 0 if settle.consumer in self._consumers else None
+        setbacks = pool.setbacks
+        count = setbacks.count_before(settle.before)
+        if settle.redelivers:
+            count = min(count, LETTERS_AT_ONCE)
+            numbers: dict[bytes, list[int]] = {}
+            for letter in setbacks.first_letters(count):
+                setbacks.redelivered[letter.number] = letter
+                numbers.setdefault(letter.original_key, []).append(letter.number)
+            for key, of_stream in numbers.items():
+                pool.add_again(key, of_stream)
+            self._note_change(settle.consumer)
+        setbacks.drop_first_letters(count)
+        return count
+
+    def drop_expired_letters(self) -> None:
+        """Count an expired letter as a lost record. Only `advance` may, as for the horizon."""
+        if (oldest := self._head.oldest.position) != self._pruned_before:
+            self._pruned_before = oldest
+            for pool in self.by_name.values():
+                if pool.setbacks.letters:
+                    count = pool.setbacks.count_before(oldest)
+                    pool.setbacks.drop_first_letters(count)
+                    pool.setbacks.expired += count
+
+
+def _first_kept(consumer: ConsumerState, deletion: Deletion) -> int:
+    """Return the consumer's number from which on the records of that stream are not deleted."""
+    return deletion.before if consumer.stream is None else deletion.version + 1
