@@ -289,8 +289,16 @@ groups:
         annotations:
           summary: "The certificate or CA of {{ $labels.instance }} expires within a week."
           runbook: docs/monitoring.md#replogcertificateexpiring
+      - alert: ReplogDeadLetters
+        expr: max by (namespace, job, consumer) (replog_events_consumer_dead_letters) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The consumer {{ $labels.consumer }} has {{ $value }} dead letters."
+          runbook: docs/monitoring.md#replogdeadletters
       - alert: ReplogNodeWarning
-        expr: replog_warnings > 0
+        expr: replog_warnings{kind!="event_dead_letters"} > 0
         for: 10m
         labels:
           severity: warning

@@ -555,6 +555,28 @@ tests:
             exp_annotations:
               summary: "The certificate or CA of n1 expires within a week."
               runbook: docs/monitoring.md#replogcertificateexpiring
+  - name: "DeadLetters: one alert for the cluster, until the letters are redelivered"
+    interval: 1m
+    input_series:
+      - series: replog_events_consumer_dead_letters{job="replog", instance="n1", consumer="billing"}
+        values: 0 3x14 0x5
+      - series: replog_events_consumer_dead_letters{job="replog", instance="n2", consumer="billing"}
+        values: 0 3x14 0x5
+      - series: replog_events_consumer_dead_letters{job="replog", instance="n1", consumer="mailer"}
+        values: 0x20
+      - series: replog_warnings{job="replog", instance="n1", kind="event_dead_letters"}
+        values: 0 1x14 0x5
+    alert_rule_test:
+      - {eval_time: 3m, alertname: ReplogDeadLetters}
+      - eval_time: 7m
+        alertname: ReplogDeadLetters
+        exp_alerts:
+          - exp_labels: {job: replog, consumer: billing, severity: warning}
+            exp_annotations:
+              summary: "The consumer billing has 3 dead letters."
+              runbook: docs/monitoring.md#replogdeadletters
+      - {eval_time: 14m, alertname: ReplogNodeWarning}
+      - {eval_time: 18m, alertname: ReplogDeadLetters}
   - name: "NodeWarning: a reload has failed, while a rotation of certificates was only half done for a moment"
     interval: 1m
     input_series:

@@ -16,6 +16,7 @@ import pytest
 import yaml
 
 from replog.errors import CommandFailed
+from replog.events import EventLogService
 from replog.kv.commands import encode_get, encode_put
 from replog.server.local_files import free_ports
 from tests.deployment.support import eventually
@@ -49,6 +50,16 @@ def test_every_alert_has_a_runbook_entry_and_a_unit_test():
         f"docs/monitoring.md#{each.lower()}" for each in names
     ]
     assert [each["alertname"] for test in tests for each in test["alert_rule_test"] if "exp_alerts" in each] == names
+
+
+def test_the_queries_about_the_event_log_name_its_metrics():
+    queries = json.dumps([PANELS, [rule["expr"] for rule in RULES]])
+
+    assert (
+        set()
+        < set(re.findall(r"replog_events_\w+", queries))
+        < {each.name for each in EventLogService().state_metrics()}
+    )
 
 
 def test_compose_mounts_every_file_that_prometheus_and_grafana_need():
@@ -157,7 +168,7 @@ async def test_every_query_has_data_and_stopping_nodes_fires_the_right_alerts(ma
         for target in panel.get("targets", ())
     ]
     queries += set(re.findall(r"\breplog_\w+", " ".join(rule["expr"] for rule in RULES)))
-    queries += ETCD_QUERIES
+    queries = [each for each in queries if "replog_events_" not in each] + ETCD_QUERIES  # this is a key-value store
 
     with prometheus(tmp_path, cluster) as query:
 
