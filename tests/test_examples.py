@@ -12,7 +12,11 @@ from tests.sweeps import sweep
 EXAMPLES = ROOT / "examples"
 
 SAYS = {
-    "billing/demo.py": ["299 orders have exactly one invoice", "no file of any node mentions customer3"],
+    "billing/demo.py": [
+        "the outage has left dead letters",
+        "299 orders have exactly one invoice",
+        "no file of any node mentions customer3",
+    ],
     "check_your_machine.py": [
         "Tickets: all rules hold",
         "1 simulated cluster",

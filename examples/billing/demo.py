@@ -1,4 +1,6 @@
-"""Runs `shop.py` on three nodes, kills every process once, and then erases a customer.
+"""Runs `shop.py` on three nodes, through an outage of its tax service and a kill of every process.
+
+It then redelivers the dead letters, checks the invoices, and erases a customer.
 
 It needs `curl`, and takes about a minute.
 """
@@ -85,17 +87,31 @@ def main(log: EventLog) -> None:
         start(name)
     wait_until(log.consumers)
     start(f"order {ORDERS}")
+    wait_until(received)
+    Path("outage").touch()
+    wait_until(lambda: log.consumers()[0].dead_letters >= 10)
+    Path("outage").unlink()
+    print("the outage has left dead letters")
     for number, name in enumerate(victims, 1):
         wait_until(lambda: log.info().last_position >= number * ORDERS // 6)  # noqa: B023 - called at once
         print(f"killing {name}")
         kill(name)
         start(name)
 
+    def is_idle() -> bool:
+        return sum(version for _, version in log.streams("order-")) == ORDERS and not log.consumers()[0].lag
+
+    for _ in range(2):  # a repeat does no harm, and only the poisoned order fails again
+        wait_until(is_idle)
+        subprocess.run([*REPLOG, "events", "redeliver", "billing", "--timeout", "120"], check=True)  # noqa: S603
+    wait_until(is_idle)
+
     billable = [number for number in range(1, ORDERS + 1) if number != POISONED]
     wait_until(lambda: len(received()) >= len(billable) and projected_cents() >= 500 * len(billable))
     invoices = list(log.read(prefix="invoice-"))
     assert sorted(json.loads(each.data)["order"] for each in invoices) == billable
-    assert [json.loads(each.data)["order"] for each in log.read(prefix="dead/")] == [POISONED]
+    assert log.consumers()[0].dead_letters == 1
+    assert json.loads(next(log.read(prefix="dead/", backwards=True)).data)["order"] == POISONED
     assert [each["cursor"] for each in received()] == [each.cursor for each in invoices]
     assert projected_cents() == 500 * len(billable)
     print(f"{len(billable)} orders have exactly one invoice, and one is a dead letter")

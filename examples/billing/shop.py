@@ -5,6 +5,7 @@
     python shop.py relay        # publishes them to the event log
     python shop.py bill         # appends an invoice for each; run several
     python shop.py project      # keeps each customer's total in totals.db
+    replog events redeliver billing    # after an outage, gives the dead letters to `bill` again
 
 `demo.py` runs them all, through failures. The nodes' addresses are in REPLOG_ENDPOINTS.
 """
@@ -14,15 +15,17 @@ import os
 import sqlite3
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
-from replog.blocking import EventLog, ReplogClient
+from replog.blocking import Consumer, EventLog, ReplogClient
 from replog.errors import LeaseLost, OutcomeUnknown, TryLater
-from replog.events import NewRecord
+from replog.events import NewRecord, Record
 
 OUTBOX = "outbox (id INTEGER PRIMARY KEY AUTOINCREMENT, customer TEXT, body TEXT)"
 CUSTOMERS = 10
 POISONED = 13
+THREADS = 4
 
 
 def database(path: str, table: str) -> sqlite3.Connection:
@@ -54,17 +57,34 @@ def relay(log: EventLog) -> None:
         time.sleep(0.1)
 
 
+def tax_for(cents: int) -> int:
+    """Stands for a call to another service, which is down while the file `outage` exists."""
+    time.sleep(0.05)
+    if os.path.exists("outage"):
+        raise ConnectionError("the tax service is down")
+    return cents // 5
+
+
+def invoice(consumer: Consumer, record: Record) -> None:
+    try:
+        with consumer.working_on(record):  # after an exception, the order comes again with backoff
+            placed = json.loads(record.data)
+            body = json.dumps(placed | {"tax": tax_for(placed["cents"])})
+            consumer.commit(record, append=[(record.stream.replace("order-", "invoice-"), body.encode())])
+    except LeaseLost:
+        pass  # another worker has taken the order
+    except (ConnectionError, ValueError, TypeError) as error:
+        print(f"attempt {consumer.attempt(record)} at position {record.position} failed: {error}", flush=True)
+
+
 def bill(log: EventLog) -> None:
-    with log.consumer("billing", prefix="order-", shared=True, ttl=3) as consumer:
+    """With three attempts, a short outage leaves dead letters. The default lasts for hours."""
+    with (
+        log.consumer("billing", prefix="order-", shared=True, ttl=3, max_attempts=3, max_in_flight=THREADS) as consumer,
+        ThreadPoolExecutor(THREADS) as pool,
+    ):
         for record in consumer:
-            try:
-                placed = json.loads(record.data)
-                invoice = json.dumps(placed | {"tax": placed["cents"] // 5})
-            except (ValueError, TypeError) as error:  # it comes again after `ttl`, up to five times
-                print(f"cannot bill position {record.position}: {error}", flush=True)
-                continue
-            with suppress(LeaseLost):  # another worker has taken the order
-                consumer.commit(record, append=[(record.stream.replace("order-", "invoice-"), invoice.encode())])
+            pool.submit(invoice, consumer, record)
 
 
 def project(log: EventLog) -> None:
