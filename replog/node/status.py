@@ -319,15 +319,8 @@ def _repairs(replica: Replica, membership: Membership) -> tuple[Repair, ...]:
     storage = replica.storage
     member = membership.members.get(replica.config.node.node_id)
     if member is None or member.incarnation != storage.recovered.incarnation:
-        return tuple(map(_with_warning, storage.repairs))
+        return tuple(storage.repairs)
     return tuple(repair for repair in storage.repairs if repair.kind != RepairKind.DIRECTORY_RESTORED.value)
-
-
-def _with_warning(repair: Repair) -> Repair:
-    """A copied directory cannot tell whether its original is gone, or only down."""
-    warning = "Do not readmit a copy whose original will run again, such as one for staging."
-    is_copy = repair.kind == RepairKind.DIRECTORY_RESTORED.value
-    return Repair(repair.kind, f"{repair.text} {warning}") if is_copy else repair
 
 
 def not_ready_reason(owner: Owner, transport: PeerTransport) -> str:

@@ -134,6 +134,7 @@ def restored(directory: str, node_id: str, former: int, incarnation: int) -> Rep
         "and may lack votes and entries that the original acknowledged. "
         f"Its incarnation is now {incarnation}, which its peers refuse "
         f"until the leader or `replog member readmit {node_id}` takes it back as a learner. "
+        "Do not readmit a copy whose original will run again, such as one for staging. "
         "If it was moved while the node was stopped and no other copy has run since: "
         f"stop the node and run `replog moved {quote(directory)} --yes`."
     )

@@ -260,12 +260,12 @@ def _refusing(target: NodeId, refusal: FieldMismatch) -> PeerRefused:
 
 def describe(refused: pb.Refused) -> str:
     """A one-line description with both values and a remedy."""
+    # A copy for staging looks like a restored directory, and would take the seat of its original.
+    rejoin = "the real member rejoins as a learner, but a copy of one, as for staging, must stay out"
     advice = {
         "version": "; the nodes share no protocol version: upgrade replog on the older one",
-        "incarnation": "; the node's data directory was recreated or restored: it must rejoin as a learner",
-        **dict.fromkeys(
-            OF_ROLLBACK, "; the node's data directory was restored from an older copy: it must rejoin as a learner"
-        ),
+        "incarnation": f"; the node's data directory was recreated or restored: {rejoin}",
+        **dict.fromkeys(OF_ROLLBACK, f"; the node's data directory was restored from an older copy: {rejoin}"),
         DUPLICATE: "; the node is a copy of a member that was running: stop the copy, or make it independent "
         "(`replog recover DATA_DIR --as-new-cluster`)",
         "join": "; the refusing node is still checking its seeds, or seems to be a copy: see its log",

@@ -268,16 +268,19 @@ class Routes:
                 "stop this node, or make it a test cluster with `replog recover DATA_DIR --as-new-cluster`; to let it "
                 f"replace the other, stop that and run {update}"
             )
+        seeds = ", ".join(self.seeds())
         if self._seed_problem:
             return (
                 f"this node stays apart, since it may be a copy: {self._seed_problem}; if it is the real {node}, "
-                "correct or remove `join`, and restart it"
+                f"correct or remove `join` ({seeds}), and restart it"
             )
         if not self.new_address():
             return ""
         condition = "the members follow it once the old address is silent; if not," if self._is_enabled else "if so,"
         if not any(map(self.may_tell, self.others().values())):
-            condition = "its seeds lead to no member, so it may be a copy; if it has moved, correct its seeds or"
+            condition = (
+                f"its seeds lead to no member, so it may be a copy; if it has moved, correct its seeds ({seeds}) or"
+            )
         return (
             f"{node} seems to have moved from {recorded} to {self.own_address}: {condition} run {update}, or "
             f"`replog member add-learner {node} {quote(self.own_address)}` if it was removed meanwhile"

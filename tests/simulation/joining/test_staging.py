@@ -199,6 +199,38 @@ def test_the_advice_to_readmit_warns_of_copies_and_the_real_member_returns_besid
     run(a_copy_is_readmitted_by_mistake(), seed=1)
 
 
+@virtual
+async def test_a_staging_copy_is_not_told_to_rejoin_production(monkeypatch, caplog):
+    monkeypatch.setattr(hard_state, "file_number", file_number)
+    async with Production() as cluster:
+        await cluster.stop("n3")
+        cluster.copy("n3", join=STAGING)
+        cluster.disks["n6"] = files_of(cluster.disks["n6"])
+        await cluster.start("n6")
+        await asyncio.sleep(3)
+
+    advice = [line for line in caplog.messages if "learner" in line]
+    assert advice
+    assert [line for line in advice if "staging" not in line] == []
+
+
+@pytest.mark.parametrize("has_moved", [False, True])
+@virtual
+async def test_the_warning_of_a_mistyped_seed_names_it(has_moved, caplog):
+    async with Production() as cluster:
+        if has_moved:
+            await cluster.stop("n3")
+            await cluster.start(*cluster.copy("n3", join=["mistyped:7000"]))
+        else:
+            await start_at_the_address_of_n3(cluster, ["mistyped:7000"])
+        await asyncio.sleep(8)
+
+        assert any("mistyped:7000" in node.not_ready_reason() for node in cluster.nodes.values())
+    warnings = [line for line in caplog.messages if "lead to no member" in line]
+    assert warnings or has_moved
+    assert all("mistyped:7000" in line for line in warnings)
+
+
 def test_mutant_that_lets_a_readmitted_copy_keep_its_original_out(monkeypatch):
     monkeypatch.setattr(hard_state, "file_number", file_number)
     mutant = Edit("replog.replica.admission.readmission", "Readmission._is_outdated", " and not is_original", "")
