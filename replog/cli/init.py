@@ -40,7 +40,9 @@ def init(
     sample: Annotated[
         bool, typer.Option("--sample", help="Also write a sample class with a test, and host it.")
     ] = False,
-    systemd: Annotated[bool, typer.Option("--systemd", help="Also write the systemd unit.")] = False,
+    systemd: Annotated[
+        bool, typer.Option("--systemd", help="Also write the systemd unit and its replog.toml.")
+    ] = False,
     monitoring: Annotated[
         bool, typer.Option("--monitoring", help="Also write the Prometheus alerts and the Grafana dashboard.")
     ] = False,

@@ -7,6 +7,10 @@ Users keep that Dockerfile, so these two command lines must keep working::
 
 The first gets only `pyproject.toml`, `requirements.txt` and lock files, so Docker caches its result
 while the code changes. It leaves whatever needs more files to the second.
+
+A third installs the project on a server without Docker, from a directory that `replog init` wrote::
+
+    python -m replog.deploy.image server DIRECTORY
 """
 
 from __future__ import annotations
@@ -20,14 +24,16 @@ import sys
 import sysconfig
 import tempfile
 import zipfile
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from importlib import invalidate_caches, metadata
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
 from replog.deploy import locks, requirements
-from replog.deploy.layout import HOME_PREFIX, LOCAL, SUBDIRECTORY, WHEELS
+from replog.deploy.build_context import copy_context
+from replog.deploy.host import Host
+from replog.deploy.layout import HOME_PREFIX, LOCAL, SUBDIRECTORY, WHEELS, is_below_project
 from replog.deploy.sources import UNAVAILABLE, Sources, name_of, read_toml
 
 _PYPI: Final = ("pypi.org", "/simple")
@@ -163,7 +169,15 @@ class Pip:
         if lines:
             self._prepare(lines)
             self("install", "--requirement", str(path))
+            self._settle(self._located_by(lines))  # the project's metadata may name the index or a branch
         return lines
+
+    def _located_by(self, lines: list[str]) -> set[str]:
+        """Return the packages that `lines` have taken from a URL or a local directory."""
+        invalidate_caches()
+        inside = f"{self.directory.resolve().as_uri()}/"
+        local = (each.name for each in metadata.distributions() if inside in (each.read_text("direct_url.json") or ""))
+        return {*map(name_of, (*local, *map(requirements.located_name, lines)))} - {"replog"}
 
     def _prepare(self, lines: list[str]) -> None:
         _provide_git(lines)
@@ -214,7 +228,8 @@ def install_dependencies(pip: Pip) -> None:
             pip.install_file(pinned)
     else:
         listed = _pyproject(pip.directory).get("project", {}).get("dependencies", [])
-        pip.install(each for each in listed if "file:" not in each and "{root" not in each)
+        if not any(map(requirements.needs_other_files, listed)):  # another package may require the local one
+            pip.install(listed)
 
 
 def install_project(pip: Pip) -> None:
@@ -275,14 +290,39 @@ def _tidy(directory: Path) -> None:
     subprocess.run(["chmod", "-R", "a+rX,go-w", directory], check=True)  # noqa: S607
 
 
-def main(step: str, source: Path, wheels: Path = Path("/wheels")) -> None:
+def _install(step: Callable[[Pip], None], source: Path, wheels: Path) -> None:
     _tidy(source)
     with tempfile.TemporaryDirectory() as scratch:
         copy = shutil.copytree(source, Path(scratch, "project"), symlinks=True)  # builds leave files behind
-        {"dependencies": install_dependencies, "project": install_project}[step](Pip(copy, wheels, Path(scratch)))
+        step(Pip(copy, wheels, Path(scratch)))
+
+
+def _add_to_import_path(*directories: Path) -> None:
+    """An installed package comes first."""
+    lines = "".join(f"{each}\n" for each in directories if each.is_dir())
+    Path(sysconfig.get_path("purelib"), "project.pth").write_text(lines, encoding="utf-8")
+
+
+def _install_on_server(home: Path) -> None:
+    """Give this virtual environment what the image would have, with the source in its `app`."""
+    if sys.prefix == sys.base_prefix or not any((home / WHEELS).glob("replog-[0-9]*.whl")):
+        sys.exit(f"run this with the Python of the node's virtual environment, in a directory that has {WHEELS}")
+    project, target = home.parent if is_below_project(Host(), str(home)) else home, Path(sys.prefix, "app")
+    shutil.rmtree(target, ignore_errors=True)
+    with tempfile.TemporaryDirectory() as scratch:  # uv or Poetry is installed beside the wheels
+        _install(
+            install_project, copy_context(project, target), shutil.copytree(home / WHEELS, Path(scratch, "wheels"))
+        )
+    _add_to_import_path(target, target / "src")
+
+
+def main(step: str, source: Path, wheels: Path = Path("/wheels")) -> None:
+    if step == "server":
+        _install_on_server(source.resolve())
+        return
+    _install({"dependencies": install_dependencies, "project": install_project}[step], source, wheels)
     if step == "project":
-        if (source / "src").is_dir():  # an installed package comes first
-            Path(sysconfig.get_path("purelib"), "project.pth").write_text(f"{source / 'src'}\n", encoding="utf-8")
+        _add_to_import_path(source / "src")
         # Run as a file, the health check does not import all of replog every few seconds.
         package = Path(__file__).parents[1]
         for program in ("server/healthcheck.py", "deploy/page_proxy.py"):

@@ -49,9 +49,18 @@ def read_lines(path: Path) -> list[str]:
         "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig", "replace"
     )
     text = re.sub(r"(?m)(^|[ \t])#.*", "", text.replace("\r\n", "\n")).replace("\\\n", " ")
-    # An editable installation would point into the directory of the build.
-    lines = (re.sub(r"^(?:-e|--editable)[\s=]*", "", line.strip()) for line in text.splitlines())
+    lines = (_without_editable(line.strip()) for line in text.splitlines())
     return [kept for line in lines if (kept := without_source_of_replog(line))]
+
+
+def _without_editable(line: str) -> str:
+    """An editable installation would point into the directory of the build."""
+    target = re.sub(r"^(?:-e|--editable)[\s=]*", "", line)
+    if target == line:
+        return line
+    target = re.sub(r"""^(["'])(.*)\1$""", r"\2", target)
+    # After -e, a plain word is a directory. Without it, pip would look for that name in the index.
+    return f"./{target}" if re.fullmatch(r"\w[\w.-]*(\[.*\])?\s*(;.*)?", target) else target
 
 
 def rewrite(path: Path, *, including: frozenset[Path] = frozenset()) -> list[str]:
@@ -72,7 +81,7 @@ def rewrite(path: Path, *, including: frozenset[Path] = frozenset()) -> list[str
 
 def needs_other_files(line: str) -> bool:
     """Whether a line may refer to another file of the project."""
-    return bool(re.match(r"[-./]|[\w.-]+/|\S+\.(?:whl|zip|gz)\b", line)) or "file:" in line
+    return bool(re.search(r"^(?:[-./]|[\w.-]+/|\S+\.(?:whl|zip|gz)\b)|file:|@\s*\.|\{root", line))
 
 
 def located_name(line: str) -> str:

@@ -21,6 +21,10 @@ SAMPLE: Final = "visits:Visits"
 _TEMPLATES: Final = Path(__file__).with_name("templates")
 _IGNORE_HEADING: Final = "# replog:"
 _PROVISIONAL: Final = ". Until this default is started or committed, `replog init NAME` replaces it."
+_DISK_ENGINE: Final = """
+# The disk engine of the key-value store has no wheels for Python 3.15 and newer.
+RUN python3 -c "import sys; sys.exit(sys.version_info < (3, 15))" \\
+ || /opt/replog/bin/pip install --find-links /wheels "$(echo /wheels/replog-[0-9]*.whl)[disk]\""""
 _OTHER_DIRECTORIES: Final = ("backups", "chart", "cluster", "monitoring")
 _NAMES_LIBRARIES: Final = re.compile(r".*\.py|pyproject\.toml|requirements.*\.(txt|in)|Pipfile")
 
@@ -154,11 +158,13 @@ def _render(template: str, deployment: Deployment) -> str:
     home = deployment.home
     values = {
         "app": deployment.app,
+        "quoted_app": json.dumps(deployment.app, ensure_ascii=False),
+        "cluster": deployment.service,
         "provisional": _PROVISIONAL if deployment.is_provisional else "",
         "home": "" if home == Path() else f"{home}/",
         "context": "." if home == Path() else "..",
         "python": "{}.{}".format(*sys.version_info),
-        "extras": "speed,s3,age,otel" + (",disk" if deployment.app == "kv" else ""),
+        "disk": _DISK_ENGINE if deployment.app == "kv" else "",
     }
     text = (_TEMPLATES / f"{template}.in").read_text(encoding="utf-8")
     return re.sub(r"@(\w+)@", lambda found: values[found[1]], text)
@@ -177,6 +183,8 @@ def _files(host: Host, deployment: Deployment, choices: Choices) -> Iterator[tup
         home / "Dockerfile": "Dockerfile",
         home / layout.SETTINGS: "settings.env",
     }
+    if choices.systemd:
+        rendered[home / "replog.toml"] = "replog.toml"
     if choices.sample:
         rendered |= {Path(name): Path(name).name for name in ("visits.py", "tests/test_visits.py", "pyproject.toml")}
     yield from ((path, _render(template, deployment)) for path, template in rendered.items())

@@ -122,6 +122,49 @@ def test_the_sources_also_apply_to_a_requirements_file(requirements, build):
     assert build(WORKSPACE, requirements=requirements) == "local"
 
 
+@pytest.mark.parametrize("line", ["-e own_lib", "--editable=own_lib[more]", '-e "./own_lib"'])
+def test_an_editable_directory_is_no_name_in_the_index(line, build, tmp_path):
+    library(tmp_path / "app/own_lib", "own_lib", "print('local')")
+
+    assert build("", requirements=line) == "local"
+
+
+def test_a_library_from_a_path_is_not_upgraded_from_the_index(build):
+    assert "ERROR" in build(NEEDS.replace("Own_Lib", "Own_Lib>1"), requirements="./libs/own\n./libs/base")
+
+
+def test_a_commit_in_the_requirements_is_not_replaced_by_the_projects_branch(build, tmp_path):
+    subprocess.run(["git", "tag", "tested"], cwd=tmp_path / "repository", check=True)
+    metadata = tmp_path / "repository/pyproject.toml"
+    metadata.write_text(metadata.read_text().replace('version = "1"', 'version = "2"'))
+    commit(tmp_path / "repository", "print('untested')")
+    required = f"own-lib @ git+file://localhost{tmp_path}/repository"
+
+    assert build(NEEDS.replace("Own_Lib", required), requirements=f"{required}@tested") == "git"
+
+
+@pytest.mark.parametrize("home", [".", "replog-cluster"])
+def test_a_server_gets_the_project_with_its_libraries_and_without_its_secrets(home, build, wheels, tmp_path):
+    source, python = tmp_path / "app", tmp_path / "venv/bin/python"
+    (source / "pyproject.toml").write_text(WORKSPACE)
+    for name in ("shop.py", "s3.env", "n1/tls.key", *(["Dockerfile"] if home != "." else [])):
+        (source / name).parent.mkdir(exist_ok=True)
+        (source / name).write_text("import own_lib")
+    subprocess.run([sys.executable, "-m", "replog_program", "init", "--systemd"], cwd=source, check=True)
+    shutil.copy(next(wheels.glob("flit_core*")), source / home / ".replog/wheels")
+    environment = {"PATH": os.environ["PATH"], "PIP_CONFIG_FILE": os.devnull}
+    environment["PIP_INDEX_URL"] = (tmp_path / "index").as_uri()
+
+    for _ in range(2):
+        command = [python, "-m", "replog.deploy.image", "server", "."]
+        subprocess.run(command, cwd=source / home, env=environment, check=True)
+
+    assert subprocess.check_output([python, "-c", "import shop"], cwd="/", text=True) == "local\n"
+    copied = {path.name for path in (tmp_path / "venv/app").rglob("*")}
+    assert copied.isdisjoint({"s3.env", ".env", "tls.key", ".replog"})
+    assert (source / home / ".replog/secrets.env").exists()
+
+
 @pytest.mark.parametrize("source", ['path = "../elsewhere"', "workspace = true"])
 def test_a_library_outside_of_the_build_context_fails_the_build(source, build):
     assert "own-lib has a local source that is not in the build context" in build(f"{UV}own-lib.{source}\n")

@@ -335,6 +335,7 @@ def test_the_options_write_the_files_of_the_checkout(init):
 
     written, chart = files(), ROOT / "cluster/helm/replog"
     assert written["replog.service"] == (ROOT / "cluster/systemd/replog.service").read_bytes()
+    assert load("replog.toml", {}).process.app == "sql"
     assert written["replog-monitoring/alerts.yml"] == (ROOT / "cluster/monitoring/alerts.yml").read_bytes()
     assert yaml.safe_load(written["replog-chart/values.yaml"])["app"] == "sql"
     assert {f"replog-chart/{path.relative_to(chart)}" for path in chart.rglob("*") if path.is_file()} <= written.keys()
