@@ -43,6 +43,7 @@ nav:
   - Operate:
       - Production checklist: production.md
       - Your application under Compose: compose.md
+      - Three machines: hosts.md
       - Deployment: deployment.md
       - Kubernetes: kubernetes.md
       - Operating a cluster: operations.md
@@ -93,6 +94,7 @@ nav:
           - Node behaviour: reference/nodes.md
           - Membership: reference/membership.md
           - Compose and Helm: reference/deployment.md
+          - Several hosts: reference/hosts.md
           - Security: reference/security.md
           - Monitoring: reference/monitoring.md
           - Backups: reference/backups.md

@@ -8,7 +8,8 @@ from functools import cached_property
 from pathlib import Path
 
 from replog.deploy import layout
-from replog.deploy.host import Host
+from replog.deploy.host import Failure, Host
+from replog.deploy.hosts import inventory
 from replog.errors import CallerError
 from replog.security.discovery import SERVICES_DIRECTORY, local_clusters
 from replog.server.config_file import load
@@ -42,6 +43,17 @@ def started_by_up(directory: str) -> list[ProjectCluster]:
 def deployed_by_init(project: str) -> list[ProjectCluster]:
     homes = layout.homes(Host(), project) if Path(project).is_dir() else []
     return [ProjectCluster(each, is_deployed=True) for each in homes]
+
+
+def access_to(home: str) -> layout.Access:
+    """Return how to reach the cluster of a home: on its hosts if it has any, or else here."""
+    try:
+        listed = inventory.read(home)
+    except Failure as failure:
+        raise CallerError(str(failure)) from None
+    if listed is None:
+        return layout.access_to(Host(), home)
+    return layout.Access(listed.endpoints, str(listed.client_certificates))
 
 
 def suitable(clusters: Sequence[ProjectCluster], app: str) -> list[ProjectCluster]:

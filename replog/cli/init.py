@@ -11,12 +11,17 @@ from typing import Annotated, Final
 import typer
 
 from replog.cli import values
+from replog.cli.clusters import access_to
 from replog.cli.exit_codes import EXIT_USAGE
 from replog.cli.groups import Commands
 from replog.cli.output import JSON_OPTION, print_result, print_warning, say
 from replog.deploy import env_file, layout, scaffold
 from replog.deploy.cluster import FIVE
 from replog.deploy.host import Failure, Host
+from replog.deploy.hosts import inventory
+from replog.deploy.hosts import setup as hosts_setup
+from replog.deploy.hosts.inventory import Machine
+from replog.deploy.hosts.ssh import machines_from
 from replog.deploy.project_name import create_backup_directory, name_generated_project
 from replog.deploy.scaffold import SAMPLE, Choices, Deployment
 from replog.errors import CallerError, ConfigError
@@ -37,6 +42,15 @@ def init(
             metavar="[MACHINE]...", parser=values.word, help=f"{MACHINE_HELP} Default: kv, the key-value store."
         ),
     ] = None,
+    hosts: Annotated[
+        str,
+        typer.Option(
+            "--hosts",
+            metavar="A,B,C",
+            help="Run the nodes on these three or five machines, which need SSH and Docker. Each is "
+            "[USER@]HOST[:PORT], and =ADDRESS after it names the address for the other nodes.",
+        ),
+    ] = "",
     sample: Annotated[
         bool, typer.Option("--sample", help="Also write a sample class with a test, and host it.")
     ] = False,
@@ -68,11 +82,14 @@ def init(
     reports = []
     has_rules = scaffold.has_ignore_rules(host)
     try:
+        machines = machines_from(hosts)
+        if hosts:
+            hosts_setup.check_choice(machines, [each.home for each in deployments])
         for each in deployments:
             scaffold.check_settings(host, each)
         for each in deployments:
             written = scaffold.write_deployment(host, each, choices)
-            reports.append(_set_up_clone(host, each, written))
+            reports.append(_set_up_clone(host, each, machines, written))
             files |= {path: outcome for path, outcome in written.items() if files.get(path, "kept") == "kept"}
     except Failure as failure:
         say(f"replog: {failure}", stderr=True)
@@ -123,7 +140,9 @@ def _plan(host: Host, named: list[Service]) -> list[Deployment]:
     return planned
 
 
-def _set_up_clone(host: Host, deployment: Deployment, outcomes: dict[str, str]) -> dict[str, str]:
+def _set_up_clone(
+    host: Host, deployment: Deployment, machines: list[Machine], outcomes: dict[str, str]
+) -> dict[str, str]:
     """Record what belongs to this clone, add it to `outcomes`, and describe the service."""
     home, local = str(deployment.home), str(deployment.home / env_file.FILE)
     before = host.read(local)
@@ -133,7 +152,8 @@ def _set_up_clone(host: Host, deployment: Deployment, outcomes: dict[str, str]) 
     outcomes[local] = "created" if before is None else "kept" if before == host.read(local) else "extended"
     if backups := create_backup_directory(host, home):
         outcomes[backups] = "created"
-    endpoints, certificates = layout.access_to(host, home)
+    outcomes |= hosts_setup.write_files(deployment.home, name, machines, [*map(Path, layout.homes(host))])
+    endpoints, certificates = access_to(home)
     report = {"project": name, "service": deployment.service, "app": deployment.app, "directory": home}
     return report | {"endpoint": endpoints[0], "certificates": certificates}
 
@@ -141,8 +161,15 @@ def _set_up_clone(host: Host, deployment: Deployment, outcomes: dict[str, str]) 
 def _describe(deployment: Deployment, report: dict[str, str]) -> list[str]:
     home, hosted = deployment.home, deployment.app
     hint = "To host your own class instead, run `replog init MODULE:CLASS` before the first start."
+    what = "the key-value store" if hosted == KEY_VALUE else hosted
+    if (listed := inventory.read(home)) is not None:
+        return [
+            f"The cluster {listed.project} hosts {what} at {','.join(listed.endpoints)}.",
+            *([hint] if deployment.is_provisional else []),
+            "Unless it runs there already, start it with: replog compose up",
+        ]
     return [
-        f"The project {report['project']} hosts {'the key-value store' if hosted == KEY_VALUE else hosted}.",
+        f"The project {report['project']} hosts {what}.",
         *([hint] if deployment.is_provisional else []),
         f"Start it with: {'' if home == Path() else f'cd {home} && '}docker compose up --detach",
         f"Its first node will be at {report['endpoint']}, and your client certificate in {report['certificates']}.",

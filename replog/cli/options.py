@@ -12,12 +12,11 @@ from typing import Annotated, Final, Literal, NamedTuple
 import typer
 
 from replog.cli import values
-from replog.cli.clusters import ProjectCluster, ambiguity, deployed_by_init, started_by_up, suitable
+from replog.cli.clusters import ProjectCluster, access_to, ambiguity, deployed_by_init, started_by_up, suitable
 from replog.cli.exit_codes import NegativeAnswer
 from replog.cli.output import AsJson, print_warning
 from replog.config import CertificateFiles
 from replog.deploy import layout
-from replog.deploy.host import Host
 from replog.errors import ConfigError
 from replog.security.description import expiry_of, remaining
 from replog.security.discovery import (
@@ -187,13 +186,13 @@ def find_cluster(endpoints: str | None, directory: str, certificates: str | None
 
 def _deployment_in(directory: str) -> layout.Access | None:
     is_home = not started_by_up(directory) and directory in (each.directory for each in deployed_by_init(directory))
-    return layout.access_to(Host(), directory) if is_home else None
+    return access_to(directory) if is_home else None
 
 
 def _nodes_of(cluster: ProjectCluster) -> tuple[list[str], list[str]]:
     """Return a cluster's addresses, and directories with certificates of its CA."""
     if cluster.is_deployed:
-        access = layout.access_to(Host(), cluster.directory)
+        access = access_to(cluster.directory)
         return access.endpoints, [access.certificates]
     local = LocalCluster.open(cluster.directory)
     return local.addresses, [node.certificates for node in local.nodes.values()]

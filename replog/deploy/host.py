@@ -6,6 +6,7 @@ import glob
 import os
 import subprocess
 import sys
+from collections.abc import Mapping
 from enum import Enum, auto
 from pathlib import Path
 from typing import NamedTuple
@@ -53,6 +54,10 @@ class Result(NamedTuple):
 class Host:
     """The machine of this process. Operations use nothing else, so `RelayedHost` can replace it."""
 
+    def __init__(self, environment: Mapping[str, str] | None = None) -> None:
+        """Programs get `environment` instead of this process's own."""
+        self._environment = environment
+
     def run(self, *command: str, streams: Streams = Streams.SHOWN, piped: str = "") -> Result:
         """Run a program to its end, with `piped` as its input."""
         source = subprocess.PIPE if piped else None if streams is Streams.INTERACTIVE else subprocess.DEVNULL
@@ -64,6 +69,7 @@ class Host:
                 stderr=subprocess.DEVNULL if streams is Streams.SILENT else None,
                 encoding="utf-8",
                 errors="surrogateescape",
+                env=self._environment,
             )
         except FileNotFoundError:
             if streams is Streams.SILENT:

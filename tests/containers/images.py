@@ -117,6 +117,16 @@ def systemd_image(workdir: Path) -> str:
     return image
 
 
+def small_image(workdir: Path) -> str:
+    """Return a base image with nothing but Python, for tests that copy images. Raises `NoImage`."""
+    image = "replog-test-python"
+    if not succeeds("docker", "image", "inspect", image):
+        if not can_bootstrap() and succeeds("docker", "pull", PULLED, seconds=120):
+            return PULLED
+        bootstrap(image, workdir, "--include=python3,python3-venv")
+    return image
+
+
 def can_bootstrap() -> bool:
     try:
         return os.geteuid() == 0 and shutil.which("mmdebstrap") is not None and bool(debian_mirror())

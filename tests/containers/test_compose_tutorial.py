@@ -76,14 +76,8 @@ class Clone:
             images.succeeds("docker", "image", "rm", self.setting("REPLOG_IMAGE"))
 
 
-@pytest.fixture
-def clones(tmp_path):
-    if missing := images.engine_missing():
-        pytest.skip(missing)
-    try:
-        base = images.base_images(tmp_path).get("REPLOG_BASE_IMAGE", images.PULLED)
-    except images.NoImage as reason:
-        pytest.skip(str(reason))
+def install_wheel(tmp_path, base):
+    """Return a user's environment with the wheel's `replog`, and the wheels that builds need."""
     pip, wheels = (sys.executable, "-m", "pip", "--quiet"), tmp_path / "wheels"
     images.run(*pip, "wheel", "--no-deps", "--wheel-dir", str(tmp_path), str(ROOT), seconds=300)
     (wheel,) = tmp_path.glob("replog-*.whl")
@@ -98,6 +92,18 @@ def clones(tmp_path):
     }
     environment = inherited | {"REPLOG_BASE_IMAGE": base, "PIP_NO_INDEX": "1", "DOCKER_BUILDKIT": "0"}
     environment["PATH"] = f"{tmp_path}/venv/bin:{os.environ['PATH']}"
+    return environment, wheels
+
+
+@pytest.fixture
+def clones(tmp_path):
+    if missing := images.engine_missing():
+        pytest.skip(missing)
+    try:
+        base = images.base_images(tmp_path).get("REPLOG_BASE_IMAGE", images.PULLED)
+    except images.NoImage as reason:
+        pytest.skip(str(reason))
+    environment, wheels = install_wheel(tmp_path, base)
     made = [Clone(tmp_path / name / "shop", environment, wheels) for name in ("first", "second")]
     for clone in made:
         clone.directory.mkdir(parents=True)

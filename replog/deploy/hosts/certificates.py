@@ -1,0 +1,190 @@
+"""Keeps the nodes' certificates in step with the CA, whose key never leaves the operator.
+
+A node's volume is the truth about its certificate, because another clone may have renewed or
+replaced it. Each run therefore fetches the files, updates them here, and sends back what changed.
+"""
+
+from __future__ import annotations
+
+import io
+import ipaddress
+import shutil
+import tarfile
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+from replog.config import AUTHORITY_FILE, REVOKED_FILE, CertificateFiles
+from replog.deploy.host import Failure, Host
+from replog.deploy.hosts.engine import for_each
+from replog.deploy.hosts.inventory import LINK, Inventory
+from replog.deploy.hosts.station import Station
+from replog.errors import ConfigError
+from replog.security.authority import KEY_FILE, RENEWED_BEFORE, Authority
+from replog.security.description import describe, remaining, signer_of
+from replog.security.identity import ClientRole
+from replog.security.pem import read_certificates, write_file
+from replog.security.revocation import revoke
+from replog.security.trust import add_revoked, read_revoked
+
+_KEY: Final = "tls.key"
+_LOCKED_KEY: Final = "tls.key.locked"
+"""The key's name during a restore or a recovery. See `replog.deploy.start_lock`."""
+_CERTIFICATE: Final = "tls.crt"
+_NAMES: Final = (AUTHORITY_FILE, REVOKED_FILE, _KEY, _CERTIFICATE)
+_Files = dict[str, bytes]
+
+
+class Certificates:
+    def __init__(self, host: Host, inventory: Inventory, stations: Mapping[str, Station]) -> None:
+        """`stations` are the nodes that have volumes and an image."""
+        self._host, self._inventory, self._stations = host, inventory, stations
+        self._root = inventory.kept / "certificates"
+        self._authority = self._root / "authority"
+        self._held = for_each(stations, lambda node: _fetch(stations[node]))
+        make_kept_directory(inventory)
+
+    def _mirror(self) -> None:
+        for node, files in self._held.items():
+            shutil.rmtree(self._root / node, ignore_errors=True)
+            (self._root / node).mkdir(mode=0o700, parents=True)
+            for name, data in files.items():
+                write_file(str(self._root / node / name.removesuffix(".locked")), data, 0o600)
+
+    def _holders(self) -> list[CertificateFiles]:
+        nodes = (node for node, files in self._held.items() if _CERTIFICATE in files)
+        return [CertificateFiles.in_directory(str(self._root / node)) for node in nodes]
+
+    def has_authority(self) -> bool:
+        """Whether this machine has the key of a CA that has signed a node's certificate."""
+        self._mirror()
+        if not (self._authority / KEY_FILE).exists():
+            return False
+        trusted = read_certificates(str(self._authority / AUTHORITY_FILE))
+        return any(signer_of(read_certificates(each.certificate), trusted) for each in self._holders())
+
+    def require_authority(self) -> None:
+        if not self.has_authority():
+            raise Failure(
+                f"this needs the cluster's CA, which is not on this machine. Copy {LINK}/certificates/authority from"
+                " the clone that started the cluster. If it is lost, run: replog compose certificates --new-ca"
+            )
+
+    def update(self, *, is_new_cluster: bool = False) -> None:
+        """Issue and renew. Without the CA, only warn, unless a node lacks a certificate."""
+        if is_new_cluster:
+            if not (self._authority / AUTHORITY_FILE).exists():
+                Authority.create(str(self._authority))
+        elif not self.has_authority() and len(self._holders()) == len(self._held):
+            self._warn_of_expiry(describe(each).valid_until for each in self._holders())
+            return
+        else:
+            self.require_authority()
+        self._issue()
+
+    def replace_authority(self) -> None:
+        """Issue every certificate from a new CA. The files of the former one are set aside."""
+        set_aside(self._inventory)
+        self.update(is_new_cluster=True)
+
+    def _issue(self) -> None:
+        self._mirror()
+        authority = Authority.open(str(self._authority))
+        for node in self._held:  # what another clone has revoked stays revoked
+            add_revoked(str(self._authority / REVOKED_FILE), read_revoked(str(self._root / node / REVOKED_FILE)))
+        for node, station in self._stations.items():
+            if not _renew(authority, directory := self._root / node, station.machine.address):
+                authority.certify_node(str(directory), node, [station.machine.address])
+        if not _renew(authority, directory := self._inventory.client_certificates):
+            authority.certify_client(str(directory), "operator", ClientRole.ADMIN)
+        for_each(self._stations, self._send)
+        if (left := authority.valid_until - datetime.now(UTC)) < RENEWED_BEFORE:
+            self._host.say(f"warning: the CA expires {remaining(left)}; see `replog cert rotate`", stderr=True)
+
+    def _warn_of_expiry(self, ends: Iterable[datetime]) -> None:
+        if (left := min(ends, default=datetime.max.replace(tzinfo=UTC)) - datetime.now(UTC)) < RENEWED_BEFORE:
+            self._host.say(
+                f"warning: a node's certificate expires {remaining(left)}, and this machine lacks the CA."
+                " Run `replog compose certificates` in the clone that has it.",
+                stderr=True,
+            )
+
+    def _send(self, node: str) -> None:
+        held, files = self._held[node], {}
+        for name in _NAMES:
+            if (path := self._root / node / name).exists():
+                files[_LOCKED_KEY if name == _KEY and _LOCKED_KEY in held else name] = path.read_bytes()
+        if not (changed := {name: data for name, data in files.items() if held.get(name) != data}):
+            return
+        self._host.say(f"Updating the certificates of {self._stations[node].name}.")
+        # The node may be running, so it must never see a partly written file.
+        script = (
+            f"cd /store/certificates/{node}; rm -rf .new; mkdir .new; tar x -C .new; chown -R 10001:10001 .;"
+            f" chmod 700 .; sync .new/*; for each in {' '.join(changed)}; do mv .new/$each .; done; rmdir .new; sync ."
+        )
+        self._stations[node].shell(script, given=_packed(changed))
+
+
+def make_kept_directory(inventory: Inventory, home: Path = Path()) -> None:
+    inventory.kept.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with suppress(OSError):  # Windows may not allow links; only the printed paths depend on this one
+        if (link := home / LINK).is_symlink():
+            link.unlink()
+        link.symlink_to(inventory.kept, target_is_directory=True)
+
+
+def set_aside(inventory: Inventory) -> None:
+    """Make room for another CA, without deleting the present one."""
+    if (root := inventory.kept / "certificates").exists():
+        root.rename(root.with_name(f"certificates-{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}"))
+
+
+def revoke_node(inventory: Inventory, node: str) -> None:
+    """Revoke the keys of a node that leaves its machine. `Certificates.update` tells the nodes."""
+    if (
+        Authority.open(str(inventory.kept / "certificates/authority")).keys_of(node)
+        or (inventory.kept / "certificates" / node / _CERTIFICATE).exists()
+    ):
+        revoke(f"node/{node}", str(inventory.kept))
+    shutil.rmtree(inventory.kept / "certificates" / node, ignore_errors=True)
+
+
+def _renew(authority: Authority, directory: Path, address: str = "") -> bool:
+    """Renew a certificate if it is due. If it is of no use, delete it and return False."""
+    with suppress(ConfigError):  # it is missing, revoked or from another CA
+        found = describe(CertificateFiles.in_directory(str(directory)))
+        is_for_it = not address or (
+            found.identity is not None and found.identity.name == directory.name and _is_among(address, found.hosts)
+        )
+        if is_for_it:
+            authority.renew_if_due(str(directory))
+            return True
+    for name in (_KEY, _CERTIFICATE):
+        (directory / name).unlink(missing_ok=True)
+    return False
+
+
+def _is_among(address: str, hosts: Iterable[str]) -> bool:
+    with suppress(ValueError):
+        address = str(ipaddress.ip_address(address))
+    return address in hosts
+
+
+def _fetch(station: Station) -> _Files:
+    data = station.shell(f"tar c -C /store/certificates/{station.node} .")
+    with tarfile.open(fileobj=io.BytesIO(data)) as archive:
+        members = {member.name.removeprefix("./"): member for member in archive if member.isfile()}
+        files = {name: archive.extractfile(members[name]) for name in (*_NAMES, _LOCKED_KEY) if name in members}
+        return {name: file.read() for name, file in files.items() if file is not None}
+
+
+def _packed(files: _Files) -> bytes:
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w") as archive:
+        for name, data in files.items():
+            member = tarfile.TarInfo(name)
+            member.size, member.mode = len(data), 0o600
+            archive.addfile(member, io.BytesIO(data))
+    return buffer.getvalue()

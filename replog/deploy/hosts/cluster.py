@@ -1,0 +1,406 @@
+"""`SeveralHosts`: a cluster with one node on each machine of an inventory."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
+from functools import cached_property
+from pathlib import Path
+from typing import Final
+
+from replog.deploy import env_file, layout
+from replog.deploy.cluster import FIVE, Cluster, members_in
+from replog.deploy.host import Failure, Host, Result, Streams
+from replog.deploy.hosts import backup_files, checks, images, inventory
+from replog.deploy.hosts.certificates import Certificates, revoke_node
+from replog.deploy.hosts.engine import BRIEFLY, Engine, for_each
+from replog.deploy.hosts.inventory import COMPOSE_FILE, FILE, Inventory, Machine
+from replog.deploy.hosts.ssh import Connections
+from replog.deploy.hosts.station import Station
+from replog.deploy.page_proxy import PageProxy
+
+_SECRETS_LABEL: Final = "replog.secrets"
+_LEADER_SECONDS_MAX: Final = 45.0
+
+
+class SeveralHosts(Cluster):
+    def __init__(self, host: Host, program: str, listed: Inventory) -> None:
+        super().__init__(host, program)
+        self.inventory = listed
+        """The machines, which may include a change that is not yet in the file."""
+        self.problems: dict[str, str] = {}
+        """Why a node's host cannot be used."""
+        self._held = ExitStack()
+        self._is_locked = self._is_claimed = False
+        self._absent: list[str] = []
+        """The nodes that were no members when the command began."""
+        self._mount = ""
+        """A volume with a backup, which `offline` mounts."""
+
+    def close(self) -> None:
+        self._held.close()
+
+    # -- Reaching the hosts -----------------------------------------------------------------------
+
+    @cached_property
+    def _connections(self) -> Connections:
+        connections = Connections()
+        self._held.callback(connections.close)
+        return connections
+
+    @cached_property
+    def stations(self) -> dict[str, Station]:
+        """The nodes whose hosts respond. Logins take turns, since each may ask the user."""
+        version = self.host.run(*self.compose_program, "version", "--short", streams=Streams.SILENT)
+        if not version.has_succeeded or version.output.startswith("1."):
+            raise Failure("several hosts need Docker Compose 2 or newer on this machine; the hosts need only Docker")
+        names = ", ".join(machine.ssh for machine in self.inventory.machines.values())
+        self.host.say(f"Connecting to {names}.", stderr=True)
+        stations, connections = {}, self._connections
+        for node in self.inventory.machines:
+            try:
+                stations[node] = Station(self.inventory, node, connections)
+            except Failure as failure:
+                self.problems[node] = str(failure)
+        if not stations:
+            raise Failure("\n".join(self.problems.values()))
+        return stations
+
+    def station(self, node: str) -> Station:
+        if node not in self.stations:
+            raise Failure(self.problems.get(node, f"{FILE} has no host for {node}; name new hosts with --hosts"))
+        return self.stations[node]
+
+    def assign(self, machines: Mapping[str, Machine]) -> None:
+        """Put nodes on other machines, for this command. `equip` records that. Raises `Failure`."""
+        stations = self.stations
+        self.inventory = replace(self.inventory, machines={**self.inventory.machines, **machines})
+        for node in machines:
+            stations[node] = Station(self.inventory, node, self._connections)
+            self.problems.pop(node, None)
+        self.stations = dict(sorted(stations.items()))
+
+    def require_all(self) -> None:
+        if self.stations and self.problems:
+            advice = f"This needs every host. For one that is lost for good, run: {self.program} replace OLD NEW"
+            raise Failure("\n".join([*self.problems.values(), advice]))
+
+    def _compose(self, node: str, *arguments: str, streams: Streams = Streams.SHOWN, piped: str = "") -> Result:
+        station, port = self.station(node), self.inventory.port
+        variables = {
+            "HOSTS_PROJECT": station.project,
+            "HOSTS_NODE": node,
+            "HOSTS_ADDRESS": self.address(node),
+            "HOSTS_BIND": f"[::]:{port}" if ":" in station.machine.address else f"0.0.0.0:{port}",
+            "HOSTS_LOCAL": f"[::1]:{port}" if ":" in station.machine.address else f"127.0.0.1:{port}",
+            "HOSTS_SECRETS": " ".join(env_file.recorded(self.host, layout.SECRETS)),
+        }
+        command = (*self.compose_program, "--project-name", station.project, "--file", COMPOSE_FILE, *arguments)
+        return Host({**station.engine.environment, **variables}).run(*command, streams=streams, piped=piped)
+
+    # -- Who may change the cluster ---------------------------------------------------------------
+
+    def claim(self, *, needs_all: bool = False) -> None:
+        if needs_all:
+            self.require_all()
+        if self._is_claimed:
+            return
+        self._is_claimed = True
+        for problem in self.problems.values() if self.stations else ():
+            self.warn(f"warning: {problem}")
+        checks.check_backup_location(self.host)
+        self.lock()
+        if (contact := self.find_contact()) is not None:
+            self._absent = sorted(self.stations.keys() - self.members(contact))
+        self._adopt_secrets()
+
+    def lock(self) -> None:
+        """Exclude other operators until this command ends, by holding a container's name."""
+        if self._is_locked or not (station := next(filter(Station.has_image, self.stations.values()), None)):
+            return
+        name = f"{station.project}-operation"
+        program = ("--entrypoint=sh", station.image, "-c", "echo held; cat")
+        try:
+            self._held.enter_context(
+                station.engine.stream(*BRIEFLY, "--network=none", f"--name={name}", *program).held()
+            )
+        except Failure as failure:
+            if "already in use" not in str(failure):
+                raise
+            raise Failure(
+                "another command is changing this cluster. If that is not so, run:"
+                f" docker --host ssh://{station.machine.ssh} rm --force {name}"
+            ) from None
+        self._is_locked = True
+
+    def members(self, contact: str) -> list[str]:
+        """Return the members. Raises `Failure` if the file is outdated."""
+        output = self.inside(contact, "replog", "member", "list", "--json", streams=Streams.CAPTURED).checked()
+        members = [node for node in members_in(output, "voters", "learners") if node in FIVE]
+        for row in json.loads(output.splitlines()[-1])["nodes"]:
+            node, address = row["node"], row["address"]
+            if node in members and (
+                node not in self.inventory.machines or address.lower() != self.address(node).lower()
+            ):
+                raise Failure(
+                    f"the cluster has {node} at {address}, and {FILE} does not. Fetch the current file from git,"
+                    f" or correct it. To move a node, restore the file and run: {self.program} replace OLD NEW"
+                )
+        return members
+
+    def _adopt_secrets(self) -> None:
+        """A new clone has no credentials, and must not restart the nodes without theirs."""
+        if env_file.recorded(self.host, layout.SECRETS):
+            return
+        for station in self.stations.values():
+            if (container := station.container()) and (names := container["Config"]["Labels"].get(_SECRETS_LABEL)):
+                values = dict(each.split("=", 1) for each in container["Config"]["Env"] if "=" in each)
+                quoted = {name: _as_env_value(values[name]) for name in names.split() if name in values}
+                env_file.record(self.host, quoted, path=layout.SECRETS)
+                self.warn(f"copied {', '.join(quoted)} from {station.node} into {layout.SECRETS}, which was empty")
+                return
+
+    def wait_for_contact(self) -> str | None:
+        """Return a node that knows a leader, allowing for an election or a start."""
+        deadline = time.monotonic() + _LEADER_SECONDS_MAX
+        while (contact := self.find_contact()) is None and time.monotonic() < deadline:
+            time.sleep(1)
+        return contact
+
+    # -- The nodes --------------------------------------------------------------------------------
+
+    def reachable_nodes(self) -> tuple[str, ...]:
+        return tuple(self.stations)
+
+    def current_nodes(self) -> tuple[str, ...]:
+        return tuple(self.stations)
+
+    def address(self, node: str) -> str:
+        return self.inventory.endpoint(node)
+
+    def provide_image(self, nodes: Sequence[str], image: tuple[Engine, str] | None = None) -> None:
+        """Give these hosts `image`, or else the one that the cluster runs, or else a new build."""
+        stations = [self.station(node) for node in nodes]
+        if not stations:
+            return
+        if image is None and (image := images.in_use(self.stations.values())) is None:
+            image = images.build(self, stations[0])
+        images.distribute(self.host, *image, stations)
+        self.lock()
+
+    def check_fit(self, nodes: Sequence[str], image: tuple[Engine, str] | None = None) -> None:
+        """Raise `Failure` unless these hosts can join the others. They get only the image."""
+        for node in nodes:
+            self.station(node)
+        checks.check_machines(self.stations, nodes)
+        if any(for_each(self.stations.values(), Station.has_volumes).values()) and image is None:
+            self.provide_image([node for node, each in self.stations.items() if node in nodes or not each.has_image()])
+        else:
+            self.provide_image(self.reachable_nodes(), image)
+        self.host.say("Checking the ports and the names.")
+        for warning in checks.check_network(self.stations, nodes):
+            self.warn(f"warning: {warning}")
+
+    def equip(self, nodes: Sequence[str], *, is_checked: bool = False) -> None:
+        lacking = [node for node in nodes if not (self.station(node).has_volumes() and self.station(node).has_image())]
+        if lacking and not is_checked:
+            self.check_fit(lacking)
+        is_new = self.is_empty()
+        if not is_new and not all(self.stations[node].has_volumes() for node in nodes):
+            self.certificates().require_authority()
+        if inventory.read() != self.inventory:
+            inventory.write(self.inventory)
+            self.host.say(f"{FILE} has changed; commit it.")
+        for_each([self.stations[node] for node in lacking], Station.create_volumes)
+        self.certificates().update(is_new_cluster=is_new)
+
+    def nodes_with_data(self) -> list[str]:
+        kept = [
+            node for node, has in for_each(self.stations, lambda node: self.stations[node].has_volumes()).items() if has
+        ]
+        self.provide_image([node for node in kept if not self.stations[node].has_image()])
+        return [node for node, has in for_each(kept, lambda node: self.stations[node].has_data()).items() if has]
+
+    def is_empty(self) -> bool:
+        """Whether no cluster exists. An unreachable host or a locked node may belong to one."""
+        return not (self.nodes_with_data() or self.problems or self.with_keys("find . -name tls.key.locked"))
+
+    def record_size(self, size: int) -> None:
+        """The file lists the machines, also those that a recovery has left out."""
+
+    def forget(self, nodes: Sequence[str]) -> None:
+        if not (gone := [node for node in nodes if node in self.inventory.machines]):
+            return
+        has_authority = self.certificates().has_authority()
+        for node in gone:
+            if (station := self.stations.pop(node, None)) is not None:
+                station.delete_certificates()
+                self.host.say(f"The former data of {node} stays in the volume {station.project}-data there.")
+            if has_authority:
+                revoke_node(self.inventory, node)
+        self.certificates().update()
+        machines = {node: machine for node, machine in self.inventory.machines.items() if node not in gone}
+        self.inventory = replace(self.inventory, machines=machines)
+        inventory.write(self.inventory)
+        self.host.say(f"{FILE} has changed; commit it.")
+
+    # -- Their containers -------------------------------------------------------------------------
+
+    def inside(self, node: str, *command: str, streams: Streams = Streams.SHOWN) -> Result:
+        station = self.station(node)
+        return Host(station.engine.environment).run("docker", "exec", station.project, *command, streams=streams)
+
+    def offline(
+        self,
+        node: str,
+        *arguments: str,
+        program: str = "",
+        streams: Streams = Streams.SHOWN,
+        piped: str | None = None,
+    ) -> Result:
+        if not self.station(node).has_volumes():
+            self.warn(f"{self.stations[node].name} has no volumes")
+            return Result(1, "")
+        options = [*(("--entrypoint", program) if program else ()), *(("--volume", self._mount) if self._mount else ())]
+        return self._compose(
+            node, "run", "--rm", "-T", *options, "node", *arguments, streams=streams, piped=piped or ""
+        )
+
+    def start(self, nodes: Sequence[str], *options: str) -> None:
+        for node in nodes:
+            self.host.say(f"== {self.station(node).name}")
+            self._compose(node, "up", "--detach", *options, "node").checked()
+
+    def stop(self, nodes: Sequence[str]) -> None:
+        running = [self.station(node) for node in nodes if self.station(node).container() is not None]
+        if running:
+            self.host.say(f"Stopping {', '.join(station.node for station in running)}.")
+        for_each(running, lambda station: station.engine.docker("stop", station.project))
+
+    def remove(self, nodes: Sequence[str]) -> None:
+        for_each(map(self.station, nodes), Station.remove_container)
+
+    def check_started(self) -> None:
+        if missing := self._absent or [node for node, station in self.stations.items() if not station.has_volumes()]:
+            raise Failure(f"the cluster lacks {', '.join(missing)}; run: {self.program} up")
+        self.provide_image([node for node, station in self.stations.items() if not station.has_image()])
+
+    def restart_count(self, node: str) -> str:
+        station = self.station(node)
+        return station.engine.docker("container", "inspect", "--format", "{{.RestartCount}}", station.project)
+
+    def log_tail(self, node: str) -> str:
+        station = self.station(node)  # a node logs to its standard error, which the user sees
+        return Host(station.engine.environment).run("docker", "logs", "--tail=5", station.project).output
+
+    def log_command(self, node: str) -> str:
+        return f"docker --host ssh://{self.inventory.machines[node].ssh} logs {self.inventory.project}"
+
+    # -- The image, the certificates and the backups ----------------------------------------------
+
+    def _build(self) -> list[Station]:
+        stations = list(self.stations.values())
+        checks.check_machines(self.stations, ())
+        return images.distribute(self.host, *images.build(self, stations[0]), stations)
+
+    @contextmanager
+    def new_image(self) -> Iterator[None]:
+        changed = self._build()
+        try:
+            yield
+        except BaseException:
+            images.take_back(changed)
+            raise
+
+    def build(self) -> None:
+        self._build()
+
+    def build_command(self) -> str:
+        return f"{self.program} build"
+
+    def python_output(self, program: str) -> str:
+        """The program makes a private key, so it runs on the operator's machine if it can."""
+        first = next(iter(self.stations.values()))
+        if images.local_engine(first) is None and first.has_image():
+            engine, image = first.engine, first.image
+        else:
+            engine, image = images.build(self, first)
+        return engine.output(*BRIEFLY, "--network=none", "--entrypoint=python3", image, "-c", program).decode()
+
+    def _equipped(self) -> dict[str, Station]:
+        found = for_each(self.stations.values(), lambda station: station.has_volumes() and station.has_image())
+        return {station.node: station for station, is_equipped in found.items() if is_equipped}
+
+    def certificates(self) -> Certificates:
+        return Certificates(self.host, self.inventory, self._equipped())
+
+    def issue_certificates(self, *, is_quiet: bool = False) -> None:  # noqa: ARG002 - only changes are shown
+        self.certificates().update()
+
+    def renew_certificates(self) -> None:
+        """Unlike other commands, this one fails unless every node gets its files."""
+        (certificates := self.certificates()).require_authority()
+        certificates.update()
+        if self.problems:
+            raise Failure(f"{', '.join(self.problems)} could not be updated; repeat the command when the host is back")
+        self.host.say("All nodes have current certificates and revocations.")
+
+    def with_keys(self, script: str) -> str:
+        outputs = for_each(self._equipped().values(), lambda each: each.shell(f"cd /store/certificates; {script}"))
+        return b"".join(outputs.values()).decode(errors="replace")
+
+    @contextmanager
+    def _mounting(self, station: Station) -> Iterator[str]:
+        with backup_files.scratch_volume(station) as self._mount:
+            try:
+                yield self._mount
+            finally:
+                self._mount = ""
+
+    @contextmanager
+    def backup_source(self, arguments: Sequence[str]) -> Iterator[Sequence[str]]:
+        station, found = self.station(self.reachable_nodes()[0]), backup_files.location_in(self.inventory, arguments)
+        if not (station.has_volumes() and station.has_image()):
+            raise Failure(f"{station.name} has never started. To check a backup, run: {self.program} restore --dry-run")
+        if found is None or not found[1].exists():  # it is in S3, or on storage that the hosts mount
+            yield arguments
+            return
+        position, path = found
+        self.host.say(f"Copying {path} to {station.machine.ssh}.", stderr=True)
+        with self._mounting(station) as mount:
+            yield [*arguments[:position], backup_files.upload(station, mount, path), *arguments[position + 1 :]]
+
+    def create_backup(self, contact: str, arguments: Sequence[str]) -> None:
+        if (found := backup_files.location_in(self.inventory, arguments)) is None:
+            self.inside(contact, "replog", "backup", "create", *arguments).checked()
+            return
+        (position, target), station = found, self.station(contact)
+        if target.is_file():
+            raise Failure(f"{target} exists; nothing was changed")
+        (target if arguments[position].endswith("/") else target.parent).mkdir(parents=True, exist_ok=True)
+        there = f"{backup_files.MOUNTED}/{'' if target.is_dir() else target.name}"
+        with self._mounting(station) as mount:
+            self.offline(
+                contact, "backup", "create", *arguments[:position], there, *arguments[position + 1 :]
+            ).checked()
+            saved = backup_files.download(station, mount, target)
+        self.host.say(f"The backup is on this machine, in {saved}.", stderr=True)
+
+    def serve_status_page(self) -> None:
+        if not Path(certificates := self.inventory.client_certificates, "tls.crt").exists():
+            raise Failure(f"this machine has no client certificate; `{self.program} certificates` issues one")
+        port = env_file.setting(self.host, "REPLOG_PAGE_PORT") or "7080"
+        if not port.isdecimal():
+            raise Failure(f"REPLOG_PAGE_PORT must be a number, but is {port}")
+        with PageProxy(("127.0.0.1", int(port)), self.inventory.endpoints, str(certificates)) as proxy:
+            self.host.say(f"Open http://127.0.0.1:{port}/{proxy.token}/ on this machine. Ctrl-C closes it.")
+            with suppress(KeyboardInterrupt):
+                proxy.serve_forever()
+
+
+def _as_env_value(value: str) -> str:
+    return value if re.fullmatch(r"[\w./:+=,@-]*", value) else "'{}'".format(value.replace("'", "\\'"))

@@ -1,0 +1,137 @@
+"""Builds the image once, and copies it from daemon to daemon, so that no registry is needed."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import os
+import tarfile
+import tempfile
+from collections.abc import Iterable, Sequence
+from itertools import takewhile
+
+from replog.deploy.cluster import Cluster
+from replog.deploy.host import Failure, Host
+from replog.deploy.hosts.engine import Engine, for_each
+from replog.deploy.hosts.station import Station
+
+
+def tagged(station: Station, tag: str) -> str:
+    return f"{station.image.partition(':')[0]}:{tag}"
+
+
+def local_engine(like: Station) -> Engine | None:
+    """Return the daemon of the operator's machine, if it has one whose images the hosts can run."""
+    try:
+        engine = Engine("this machine", os.environ)
+    except Failure:
+        return None
+    return engine if engine.platform == like.engine.platform else None
+
+
+def build(cluster: Cluster, fallback: Station) -> tuple[Engine, str]:
+    """Build the project's image, here if possible. Returns the daemon that has it, and its name."""
+    engine, name = local_engine(fallback) or fallback.engine, tagged(fallback, "built")
+    cluster.host.say(f"Building the image on {engine.name}.")
+    variables = {"REPLOG_IMAGE": name, "COMPOSE_PROJECT_NAME": f"{fallback.project}-build"}
+    environment = {**engine.environment, **variables}
+    environment.pop("DOCKER_DEFAULT_PLATFORM", None)
+    Host(environment).run(*cluster.compose_program, "build", "certificates").checked()
+    return engine, name
+
+
+def in_use(stations: Iterable[Station]) -> tuple[Engine, str] | None:
+    """Return the image of a node's container, which a rejected or unused build never is."""
+    found = [(station, container) for station in stations if (container := station.container()) is not None]
+    if not found:
+        return None
+    station, container = max(found, key=lambda each: each[1]["State"]["Status"] == "running")
+    return station.engine, container["Image"]
+
+
+def distribute(host: Host, source: Engine, image: str, stations: Sequence[Station]) -> list[Station]:
+    """Make `image` the one that new containers get. Returns the stations that had another one.
+
+    Each of those keeps the image before it under the tag `former`, and loses any older one.
+    """
+    identity = source.docker("image", "inspect", "--format", "{{.Id}}", image)
+    present = for_each(stations, lambda station: station.engine.image_id(station.image))
+    outdated = [station for station in stations if present[station] != identity]
+    if not outdated:
+        return []
+    in_transit = tagged(outdated[0], "in-transit")  # the id can differ between Docker's image stores
+    source.docker("tag", identity, in_transit)
+
+    def put_in_force(station: Station) -> None:
+        if present[station]:
+            station.engine.attempt("image", "rm", tagged(station, "former"))
+            station.engine.docker("tag", station.image, tagged(station, "former"))
+        station.engine.docker("tag", in_transit, station.image)
+
+    try:
+        _copy(host, source, in_transit, [each for each in outdated if each.engine.identity != source.identity])
+        for_each(outdated, put_in_force)
+    finally:
+        for engine in (source, *(station.engine for station in outdated)):
+            engine.attempt("image", "rm", in_transit)
+    return [station for station in outdated if present[station]]
+
+
+def _copy(host: Host, source: Engine, image: str, stations: Sequence[Station]) -> None:
+    if not stations:
+        return
+    layers = _layers(source, image)
+    shared = for_each(
+        stations, lambda each: _shared_count(layers, _layers(each.engine, each.image)) if each.has_image() else 0
+    )
+    with tempfile.TemporaryDirectory() as directory:
+        host.say(f"Exporting the image from {source.name}.")
+        source.docker("save", "--output", whole := f"{directory}/image.tar", image)
+        archives = {count: without_layers(whole, count) for count in set(shared.values())}
+
+        def load(station: Station) -> None:
+            archive = archives[shared[station]]
+            host.say(f"Copying {os.path.getsize(archive) / 1e6:.0f} MB to {station.machine.ssh}.")
+            try:
+                station.engine.docker("load", "--quiet", "--input", archive)
+            except Failure:
+                if not shared[station]:
+                    raise
+                host.say(f"Copying the whole image to {station.machine.ssh}.")  # its store needs all layers
+                station.engine.docker("load", "--quiet", "--input", whole)
+
+        for_each(stations, load)
+
+
+def _layers(engine: Engine, image: str) -> list[str]:
+    return engine.docker("image", "inspect", "--format", '{{join .RootFS.Layers " "}}', image).split()
+
+
+def _shared_count(first: Sequence[str], second: Sequence[str]) -> int:
+    """A layer is identified by all layers below it too, so only a common prefix counts."""
+    return sum(1 for _ in takewhile(lambda pair: pair[0] == pair[1], zip(first, second, strict=False)))
+
+
+def without_layers(archive: str, count: int) -> str:
+    """Write a compressed copy of a saved image without its first layers, and return its path.
+
+    `docker load` does not read the file of a layer that the daemon has.
+    """
+    path = f"{archive}.{count}.gz"
+    with tarfile.open(archive) as whole, gzip.open(path, "wb", compresslevel=1) as compressed:
+        manifest = whole.extractfile("manifest.json")
+        assert manifest is not None
+        layers = json.load(manifest)[0]["Layers"]
+        omitted = set(layers[:count]) - set(layers[count:])
+        with tarfile.open(fileobj=compressed, mode="w|", bufsize=2**20) as part:
+            for member in whole:
+                if member.name not in omitted:
+                    part.addfile(member, whole.extractfile(member) if member.isfile() else None)
+    return path
+
+
+def take_back(stations: Iterable[Station]) -> None:
+    """Undo `distribute`."""
+    for station in stations:
+        station.engine.attempt("image", "rm", station.image)
+        station.engine.attempt("tag", tagged(station, "former"), station.image)

@@ -1,0 +1,91 @@
+"""Moves the data and the CA of the cluster on this machine to the hosts.
+
+Every node's directory goes to the host of the same node while all are stopped, so no write is lost
+and no history changes. The hosts stay locked until all have their copy. Locked hosts have thus
+never served, and a repetition may copy again.
+"""
+
+from __future__ import annotations
+
+import tarfile
+
+from replog.config import AUTHORITY_FILE
+from replog.deploy.cluster import DATA
+from replog.deploy.host import Failure, Streams
+from replog.deploy.hosts import images
+from replog.deploy.hosts.certificates import make_kept_directory, set_aside
+from replog.deploy.hosts.cluster import SeveralHosts
+from replog.deploy.hosts.engine import Stream
+from replog.deploy.hosts.start import up
+from replog.deploy.one_host import OneHost
+from replog.deploy.scaling import reset
+from replog.deploy.start_lock import is_locked, lock, unlock
+from replog.security.pem import write_file
+
+
+def move(cluster: SeveralHosts, source: OneHost) -> None:
+    cluster.claim(needs_all=True)
+    source.claim()
+    nodes = cluster.reachable_nodes()
+    if not source.containers(*nodes):
+        raise Failure(
+            f"this clone has no cluster on this machine; if it is down, run: {source.compose_name} up --detach"
+        )
+    if not cluster.nodes_with_data() or is_locked(cluster):
+        _copy(cluster, source)
+    elif not is_locked(source):
+        raise Failure("the hosts already have a cluster with data; nothing was changed")
+    up(cluster)
+    cluster.host.say(
+        f"The cluster is now at {','.join(cluster.inventory.endpoints)}, and its clients' certificates stay valid.\n"
+        f"The nodes on this machine cannot start again. `{source.compose_name} down --volumes` deletes their data."
+    )
+
+
+def _copy(cluster: SeveralHosts, source: OneHost) -> None:
+    nodes = cluster.reachable_nodes()
+    if len(source.current_nodes()) != len(nodes):
+        raise Failure(
+            f"the cluster on this machine has {len(source.current_nodes())} nodes, but there are {len(nodes)} hosts"
+        )
+    if not is_locked(source) and (down := [node for node in nodes if source.is_down(node)]):
+        raise Failure(f"{', '.join(down)} on this machine must be ready first; run: {source.compose_name} up --detach")
+    # The nodes keep their code, unless the hosts have another architecture.
+    local = images.local_engine(cluster.station(nodes[0]))
+    running = source.docker("inspect", "--format", "{{.Image}}", *source.containers(nodes[0]))
+    cluster.check_fit(nodes, (local, running) if local is not None else None)
+    _take_authority(cluster, source)
+    cluster.equip(nodes, is_checked=True)
+    lock(cluster)
+    cluster.host.say("Stopping the nodes on this machine. Calls fail from now on.")
+    lock(source)
+    cluster.remedy = "repeat the command; until then, no node can start"
+    addresses = ",".join(f"{node}={cluster.address(node)}" for node in nodes)
+    for node in nodes:
+        station = cluster.station(node)
+        if station.shell(f"ls {DATA}"):
+            reset(cluster, [node])
+        cluster.host.say(f"Copying the data of {station.name}.")
+        packing = source.shell_command(node, f"tar c -I 'gzip -1' -C {DATA} --sparse --exclude='./discarded-*' .")
+        Stream("this machine", packing).pipe_to(station.shell_stream(f"tar xz -C {DATA}; sync -f {DATA}"))
+        cluster.offline(node, "moved", DATA, "--addresses", addresses, "--yes", streams=Streams.CAPTURED).checked()
+    unlock(cluster)
+
+
+def _take_authority(cluster: SeveralHosts, source: OneHost) -> None:
+    """With the same CA, the certificates of all clients stay valid."""
+    make_kept_directory(cluster.inventory)
+    (directory := cluster.inventory.kept / "certificates/authority").mkdir(mode=0o700, parents=True, exist_ok=True)
+    packing = Stream("this machine", source.shell_command("certificates", "tar c -C /store/certificates/authority ."))
+    with packing.reading() as stream, tarfile.open(fileobj=stream, mode="r|") as archive:
+        files = {
+            member.name.rpartition("/")[2]: file.read()
+            for member in archive
+            if member.isfile() and (file := archive.extractfile(member)) is not None
+        }
+    present = directory / AUTHORITY_FILE
+    if present.exists() and present.read_bytes() != files[AUTHORITY_FILE]:
+        set_aside(cluster.inventory)
+        directory.mkdir(mode=0o700, parents=True)
+    for name, data in files.items():
+        write_file(str(directory / name), data, 0o600)

@@ -1,0 +1,67 @@
+"""Moves a node to another machine, whether or not its former one still responds."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from replog.deploy.host import Failure, Streams
+from replog.deploy.hosts.certificates import revoke_node
+from replog.deploy.hosts.cluster import SeveralHosts
+from replog.deploy.hosts.inventory import FILE, Machine
+from replog.deploy.hosts.start import no_leader, start_members
+from replog.deploy.start_lock import is_locked
+
+
+def replace_host(cluster: SeveralHosts, old: str, new: Machine) -> None:
+    """Once the file names `new`, a repetition only finishes what remains."""
+    listed = cluster.inventory
+    resumed = next((node for node, machine in listed.machines.items() if machine == new), None)
+    if (node := listed.node_called(old) or resumed) is None:
+        names = ", ".join(f"{node} on {machine.ssh}" for node, machine in listed.machines.items())
+        raise Failure(f"{FILE} has no node or host {old}. It has {names}")
+    if resumed not in (None, node):
+        raise Failure(f"{new.ssh} already runs {resumed}, and each node needs a machine of its own")
+    cluster.claim()
+    if is_locked(cluster):
+        raise Failure("a restore or recovery is unfinished; repeat that first")
+    if (contact := cluster.wait_for_contact()) is None:
+        raise Failure(no_leader(cluster, cluster.nodes_with_data()))
+    members = cluster.members(contact)
+    cluster.certificates().require_authority()
+    # A host that was reinstalled has its former name, but no volumes.
+    if resumed is None or not cluster.station(node).has_volumes():
+        contact = _release(cluster, node, new, members)
+        members = [each for each in members if each != node]
+    cluster.remedy = "repeat the command, which continues"
+    cluster.equip([node], is_checked=resumed is None)
+    start_members(cluster, contact, [node], members)
+    cluster.remedy = ""
+    cluster.show_status(contact)
+
+
+def _release(cluster: SeveralHosts, node: str, new: Machine, members: list[str]) -> str:
+    """Check the new machine, and then take the node from its former one. Returns a contact."""
+    former = cluster.stations.get(node)
+    others = [each for each in members if each != node and each in cluster.stations and cluster.is_ready(each)]
+    if not others:
+        raise Failure(
+            f"no other member is ready, so {node} may have the only copy of the data. Run: {cluster.program} up"
+        )
+    cluster.remedy = "the cluster was not changed"
+    cluster.assign({node: new})
+    cluster.check_fit([node])
+    if node in members:
+        cluster.host.say(f"Removing {node} from the cluster.")
+        # The cluster refuses this unless a majority of the remaining voters responds.
+        removal = cluster.inside(others[0], "replog", "member", "remove", node, streams=Streams.CAPTURED)
+        removal.checked()
+    cluster.remedy = "repeat the command, which continues"
+    if former is not None:
+        with suppress(Failure):  # the host may be failing, and the revocation shuts it out anyway
+            former.remove_container()
+            former.delete_certificates()
+            cluster.host.say(f"Any former data of {node} stays on {former.machine.ssh}, in {former.project}-data.")
+    revoke_node(cluster.inventory, node)
+    cluster.remove([node])
+    cluster.station(node).delete_certificates()
+    return others[0]

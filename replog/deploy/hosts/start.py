@@ -1,0 +1,104 @@
+"""`replog compose up` on several hosts: founds the cluster, or starts what is not running.
+
+No node's container ever has `initial_members` or `join`. A node with an empty disk therefore waits
+for the cluster to add it, and only `_found` can begin a new cluster.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from replog.deploy import env_file
+from replog.deploy.cluster import HEALTHCHECK
+from replog.deploy.host import Failure, Streams
+from replog.deploy.hosts.cluster import SeveralHosts
+from replog.deploy.one_host import PROJECT_VARIABLE
+from replog.deploy.scaling import reset, start_voter
+from replog.deploy.start_lock import is_locked
+
+_FOUND: Final = f"""
+    REPLOG_INITIAL_MEMBERS=$1 replog serve 2>/tmp/log &
+    until {" ".join(HEALTHCHECK)} >/dev/null 2>&1; do
+        kill -0 $! 2>/dev/null || {{ tail -n 5 /tmp/log >&2; exit 1; }}
+        sleep 0.5
+    done
+    kill $!
+    wait $!"""
+"""Runs the first node once as the only member, which writes its data directory."""
+
+
+def up(cluster: SeveralHosts, *, may_be_empty: bool = False) -> None:
+    cluster.claim()
+    holders = cluster.nodes_with_data()
+    if is_locked(cluster):
+        raise Failure(
+            f"a restore, recovery or move is unfinished. Repeat it, or abandon it with: {cluster.program} unlock"
+        )
+    if not holders:
+        holders = [_found(cluster, may_be_empty=may_be_empty)]
+    cluster.remedy = "correct the cause and repeat the command"
+    if (contact := cluster.find_contact()) is None:
+        cluster.start(holders, "--no-recreate")
+        cluster.host.say("Waiting for a leader.")
+        if (contact := cluster.wait_for_contact()) is None:
+            cluster.remedy = ""
+            raise Failure(no_leader(cluster, holders))
+    members = cluster.members(contact)
+    cluster.equip(cluster.reachable_nodes())
+    start_members(cluster, contact, cluster.reachable_nodes(), members)
+    cluster.remedy = ""
+    cluster.show_status(contact)
+    if cluster.problems:
+        raise Failure(
+            f"{', '.join(cluster.problems)} could not be reached."
+            f" For a host that is lost for good, run: {cluster.program} replace OLD NEW"
+        )
+
+
+def no_leader(cluster: SeveralHosts, holders: Sequence[str]) -> str:
+    return (
+        f"the cluster has no leader. The reachable nodes with data are: {', '.join(holders) or 'none'}. If they are"
+        f" starting, repeat the command. See their logs with `{cluster.log_command((*holders, 'node1')[0])}`."
+        f" If a majority is lost for good, run: {cluster.program} recover"
+    )
+
+
+def start_members(cluster: SeveralHosts, contact: str, nodes: Sequence[str], members: Sequence[str]) -> None:
+    """Start `nodes`, and add those that are not among `members`."""
+    for node in nodes:
+        if node not in members:
+            cluster.remove([node])
+            if cluster.station(node).has_data():  # it is from an earlier membership or history
+                reset(cluster, [node])
+            adding = ("replog", "member", "add-learner", node, cluster.address(node))
+            cluster.start([node])
+            cluster.inside(contact, *adding, streams=Streams.CAPTURED).checked()
+            cluster.wait_for_voter(node)
+        else:
+            start_voter(cluster, node, locked=False)
+
+
+def _found(cluster: SeveralHosts, *, may_be_empty: bool) -> str:
+    if cluster.problems:  # an unreachable host may have the data of an existing cluster
+        raise Failure("no cluster was started, since that needs every host")
+    if not may_be_empty and _has_local_data(cluster):
+        raise Failure(
+            f"this clone has a cluster on this machine. To take its data to the hosts, run `{cluster.program} move`."
+            f" To start without it, run `{cluster.program} up --empty`."
+        )
+    nodes = cluster.reachable_nodes()
+    cluster.remove(nodes)  # an interrupted start may have left containers with an image that does not work
+    cluster.check_fit(nodes)
+    if not cluster.is_empty():
+        raise Failure("another command has started the cluster meanwhile")
+    cluster.equip(nodes, is_checked=True)
+    cluster.host.say("No host has data, so this founds a new cluster.")
+    founder = f"{nodes[0]}={cluster.address(nodes[0])}"
+    cluster.offline(nodes[0], "-euc", _FOUND, "found", founder, program="sh").checked()
+    return nodes[0]
+
+
+def _has_local_data(cluster: SeveralHosts) -> bool:
+    volume = f"{env_file.setting(cluster.host, PROJECT_VARIABLE)}_node1"
+    return cluster.host.run("docker", "volume", "inspect", volume, streams=Streams.SILENT).has_succeeded

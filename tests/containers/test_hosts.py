@@ -1,0 +1,264 @@
+"""docs/hosts.md from replog's wheel, against test machines with a real sshd and Docker daemon."""
+
+import json
+import os
+import re
+import shlex
+import signal
+import subprocess
+import time
+from contextlib import contextmanager
+
+import pytest
+
+from replog.deploy.hosts import inventory
+from tests.containers import images
+from tests.containers.compose import wait_for
+from tests.containers.guide import commands
+from tests.containers.machines import ADDRESSES, NAMES, Machines, tools_missing
+from tests.containers.test_compose_tutorial import CLASS, PYPROJECT, install_wheel
+
+pytestmark = [pytest.mark.containers, pytest.mark.exhaustive, pytest.mark.timeout(2400)]
+
+THREE = NAMES[:3]
+TRAFFIC = """
+import select, sys
+import replog
+from visits import Visits
+
+nodes = ["alpha:7001", "beta:7001", "gamma:7001"]
+with replog.blocking.ReplogClient(nodes, tls=".replog/hosts/certificates/web") as client:
+    while not select.select([sys.stdin], [], [], 0.1)[0]:
+        print(client.call(Visits().add, "traffic"), flush=True)
+"""
+
+
+class Operator:
+    """A user with a clone and a home of their own, on the test machines' network."""
+
+    def __init__(self, directory, environment, wheels, machines):
+        self.directory, self.wheels, self.machines = directory, wheels, machines
+        self.environment = environment | {"XDG_DATA_HOME": str(directory.parent / "home")}
+        directory.mkdir(parents=True)
+
+    def start(self, script, **options):
+        script = f"cd {shlex.quote(str(self.directory))}; exec timeout --foreground 900 sh -euc {shlex.quote(script)}"
+        command = (*self.machines.operator.enter, "sh", "-c", script)
+        return subprocess.Popen(command, env=self.environment, text=True, stdout=subprocess.PIPE, **options)
+
+    def shell(self, script, exit_code=0):
+        began = time.monotonic()
+        process = self.start(script, stdin=subprocess.DEVNULL, stderr=subprocess.STDOUT)
+        output = process.communicate()[0]
+        print(f"$ {script}\n{output[-4000:]}({time.monotonic() - began:.0f} s)", flush=True)
+        assert process.returncode == exit_code, output[-4000:]
+        return output
+
+    def refusal(self, script):
+        return self.shell(script, exit_code=1)
+
+    def interrupt(self, script, at):
+        """Kill a command, with everything that it has started, once it prints `at`."""
+        with self.start(script, stdin=subprocess.DEVNULL, start_new_session=True) as process:
+            assert any(at in line for line in process.stdout), f"{script} has not printed {at}"
+            os.killpg(process.pid, signal.SIGKILL)
+        wait_for(lambda: not any("-operation" in self.containers(name) for name in self.machines.running))
+
+    def follow(self, heading, position=0):
+        """Builds have no network, so they get their wheels after the guide's `replog init`."""
+        script = commands("hosts", heading, position=position)
+        return self.shell(re.sub(r"(?m)^replog init.*", rf"\g<0>; cp {self.wheels}/*.whl .replog/wheels", script))
+
+    def write_project(self):
+        (self.directory / "visits.py").write_text(CLASS)
+        (self.directory / "pyproject.toml").write_text(PYPROJECT)
+        self.shell("git init -q")
+
+    def init(self, arguments):
+        self.shell(f"replog init {arguments}; cp {self.wheels}/*.whl .replog/wheels")
+
+    def commit(self):
+        self.shell("git add -A && git -c user.name=test -c user.email=test@example.com commit -qm deployment")
+
+    def visit(self, page):
+        return int(self.shell(f"""replog objects call Visits.add '{{"page": "{page}"}}'"""))
+
+    def voters(self):
+        status = json.loads(self.shell("replog status --json"))
+        return {row["node"]: row["address"] for row in status["nodes"] if row["member"] == "voter" and row["answers"]}
+
+    def containers(self, name):
+        return self.machines.shell(name, "docker ps --all --format '{{.Names}} {{.ID}} {{.State}}'")
+
+    @contextmanager
+    def traffic(self):
+        """Calls the class throughout the block. Every call must succeed, and count once."""
+        with self.start(f"python -c {shlex.quote(TRAFFIC)}", stdin=subprocess.PIPE) as process:
+            first = process.stdout.readline()
+            yield
+            counts = [int(line) for line in (first + process.communicate("stop\n")[0]).split()]
+        assert (process.returncode, counts) == (0, list(range(1, max(len(counts), 100) + 1)))
+        assert self.visit("traffic") == len(counts) + 1
+
+
+def at(*names):
+    return {f"node{number + 1}": f"{name}:7001" for number, name in enumerate(names)}
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    """The operator's machine with the installed wheel. The tests share its image layers."""
+    if missing := images.engine_missing() or tools_missing():
+        pytest.skip(missing)
+    directory = tmp_path_factory.mktemp("site")
+    try:
+        base = images.small_image(directory)
+    except images.NoImage as reason:
+        pytest.skip(str(reason))
+    environment, wheels = install_wheel(directory, base)
+    made = Machines(directory / "machines", base)
+    yield environment, wheels, made
+    made.close()
+
+
+@pytest.fixture
+def machines(site):
+    made = site[-1]
+    for name in THREE:
+        made.add(name)
+    yield made
+    made.destroy_hosts()
+
+
+@pytest.fixture
+def operators(site, machines, tmp_path):
+    made = [Operator(tmp_path / name / "shop", *site) for name in ("first", "second")]
+    made[0].write_project()
+    return made
+
+
+def test_the_tutorial(operators, machines):
+    first, teammate = operators
+    first.follow("Start the cluster")
+    assert first.voters() == at(*THREE)
+    first.follow("Call it")
+    first.follow("Call it", position=1)
+    assert "visits: 2" in first.follow("Call it", position=2)
+    check_keys(first, machines)
+
+    machines.add("delta")
+    with first.traffic():
+        first.follow("Deploy a change")
+        machines.power_off("gamma")
+        assert "replace OLD NEW" in first.refusal("replog compose upgrade")
+        first.interrupt(commands("hosts", "Replace a host"), at="has changed")
+        first.follow("Replace a host")
+        assert first.voters() == at("alpha", "beta", "delta")
+        machines.boot("gamma")  # its node starts again, with a revoked key
+        machines.power_off("alpha")  # the new node is now needed for the quorum
+        assert first.visit("HOME") == 3
+        machines.boot("alpha")
+        wait_for(first.voters, lambda found: found == at("alpha", "beta", "delta"))
+
+    first.follow("Back up and restore")
+    first.visit("home")
+    first.interrupt(commands("hosts", "Back up and restore", position=1), at="== node2")
+    assert "unfinished" in first.refusal("replog compose up")
+    first.follow("Back up and restore", position=1)
+    assert first.visit("home") == 4
+
+    check_a_teammate(first, teammate, machines)
+
+
+def check_keys(operator, machines):
+    """Each host has one private key, which is its own. The CA's is on none, and in no image."""
+    keys = [
+        machines.shell(
+            name, f"grep -rlZ 'BEGIN.* PRIVATE KEY' {machines.directory}/{name}/docker/volumes | xargs -0 cat"
+        )
+        for name in THREE
+    ]
+    authority = (operator.directory / ".replog/hosts/certificates/authority/ca.key").read_text()
+    assert [each.count("BEGIN") for each in keys] == [1, 1, 1]
+    assert len({authority, *keys}) == 4
+    project = inventory.read(operator.directory).project
+    search = f"docker exec {project} sh -c \"grep -rl 'PRIVATE KEY' /opt/app || true\""
+    assert machines.shell("alpha", search) == ""
+
+
+def check_a_teammate(first, teammate, machines):
+    first.shell("echo 'AWS_SECRET_ACCESS_KEY=dum/my+' >>.replog/secrets.env")
+    first.shell("replog compose upgrade --no-build")
+    first.commit()
+    teammate.shell(f"git clone -q {first.directory} .")
+    teammate.follow("Work in a team")
+    project = inventory.read(first.directory).project
+    assert machines.shell("beta", f"docker exec {project} printenv AWS_SECRET_ACCESS_KEY") == "dum/my+\n"
+    before = first.containers("alpha")
+    teammate.shell("replog compose up")
+    assert "--new-ca" in teammate.refusal("replog compose replace delta gamma")
+
+    teammate.shell("sed -i s/delta/gamma/g replog-hosts.toml")  # as if it had missed the replacement
+    assert "the cluster has node3 at delta:7001" in teammate.refusal("replog compose up")
+    teammate.shell("rm replog-hosts.toml; replog init --hosts alpha,beta,delta")  # or had no file
+    assert f"the cluster {project} has data" in teammate.refusal("replog compose up")
+    assert (first.containers("alpha"), first.visit("home")) == (before, 5)
+
+    teammate.shell("git checkout replog-hosts.toml; replog init; replog compose certificates --new-ca")
+    assert wait_for(lambda: teammate.visit("home")) == 6
+
+
+def test_problems_are_reported_before_a_node_exists(operators, machines):
+    operator = operators[0]
+
+    def refusal(hosts):
+        operator.shell("rm -f replog-hosts.toml")
+        operator.init(f"visits:Visits --hosts {hosts}")
+        output = operator.refusal("replog compose up")
+        for name in machines.running:
+            assert operator.containers(name) + machines.shell(name, "docker volume ls --quiet") == ""
+        return output
+
+    machines.boot("delta")
+    assert "delta: its host key is unknown" in refusal("alpha,beta,delta")
+    machines.trust("delta")
+    machines.destroy("delta")
+    machines.boot("delta")
+    assert "delta: its host key has changed" in refusal("alpha,beta,delta")
+    assert "node3 on epsilon: " in refusal("alpha,beta,epsilon")
+    assert "are the same machine" in refusal(f"alpha,beta,{ADDRESSES['beta']}")
+    assert "cannot connect to gama on port 7001" in refusal("alpha,beta,gamma=gama")
+    assert "beta leads to the wrong machine" in refusal("alpha=beta,beta=alpha,gamma")
+    machines.shell("beta", "setsid -f python3 -m http.server 7001 --directory /run/sshd </dev/null >/dev/null 2>&1")
+    assert "node2 on beta: port 7001 is not free" in refusal("alpha,beta,gamma")
+
+
+def test_from_one_host_to_five_and_through_a_recovery(operators, machines):
+    operator = operators[0]
+    operator.init("visits:Visits")
+    operator.shell("replog compose up")
+    assert [operator.visit("home") for _ in range(2)] == [1, 2]
+
+    operator.init("--hosts alpha,beta,gamma")
+    assert "replog compose move" in operator.refusal("replog compose up")
+    operator.interrupt("replog compose move", at="Copying the data of node2")
+    operator.follow("Move a cluster from one host")
+    call = """replog objects call Visits.add '{"page": "home"}' -e alpha:7001 --certificates .replog/client"""
+    assert int(operator.shell(call)) == 3
+    operator.shell("replog compose move")  # a repetition must not copy the former data again
+    assert operator.visit("home") == 4
+
+    machines.add("delta")
+    machines.add("epsilon")
+    operator.shell("replog compose scale 5 --hosts delta,epsilon")
+    assert operator.voters() == at(*NAMES)
+    operator.shell("replog compose scale 3")
+    assert (operator.voters(), operator.containers("delta")) == (at(*THREE), "")
+
+    machines.destroy("alpha")
+    machines.power_off("gamma")
+    wait_for(lambda: operator.shell("replog status --timeout 2", exit_code=1))
+    operator.shell("replog compose recover; replog compose recover node2 --yes")
+    machines.add("alpha")
+    operator.shell("replog compose replace alpha alpha; replog compose replace node3 delta")
+    assert (operator.voters(), operator.visit("home")) == (at("alpha", "beta", "delta"), 5)
