@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import chdir, contextmanager
 from pathlib import Path
 from typing import Annotated, Final
@@ -15,9 +15,9 @@ from replog.deploy import backups, env_file, layout, project_name, recovery, sca
 from replog.deploy.cluster import FIVE, THREE, Cluster, operating
 from replog.deploy.host import Failure, Host
 from replog.deploy.hosts import inventory, ssh
+from replog.deploy.hosts import move as hosts_move
 from replog.deploy.hosts import start as hosts_start
 from replog.deploy.hosts.cluster import SeveralHosts
-from replog.deploy.hosts.move import move as move_to_hosts
 from replog.deploy.hosts.replacement import replace_host
 from replog.deploy.one_host import OneHost
 from replog.deploy.repack import write_wheel
@@ -98,6 +98,19 @@ def _in_service(home: str) -> Iterator[None]:
         yield
 
 
+def _for_all_services(work: Callable[[Cluster], None]) -> None:
+    """A failure in one service, as from a dead host, does not keep the others from their turn."""
+    codes = []
+    for home in _services():
+        try:
+            with _in_service(home), _cluster() as cluster:
+                work(cluster)
+        except typer.Exit as failure:
+            codes.append(failure.exit_code)
+    if codes:
+        raise typer.Exit(codes[0])
+
+
 def _pack_replog(cluster: Cluster) -> None:
     if cluster.is_generated:
         write_wheel(Path(layout.WHEELS))
@@ -114,13 +127,15 @@ def up(
     Nodes that run are left as they are, so use `upgrade` to deploy a change. On several hosts, this
     founds a cluster only if all of them respond and none has its data.
     """
-    for home in _services():
-        with _in_service(home), _cluster() as cluster:
-            if isinstance(cluster, SeveralHosts):
-                _pack_replog(cluster)
-                hosts_start.up(cluster, may_be_empty=empty)
-            elif isinstance(cluster, OneHost):
-                cluster.start_all()
+
+    def start(cluster: Cluster) -> None:
+        if isinstance(cluster, SeveralHosts):
+            _pack_replog(cluster)
+            hosts_start.up(cluster, may_be_empty=empty)
+        elif isinstance(cluster, OneHost):
+            cluster.start_all()
+
+    _for_all_services(start)
 
 
 @app.command()
@@ -209,7 +224,7 @@ def move() -> None:
     for home in _services_on_hosts():
         with _in_service(home), _hosts() as cluster:
             _pack_replog(cluster)
-            move_to_hosts(cluster, OneHost(cluster.host, _PROGRAM))
+            hosts_move.move(cluster, OneHost(cluster.host, _PROGRAM))
 
 
 @app.command()
@@ -223,19 +238,20 @@ def certificates(
     ] = False,
 ) -> None:
     """Renew the certificates that are due, and tell the nodes of revoked ones. No node restarts."""
+
+    def renew(cluster: Cluster) -> None:
+        cluster.claim()
+        if isinstance(cluster, SeveralHosts):
+            cluster.renew_certificates()
+        else:
+            cluster.issue_certificates()
+
     if new_ca:
         with _hosts() as several:
-            several.claim(needs_all=True)
-            several.check_started()
-            several.certificates().replace_authority()
-        return
-    for home in _services():
-        with _in_service(home), _cluster() as cluster:
-            cluster.claim()
-            if isinstance(cluster, SeveralHosts):
-                cluster.renew_certificates()
-            else:
-                cluster.issue_certificates()
+            several.claim()
+            several.replace_authority()
+    else:
+        _for_all_services(renew)
 
 
 @app.command(context_settings=_PASSING_ON)
@@ -303,8 +319,13 @@ def recover(
 
 @app.command()
 def unlock() -> None:
-    """Abandon an unfinished recovery or restore. Empty nodes can then found a new cluster."""
+    """Abandon an unfinished recovery, restore or move. Empty nodes can then found a new cluster."""
     with _cluster() as cluster:
+        if isinstance(cluster, SeveralHosts):
+            cluster.claim(ends_move=True)
+            if cluster.is_moving():
+                hosts_move.abandon(cluster, OneHost(cluster.host, _PROGRAM))
+                return
         start_lock.abandon(cluster)
 
 

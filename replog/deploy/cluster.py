@@ -68,7 +68,15 @@ class Cluster(ABC):
 
     @abstractmethod
     def current_nodes(self) -> tuple[str, ...]:
-        """Return the reachable nodes that are meant to run."""
+        """Return the nodes that are meant to run, and can."""
+
+    @abstractmethod
+    def has_volumes(self, node: str) -> bool:
+        """Return False if the node's machine is new, so that `offline` cannot run there yet."""
+
+    @abstractmethod
+    def start_command(self, nodes: Sequence[str]) -> str:
+        """Return the command that adds `nodes` if a restore or a recovery ends before that."""
 
     @abstractmethod
     def address(self, node: str) -> str:

@@ -109,6 +109,12 @@ class OneHost(Cluster):
     def current_nodes(self) -> tuple[str, ...]:
         return FIVE if self.containers("node4", "node5") else THREE
 
+    def has_volumes(self, node: str) -> bool:  # noqa: ARG002 - Compose creates them
+        return True
+
+    def start_command(self, nodes: Sequence[str]) -> str:
+        return f"{self.program} scale {len(nodes)}"
+
     def address(self, node: str) -> str:
         return f"{node}:7000"
 

@@ -83,8 +83,9 @@ def _continue_from(cluster: Cluster, node: str) -> None:
         cluster.record_size(len(FIVE))  # or Compose may refuse to start it
     start_voter(cluster, node, locked=True)
     nodes = cluster.current_nodes()
-    size = len(THREE if set(nodes) <= set(THREE) else FIVE)
-    cluster.remedy = f"{node} has the data; add the others with: {cluster.program} scale {size}"
+    cluster.remedy = f"{node} has the data; add the others with: {cluster.start_command(nodes)}"
     set_members(cluster, node, nodes, locked=True)
     cluster.remedy = ""
     cluster.show_status(node)
+    if bare := [each for each in cluster.reachable_nodes() if not cluster.has_volumes(each)]:
+        cluster.host.say(f"To add {', '.join(bare)}, run: {cluster.start_command(bare)}")

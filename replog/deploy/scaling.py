@@ -52,7 +52,7 @@ def set_members(cluster: Cluster, contact: str, nodes: Sequence[str], *, locked:
     cluster.inside(contact, "replog", "member", "set", members).checked()
     cluster.record_size(len(nodes))
     for node in nodes:
-        if node in cluster.reachable_nodes():
+        if node in cluster.reachable_nodes() and cluster.has_volumes(node):
             start_voter(cluster, node, locked=locked)
     if locked:
         unlock(cluster)
@@ -67,6 +67,6 @@ def start_voter(cluster: Cluster, node: str, *, locked: bool) -> None:
 
 
 def reset(cluster: Cluster, nodes: Sequence[str]) -> None:
-    for node in nodes:
+    for node in filter(cluster.has_volumes, nodes):
         cluster.host.say(f"== {node}")
         cluster.show_without_advice(cluster.offline(node, "reset", DATA, "--yes", streams=Streams.CAPTURED))

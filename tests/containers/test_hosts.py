@@ -204,8 +204,11 @@ def check_a_teammate(first, teammate, machines):
     assert f"the cluster {project} has data" in teammate.refusal("replog compose up")
     assert (first.containers("alpha"), first.visit("home")) == (before, 5)
 
+    machines.power_off("delta")  # a lost CA is noticed when a host must be replaced
     teammate.shell("git checkout replog-hosts.toml; replog init; replog compose certificates --new-ca")
-    assert wait_for(lambda: teammate.visit("home")) == 6
+    teammate.shell("replog compose replace delta gamma")  # gamma has a container with the former code
+    assert (teammate.voters(), teammate.visit("home")) == (at(*THREE), 6)
+    assert len({machines.shell(name, f"docker inspect --format '{{{{.Image}}}}' {project}") for name in THREE}) == 1
 
 
 def test_problems_are_reported_before_a_node_exists(operators, machines):
@@ -242,6 +245,8 @@ def test_from_one_host_to_five_and_through_a_recovery(operators, machines):
     operator.init("--hosts alpha,beta,gamma")
     assert "replog compose move" in operator.refusal("replog compose up")
     operator.interrupt("replog compose move", at="Copying the data of node2")
+    assert "unfinished" in operator.refusal("replog compose up")
+    operator.shell(f"replog compose unlock; {' '.join(images.compose_command())} up --detach")
     operator.follow("Move a cluster from one host")
     call = """replog objects call Visits.add '{"page": "home"}' -e alpha:7001 --certificates .replog/client"""
     assert int(operator.shell(call)) == 3
@@ -258,7 +263,7 @@ def test_from_one_host_to_five_and_through_a_recovery(operators, machines):
     machines.destroy("alpha")
     machines.power_off("gamma")
     wait_for(lambda: operator.shell("replog status --timeout 2", exit_code=1))
-    operator.shell("replog compose recover; replog compose recover node2 --yes")
     machines.add("alpha")
-    operator.shell("replog compose replace alpha alpha; replog compose replace node3 delta")
+    operator.shell("replog compose recover; replog compose recover node2 --yes")
+    operator.shell("replog compose replace node3 delta; replog compose up")
     assert (operator.voters(), operator.visit("home")) == (at("alpha", "beta", "delta"), 5)

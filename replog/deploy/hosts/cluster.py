@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -12,18 +11,19 @@ from functools import cached_property
 from pathlib import Path
 from typing import Final
 
-from replog.deploy import env_file, layout
-from replog.deploy.cluster import FIVE, Cluster, members_in
+from replog.deploy import env_file
+from replog.deploy.cluster import FIVE, THREE, Cluster, members_in
 from replog.deploy.host import Failure, Host, Result, Streams
-from replog.deploy.hosts import backup_files, checks, images, inventory
-from replog.deploy.hosts.certificates import Certificates, revoke_node
+from replog.deploy.hosts import backup_files, checks, images, inventory, secrets_file
+from replog.deploy.hosts.certificates import Certificates
 from replog.deploy.hosts.engine import BRIEFLY, Engine, for_each
 from replog.deploy.hosts.inventory import COMPOSE_FILE, FILE, Inventory, Machine
 from replog.deploy.hosts.ssh import Connections
 from replog.deploy.hosts.station import Station
 from replog.deploy.page_proxy import PageProxy
 
-_SECRETS_LABEL: Final = "replog.secrets"
+MOVING: Final = "moving"
+"""A file beside each node's certificates while `replog compose move` has not copied all data."""
 _LEADER_SECONDS_MAX: Final = 45.0
 
 
@@ -36,8 +36,8 @@ class SeveralHosts(Cluster):
         """Why a node's host cannot be used."""
         self._held = ExitStack()
         self._is_locked = self._is_claimed = False
-        self._absent: list[str] = []
-        """The nodes that were no members when the command began."""
+        self._joining: set[str] = set()
+        """The nodes that are no members on their machines. Whatever they have there is outdated."""
         self._mount = ""
         """A volume with a backup, which `offline` mounts."""
 
@@ -77,11 +77,13 @@ class SeveralHosts(Cluster):
 
     def assign(self, machines: Mapping[str, Machine]) -> None:
         """Put nodes on other machines, for this command. `equip` records that. Raises `Failure`."""
-        stations = self.stations
+        stations, former = self.stations, self.inventory.machines
         self.inventory = replace(self.inventory, machines={**self.inventory.machines, **machines})
         for node in machines:
             stations[node] = Station(self.inventory, node, self._connections)
             self.problems.pop(node, None)
+            if former.get(node) != machines[node]:
+                self._joining.add(node)
         self.stations = dict(sorted(stations.items()))
 
     def require_all(self) -> None:
@@ -97,14 +99,14 @@ class SeveralHosts(Cluster):
             "HOSTS_ADDRESS": self.address(node),
             "HOSTS_BIND": f"[::]:{port}" if ":" in station.machine.address else f"0.0.0.0:{port}",
             "HOSTS_LOCAL": f"[::1]:{port}" if ":" in station.machine.address else f"127.0.0.1:{port}",
-            "HOSTS_SECRETS": " ".join(env_file.recorded(self.host, layout.SECRETS)),
+            "HOSTS_SECRETS": secrets_file.label(self.host),
         }
         command = (*self.compose_program, "--project-name", station.project, "--file", COMPOSE_FILE, *arguments)
         return Host({**station.engine.environment, **variables}).run(*command, streams=streams, piped=piped)
 
     # -- Who may change the cluster ---------------------------------------------------------------
 
-    def claim(self, *, needs_all: bool = False) -> None:
+    def claim(self, *, needs_all: bool = False, ends_move: bool = False) -> None:
         if needs_all:
             self.require_all()
         if self._is_claimed:
@@ -114,9 +116,23 @@ class SeveralHosts(Cluster):
             self.warn(f"warning: {problem}")
         checks.check_backup_location(self.host)
         self.lock()
+        if not ends_move and self.is_moving():
+            raise Failure(
+                f"a move to these hosts is unfinished. Repeat `{self.program} move`, or go back to the former"
+                f" cluster with `{self.program} unlock`."
+            )
         if (contact := self.find_contact()) is not None:
-            self._absent = sorted(self.stations.keys() - self.members(contact))
-        self._adopt_secrets()
+            self.members(contact)
+        containers = for_each(self._in_cluster(), Station.container).values()
+        newest = max(filter(None, containers), key=lambda each: each["Created"], default=None)
+        if notice := secrets_file.reconcile(self.host, newest):
+            self.warn(notice)
+
+    def is_moving(self) -> bool:
+        return bool(self.with_keys(f"find . -name {MOVING}"))
+
+    def _in_cluster(self) -> list[Station]:
+        return [station for node, station in self.stations.items() if node not in self._joining]
 
     def lock(self) -> None:
         """Exclude other operators until this command ends, by holding a container's name."""
@@ -150,19 +166,8 @@ class SeveralHosts(Cluster):
                     f"the cluster has {node} at {address}, and {FILE} does not. Fetch the current file from git,"
                     f" or correct it. To move a node, restore the file and run: {self.program} replace OLD NEW"
                 )
+        self._joining = self.stations.keys() - members
         return members
-
-    def _adopt_secrets(self) -> None:
-        """A new clone has no credentials, and must not restart the nodes without theirs."""
-        if env_file.recorded(self.host, layout.SECRETS):
-            return
-        for station in self.stations.values():
-            if (container := station.container()) and (names := container["Config"]["Labels"].get(_SECRETS_LABEL)):
-                values = dict(each.split("=", 1) for each in container["Config"]["Env"] if "=" in each)
-                quoted = {name: _as_env_value(values[name]) for name in names.split() if name in values}
-                env_file.record(self.host, quoted, path=layout.SECRETS)
-                self.warn(f"copied {', '.join(quoted)} from {station.node} into {layout.SECRETS}, which was empty")
-                return
 
     def wait_for_contact(self) -> str | None:
         """Return a node that knows a leader, allowing for an election or a start."""
@@ -177,7 +182,13 @@ class SeveralHosts(Cluster):
         return tuple(self.stations)
 
     def current_nodes(self) -> tuple[str, ...]:
-        return tuple(self.stations)
+        return tuple(filter(self.has_volumes, self.stations))
+
+    def has_volumes(self, node: str) -> bool:
+        return self.station(node).has_volumes()
+
+    def start_command(self, nodes: Sequence[str]) -> str:  # noqa: ARG002 - the file names them
+        return f"{self.program} up"
 
     def address(self, node: str) -> str:
         return self.inventory.endpoint(node)
@@ -187,7 +198,7 @@ class SeveralHosts(Cluster):
         stations = [self.station(node) for node in nodes]
         if not stations:
             return
-        if image is None and (image := images.in_use(self.stations.values())) is None:
+        if image is None and (image := images.in_use(self._in_cluster())) is None:
             image = images.build(self, stations[0])
         images.distribute(self.host, *image, stations)
         self.lock()
@@ -206,11 +217,13 @@ class SeveralHosts(Cluster):
             self.warn(f"warning: {warning}")
 
     def equip(self, nodes: Sequence[str], *, is_checked: bool = False) -> None:
-        lacking = [node for node in nodes if not (self.station(node).has_volumes() and self.station(node).has_image())]
+        self.remove([node for node in nodes if node in self._joining])
+        equipped = self._equipped()
+        lacking = [node for node in nodes if node in self._joining or node not in equipped]
         if lacking and not is_checked:
             self.check_fit(lacking)
         is_new = self.is_empty()
-        if not is_new and not all(self.stations[node].has_volumes() for node in nodes):
+        if not is_new and not all(map(self.has_volumes, nodes)):
             self.certificates().require_authority()
         if inventory.read() != self.inventory:
             inventory.write(self.inventory)
@@ -235,14 +248,17 @@ class SeveralHosts(Cluster):
     def forget(self, nodes: Sequence[str]) -> None:
         if not (gone := [node for node in nodes if node in self.inventory.machines]):
             return
-        has_authority = self.certificates().has_authority()
         for node in gone:
             if (station := self.stations.pop(node, None)) is not None:
                 station.delete_certificates()
-                self.host.say(f"The former data of {node} stays in the volume {station.project}-data there.")
-            if has_authority:
-                revoke_node(self.inventory, node)
-        self.certificates().update()
+                self.host.say(f"The former data of {node} stays on {station.machine.ssh}, in {station.project}-data.")
+        if (certificates := self.certificates()).has_authority():
+            certificates.update(revoked=gone)
+        else:
+            self.warn(
+                f"warning: the keys of {', '.join(gone)} stay valid. In the clone with the CA, run `replog cert revoke"
+                f" NODE --dir {inventory.LINK}` for each, and then `{self.program} certificates`."
+            )
         machines = {node: machine for node, machine in self.inventory.machines.items() if node not in gone}
         self.inventory = replace(self.inventory, machines=machines)
         inventory.write(self.inventory)
@@ -285,9 +301,13 @@ class SeveralHosts(Cluster):
         for_each(map(self.station, nodes), Station.remove_container)
 
     def check_started(self) -> None:
-        if missing := self._absent or [node for node, station in self.stations.items() if not station.has_volumes()]:
-            raise Failure(f"the cluster lacks {', '.join(missing)}; run: {self.program} up")
-        self.provide_image([node for node, station in self.stations.items() if not station.has_image()])
+        if not self.nodes_with_data():
+            raise Failure(f"the cluster has not been started yet; run: {self.program} up")
+        if missing := [node for node in self.stations if node in self._joining or not self.has_volumes(node)]:
+            raise Failure(
+                f"the cluster lacks {', '.join(missing)}. Fetch the current {FILE} from git; if yours is current, run:"
+                f" {self.program} {'up' if missing[0] in THREE else 'scale 5'}"
+            )
 
     def restart_count(self, node: str) -> str:
         station = self.station(node)
@@ -340,6 +360,13 @@ class SeveralHosts(Cluster):
 
     def issue_certificates(self, *, is_quiet: bool = False) -> None:  # noqa: ARG002 - only changes are shown
         self.certificates().update()
+
+    def replace_authority(self) -> None:
+        """A host that does not respond gets its certificate from a later command."""
+        if 2 * len(self.nodes_with_data()) <= len(self.inventory.machines) and self.find_contact() is None:
+            raise Failure(f"too few hosts with data respond. If a majority is lost, first run: {self.program} recover")
+        self.certificates().replace_authority()
+        self.host.say("The nodes have a new CA. Give every client a new certificate.")
 
     def renew_certificates(self) -> None:
         """Unlike other commands, this one fails unless every node gets its files."""
@@ -400,7 +427,3 @@ class SeveralHosts(Cluster):
             self.host.say(f"Open http://127.0.0.1:{port}/{proxy.token}/ on this machine. Ctrl-C closes it.")
             with suppress(KeyboardInterrupt):
                 proxy.serve_forever()
-
-
-def _as_env_value(value: str) -> str:
-    return value if re.fullmatch(r"[\w./:+=,@-]*", value) else "'{}'".format(value.replace("'", "\\'"))

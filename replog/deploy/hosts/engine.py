@@ -30,6 +30,8 @@ class Engine:
         if not info.get("ID") and not info.get("ServerVersion"):  # some versions exit with 0 all the same
             raise Failure(f"{name}: {'; '.join(info.get('ServerErrors') or ['Docker does not respond'])}")
         self.platform = f"{info['OSType']}/{info['Architecture']}"
+        self.keeps_layer_files = "io.containerd.snapshotter" in str(info.get("DriverStatus"))
+        """containerd's image store cannot export an image whose layers it got in another form."""
         # Machines that were cloned from one disk have the same id, but other names.
         self.identity = (info["ID"], info["Name"])
 

@@ -7,8 +7,9 @@ import json
 import os
 import tarfile
 import tempfile
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import takewhile
+from typing import Any
 
 from replog.deploy.cluster import Cluster
 from replog.deploy.host import Failure, Host
@@ -46,7 +47,15 @@ def in_use(stations: Iterable[Station]) -> tuple[Engine, str] | None:
     if not found:
         return None
     station, container = max(found, key=lambda each: each[1]["State"]["Status"] == "running")
-    return station.engine, container["Image"]
+    return station.engine, of_container(station.engine, container)
+
+
+def of_container(engine: Engine, container: Mapping[str, Any]) -> str:
+    """Return a container's image. containerd's store forgets its id after an identical build."""
+    try:
+        return engine.docker("image", "inspect", "--format", "{{.Id}}", container["Image"])
+    except Failure:
+        return str(container["Config"]["Image"])
 
 
 def distribute(host: Host, source: Engine, image: str, stations: Sequence[Station]) -> list[Station]:
@@ -82,7 +91,12 @@ def _copy(host: Host, source: Engine, image: str, stations: Sequence[Station]) -
         return
     layers = _layers(source, image)
     shared = for_each(
-        stations, lambda each: _shared_count(layers, _layers(each.engine, each.image)) if each.has_image() else 0
+        stations,
+        lambda each: (
+            _shared_count(layers, _layers(each.engine, each.image))
+            if each.has_image() and not each.engine.keeps_layer_files
+            else 0
+        ),
     )
     with tempfile.TemporaryDirectory() as directory:
         host.say(f"Exporting the image from {source.name}.")
@@ -97,7 +111,7 @@ def _copy(host: Host, source: Engine, image: str, stations: Sequence[Station]) -
             except Failure:
                 if not shared[station]:
                     raise
-                host.say(f"Copying the whole image to {station.machine.ssh}.")  # its store needs all layers
+                host.say(f"Copying the whole image to {station.machine.ssh}.")
                 station.engine.docker("load", "--quiet", "--input", whole)
 
         for_each(stations, load)

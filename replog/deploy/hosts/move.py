@@ -1,20 +1,22 @@
 """Moves the data and the CA of the cluster on this machine to the hosts.
 
 Every node's directory goes to the host of the same node while all are stopped, so no write is lost
-and no history changes. The hosts stay locked until all have their copy. Locked hosts have thus
-never served, and a repetition may copy again.
+and no history changes. The hosts are marked until all have their copy, and no command starts a
+marked node. Those hosts have thus never served, so a repetition may copy again.
 """
 
 from __future__ import annotations
 
+import json
 import tarfile
+from typing import Final
 
 from replog.config import AUTHORITY_FILE
-from replog.deploy.cluster import DATA
+from replog.deploy.cluster import DATA, THREE
 from replog.deploy.host import Failure, Streams
 from replog.deploy.hosts import images
 from replog.deploy.hosts.certificates import make_kept_directory, set_aside
-from replog.deploy.hosts.cluster import SeveralHosts
+from replog.deploy.hosts.cluster import MOVING, SeveralHosts
 from replog.deploy.hosts.engine import Stream
 from replog.deploy.hosts.start import up
 from replog.deploy.one_host import OneHost
@@ -22,16 +24,18 @@ from replog.deploy.scaling import reset
 from replog.deploy.start_lock import is_locked, lock, unlock
 from replog.security.pem import write_file
 
+_UNMARK: Final = f"rm -f node*/{MOVING}; sync node*"
+
 
 def move(cluster: SeveralHosts, source: OneHost) -> None:
-    cluster.claim(needs_all=True)
+    cluster.claim(needs_all=True, ends_move=True)
     source.claim()
     nodes = cluster.reachable_nodes()
     if not source.containers(*nodes):
         raise Failure(
             f"this clone has no cluster on this machine; if it is down, run: {source.compose_name} up --detach"
         )
-    if not cluster.nodes_with_data() or is_locked(cluster):
+    if cluster.is_moving() or cluster.is_empty():
         _copy(cluster, source)
     elif not is_locked(source):
         raise Failure("the hosts already have a cluster with data; nothing was changed")
@@ -52,11 +56,11 @@ def _copy(cluster: SeveralHosts, source: OneHost) -> None:
         raise Failure(f"{', '.join(down)} on this machine must be ready first; run: {source.compose_name} up --detach")
     # The nodes keep their code, unless the hosts have another architecture.
     local = images.local_engine(cluster.station(nodes[0]))
-    running = source.docker("inspect", "--format", "{{.Image}}", *source.containers(nodes[0]))
-    cluster.check_fit(nodes, (local, running) if local is not None else None)
+    (container,) = json.loads(source.docker("inspect", *source.containers(nodes[0])))
+    cluster.check_fit(nodes, (local, images.of_container(local, container)) if local is not None else None)
     _take_authority(cluster, source)
     cluster.equip(nodes, is_checked=True)
-    lock(cluster)
+    cluster.with_keys(f"for each in node*; do touch $each/{MOVING}; sync $each; done")
     cluster.host.say("Stopping the nodes on this machine. Calls fail from now on.")
     lock(source)
     cluster.remedy = "repeat the command; until then, no node can start"
@@ -69,7 +73,18 @@ def _copy(cluster: SeveralHosts, source: OneHost) -> None:
         packing = source.shell_command(node, f"tar c -I 'gzip -1' -C {DATA} --sparse --exclude='./discarded-*' .")
         Stream("this machine", packing).pipe_to(station.shell_stream(f"tar xz -C {DATA}; sync -f {DATA}"))
         cluster.offline(node, "moved", DATA, "--addresses", addresses, "--yes", streams=Streams.CAPTURED).checked()
-    unlock(cluster)
+    cluster.with_keys(_UNMARK)
+
+
+def abandon(cluster: SeveralHosts, source: OneHost) -> None:
+    """Undo an unfinished move. The copies on the hosts are set aside."""
+    cluster.require_all()
+    reset(cluster, cluster.nodes_with_data())
+    if source.containers(*THREE):
+        source.claim()
+        unlock(source)
+        cluster.host.say(f"Start the cluster on this machine again with: {source.compose_name} up --detach")
+    cluster.with_keys(_UNMARK)
 
 
 def _take_authority(cluster: SeveralHosts, source: OneHost) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from contextlib import suppress
 
 from replog.deploy.host import Failure, Streams
-from replog.deploy.hosts.certificates import revoke_node
 from replog.deploy.hosts.cluster import SeveralHosts
 from replog.deploy.hosts.inventory import FILE, Machine
 from replog.deploy.hosts.start import no_leader, start_members
@@ -23,7 +22,7 @@ def replace_host(cluster: SeveralHosts, old: str, new: Machine) -> None:
         raise Failure(f"{new.ssh} already runs {resumed}, and each node needs a machine of its own")
     cluster.claim()
     if is_locked(cluster):
-        raise Failure("a restore or recovery is unfinished; repeat that first")
+        raise Failure(f"a restore or recovery is unfinished; `{cluster.program} up` says how to finish it")
     if (contact := cluster.wait_for_contact()) is None:
         raise Failure(no_leader(cluster, cluster.nodes_with_data()))
     members = cluster.members(contact)
@@ -61,7 +60,6 @@ def _release(cluster: SeveralHosts, node: str, new: Machine, members: list[str])
             former.remove_container()
             former.delete_certificates()
             cluster.host.say(f"Any former data of {node} stays on {former.machine.ssh}, in {former.project}-data.")
-    revoke_node(cluster.inventory, node)
     cluster.remove([node])
-    cluster.station(node).delete_certificates()
+    cluster.station(node).delete_certificates()  # its new key will revoke all earlier ones
     return others[0]

@@ -27,7 +27,7 @@ def check_choice(machines: Sequence[Machine], homes: Sequence[Path]) -> None:
             listed = ", ".join(machine.ssh for machine in present.machines.values())
             raise Failure(
                 f"{home / FILE} already names {listed}; nothing was changed. To change a host, run `replog compose"
-                " replace OLD NEW`. If that cluster has never started, or is lost, delete the file."
+                " replace OLD NEW`. If the cluster has never started, or all hosts are lost, edit the file."
             )
 
 

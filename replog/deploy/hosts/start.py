@@ -10,12 +10,13 @@ from collections.abc import Sequence
 from typing import Final
 
 from replog.deploy import env_file
-from replog.deploy.cluster import HEALTHCHECK
+from replog.deploy.cluster import HEALTHCHECK, THREE
 from replog.deploy.host import Failure, Streams
 from replog.deploy.hosts.cluster import SeveralHosts
+from replog.deploy.hosts.inventory import FILE
 from replog.deploy.one_host import PROJECT_VARIABLE
 from replog.deploy.scaling import reset, start_voter
-from replog.deploy.start_lock import is_locked
+from replog.deploy.start_lock import is_locked, unlock
 
 _FOUND: Final = f"""
     REPLOG_INITIAL_MEMBERS=$1 replog serve 2>/tmp/log &
@@ -31,22 +32,32 @@ _FOUND: Final = f"""
 def up(cluster: SeveralHosts, *, may_be_empty: bool = False) -> None:
     cluster.claim()
     holders = cluster.nodes_with_data()
-    if is_locked(cluster):
-        raise Failure(
-            f"a restore, recovery or move is unfinished. Repeat it, or abandon it with: {cluster.program} unlock"
-        )
-    if not holders:
+    contact, is_resumed = cluster.find_contact(), is_locked(cluster)
+    # With a leader, the procedure has either changed no data yet, or has only the others to add.
+    if is_resumed and contact is None:
+        raise Failure(f"a restore or recovery is unfinished. Repeat it, or abandon it with: {cluster.program} unlock")
+    is_new = not holders
+    if is_new:
         holders = [_found(cluster, may_be_empty=may_be_empty)]
     cluster.remedy = "correct the cause and repeat the command"
-    if (contact := cluster.find_contact()) is None:
+    if contact is None:
         cluster.start(holders, "--no-recreate")
         cluster.host.say("Waiting for a leader.")
         if (contact := cluster.wait_for_contact()) is None:
             cluster.remedy = ""
             raise Failure(no_leader(cluster, holders))
     members = cluster.members(contact)
-    cluster.equip(cluster.reachable_nodes())
-    start_members(cluster, contact, cluster.reachable_nodes(), members)
+    # An outdated file must not bring back the hosts that `scale 3` has retired.
+    nodes = [node for node in cluster.reachable_nodes() if is_new or is_resumed or node in (*THREE, *members)]
+    if left_out := [node for node in cluster.reachable_nodes() if node not in nodes]:
+        cluster.warn(
+            f"warning: the cluster lacks {', '.join(left_out)}. Fetch the current {FILE} from git; if yours is current,"
+            f" run: {cluster.program} scale 5"
+        )
+    cluster.equip(nodes, is_checked=is_new)
+    if is_resumed:
+        unlock(cluster)
+    start_members(cluster, contact, nodes, members, is_resumed=is_resumed)
     cluster.remedy = ""
     cluster.show_status(contact)
     if cluster.problems:
@@ -64,11 +75,12 @@ def no_leader(cluster: SeveralHosts, holders: Sequence[str]) -> str:
     )
 
 
-def start_members(cluster: SeveralHosts, contact: str, nodes: Sequence[str], members: Sequence[str]) -> None:
-    """Start `nodes`, and add those that are not among `members`."""
+def start_members(
+    cluster: SeveralHosts, contact: str, nodes: Sequence[str], members: Sequence[str], *, is_resumed: bool = False
+) -> None:
+    """Start `nodes`, which are equipped, and add those that are not among `members`."""
     for node in nodes:
         if node not in members:
-            cluster.remove([node])
             if cluster.station(node).has_data():  # it is from an earlier membership or history
                 reset(cluster, [node])
             adding = ("replog", "member", "add-learner", node, cluster.address(node))
@@ -76,7 +88,7 @@ def start_members(cluster: SeveralHosts, contact: str, nodes: Sequence[str], mem
             cluster.inside(contact, *adding, streams=Streams.CAPTURED).checked()
             cluster.wait_for_voter(node)
         else:
-            start_voter(cluster, node, locked=False)
+            start_voter(cluster, node, locked=is_resumed)
 
 
 def _found(cluster: SeveralHosts, *, may_be_empty: bool) -> str:

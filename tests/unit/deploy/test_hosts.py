@@ -10,10 +10,11 @@ from types import SimpleNamespace
 import pytest
 
 from replog.config import CertificateFiles
+from replog.deploy import env_file, layout
 from replog.deploy.cluster import THREE
 from replog.deploy.host import Failure, Host
-from replog.deploy.hosts import backup_files, checks, inventory, ssh
-from replog.deploy.hosts.certificates import Certificates, revoke_node
+from replog.deploy.hosts import backup_files, checks, inventory, secrets_file, ssh
+from replog.deploy.hosts.certificates import Certificates
 from replog.deploy.hosts.engine import Stream
 from replog.deploy.hosts.inventory import Inventory, Machine
 from replog.security.authority import Authority
@@ -196,7 +197,8 @@ def test_each_node_gets_only_its_own_key_and_keeps_it(volumes):
     certificates(volumes).update()
 
     assert contents(volumes) == before
-    assert {name for files in before.values() for name in files} == {"ca.crt", "tls.crt", "tls.key"}
+    assert {name for files in before.values() for name in files} == {"ca.crt", "issued.txt", "tls.crt", "tls.key"}
+    assert [path.parent.name for path in LISTED.kept.rglob("tls.key")] == ["client"]
     found = describe(CertificateFiles.in_directory(str(volumes["node1"].directory)))
     assert (found.identity.name, "10.0.0.1" in found.hosts, found.problems) == ("node1", True, ())
 
@@ -213,19 +215,18 @@ def test_a_clone_without_the_authority_changes_no_certificate(volumes, monkeypat
         certificates(volumes).update()
 
 
-def test_no_clone_undoes_the_revocation_of_another(volumes, monkeypatch, tmp_path):
-    former = volumes["node3"].key()
+def test_a_new_key_revokes_the_former_one_whichever_clone_issued_it(volumes, monkeypatch, tmp_path):
     become_a_teammate(monkeypatch, with_authority=True)
-    revoke_node(LISTED, "node3")
-    certificates(volumes).update()
-    after = contents(volumes)
+    former = set()
+    for home in ("second", "first"):
+        monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / home))
+        former.add(volumes["node3"].key())
+        shutil.rmtree(volumes["node3"].directory)
+        volumes["node3"] = Volume("node3")
+        certificates(volumes).update()
 
-    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "first"))
-    certificates(volumes).update()
-
-    assert contents(volumes) == after
-    assert [each.revoked() for each in volumes.values()] == [{former}] * 3
-    assert volumes["node3"].key() != former
+    assert [each.revoked() for each in volumes.values()] == [former] * 3
+    assert len({volumes["node3"].key(), *former}) == 3
 
 
 def test_a_locked_node_stays_locked_with_a_new_key(volumes):
@@ -249,3 +250,45 @@ def test_the_nodes_follow_a_rotation_with_their_keys(volumes):
     assert [each.key() for each in volumes.values()] == keys
     assert former not in volumes["node1"].files()["ca.crt"]
     assert describe(CertificateFiles.in_directory(str(volumes["node1"].directory))).problems == ()
+
+
+class Team:
+    """Clones that deploy their secrets to one container."""
+
+    def __init__(self, root, monkeypatch):
+        self.root, self.monkeypatch, self.container = root, monkeypatch, None
+
+    def deploy(self, clone, text=None):
+        (self.root / clone / layout.LOCAL).mkdir(parents=True, exist_ok=True)
+        self.monkeypatch.chdir(self.root / clone)
+        if text is not None:
+            Path(layout.SECRETS).write_text(text)
+        secrets_file.reconcile(Host(), self.container)
+        values = env_file.recorded(Host(), layout.SECRETS)
+        variables = ["PATH=/bin", *(f"{name}={value}" for name, value in values.items())]
+        self.container = {"Config": {"Labels": {secrets_file.LABEL: secrets_file.label(Host())}, "Env": variables}}
+        return values
+
+
+def test_no_clone_deploys_outdated_secrets(tmp_path, monkeypatch):
+    team = Team(tmp_path, monkeypatch)
+    team.deploy("first", "KEY='a $b'\n")
+    assert team.deploy("second") == {"KEY": "a $b"}
+
+    team.deploy("first", "KEY=rotated\n")
+    assert team.deploy("first", "KEY=again\nMORE=1\n") == team.deploy("second") == {"KEY": "again", "MORE": "1"}
+    assert team.deploy("second", "") == team.deploy("first") == {}
+    assert team.deploy("pipeline", "KEY=own\n") == {"KEY": "own"}
+
+
+def test_two_edits_of_the_secrets_stop_the_second_deployment_once(tmp_path, monkeypatch):
+    team = Team(tmp_path, monkeypatch)
+    team.deploy("first", "KEY=old\n")
+    team.deploy("second")
+    team.deploy("first", "KEY=rotated\n")
+
+    with pytest.raises(Failure, match="differ in KEY, MORE"):
+        team.deploy("second", "KEY=old\nMORE=1\n")
+
+    assert Path(".replog/secrets-of-nodes.env").read_text() == "KEY=rotated\n"
+    assert team.deploy("second", "KEY=rotated\nMORE=1\n") == {"KEY": "rotated", "MORE": "1"}
