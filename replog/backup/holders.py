@@ -7,6 +7,7 @@ from datetime import UTC, datetime, timedelta
 from replog.backup.archive import SUFFIX
 from replog.backup.interface import BackupStore
 from replog.backup.layout import folders_of, list_snapshots
+from replog.backup.renewal import erasure_interval
 from replog.types import Index
 
 
@@ -19,7 +20,7 @@ def describe_holders(
     may be of another history, so all of those are named.
     """
     files, folders = store.children()
-    lines = []
+    lines, seconds = [], retention_seconds + erasure_interval(retention_seconds)
     for folder in (own := folders_of(folders, cluster_id)):
         where, snapshots = store.describe(folder), list_snapshots(store, folder)
         if folder != (current or own[0]):
@@ -28,7 +29,7 @@ def describe_holders(
             began = datetime.fromtimestamp(snapshots[0].unix_ms / 1000, UTC)
             lines.append(
                 f"The continuous backup {where} still holds them, in its points from {began:%Y-%m-%dT%H:%M:%SZ} "
-                f"until the erasure. They can expire {timedelta(seconds=round(retention_seconds))} after it. "
+                f"until the erasure. They can expire {timedelta(seconds=round(seconds))} after it. "
                 "Run `replog events erase` without a stream then, until it confirms that they have."
             )
         else:

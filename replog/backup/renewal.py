@@ -53,3 +53,8 @@ def renewal(
     if age_seconds >= seconds_max or len(log) >= max(LOG_FILES_PER_SNAPSHOT_MAX, repeated_bytes // REQUEST_BYTES):
         return Renewal.OVERDUE
     return Renewal.IF_AVAILABLE if is_outgrown else Renewal.NOT_DUE
+
+
+def erasure_interval(retention_seconds: float) -> float:
+    """The seconds for which erasures share one snapshot, since each may change all shared files."""
+    return min(DAY_SECONDS, retention_seconds / 8)

@@ -109,7 +109,7 @@ class Erasure:
         if self._shipper is not None and self._replica.core.is_leader:
             # Earlier points expire only behind later snapshots, and the log may be idle at `index`.
             await within(self._left_seconds, self._eraser.advance_log())
-            self._shipper.request_snapshot()
+            self._shipper.follow_erasure()
         if leftovers:
             raise Unavailable(
                 f"a repair or a restore has set aside {', '.join(leftovers)}, which may hold deleted records. "

@@ -58,6 +58,24 @@ def test_the_backup_of_a_small_log_leaves_out_its_expired_records(tmp_path):
     assert backup.stat().st_size < 40_000
 
 
+async def test_erasures_in_a_row_share_a_snapshot_in_the_backup(tmp_path):
+    options = {"backup_to": str(tmp_path / "backup"), "backup_interval_seconds": 0.1}
+    async with (
+        embedded_node(tmp_path / "data", node=Node, **options) as node,
+        AdminClient(node.bound_address, timeout=100) as admin,
+    ):
+        await EventLog(node).append_batch((f"user{each % 8}", os.urandom(10_000)) for each in range(160))
+        while not node.status().backup.index:
+            await asyncio.sleep(0.1)
+
+        for number in range(4):
+            await admin.erase_deleted(f"user{number}")
+            await asyncio.sleep(1)  # a snapshot that is requested has time to be uploaded
+
+    # The records as they were appended, and one copy after the first erasure.
+    assert sum(each.stat().st_size for each in (tmp_path / "backup").rglob("*") if each.is_file()) < 2.2 * 1_600_000
+
+
 async def test_an_erasure_names_the_backup_until_its_points_expire_also_in_an_idle_log(tmp_path):
     options = {"backup_to": str(tmp_path / "backup"), "backup_retention_seconds": 5, "backup_interval_seconds": 0.1}
     async with (

@@ -29,7 +29,7 @@ from replog.backup.keys import parse_recipients
 from replog.backup.layout import BackupPart
 from replog.backup.location import parse_location
 from replog.backup.receipt import Receipt
-from replog.backup.renewal import Renewal, renewal
+from replog.backup.renewal import Renewal, erasure_interval, renewal
 from replog.backup.shared_files import list_copies
 from replog.backup.status import BackupStatus
 from replog.backup.store import open_store
@@ -196,9 +196,9 @@ class Shipper:
             return self._group.started().replica.core.is_leader
         return self._tenure.hurry(index) or self._tenure.index < index
 
-    def request_snapshot(self) -> None:
+    def follow_erasure(self) -> None:
         if self._tenure is not None:
-            self._tenure._request_snapshot()
+            self._tenure.follow_erasure()
 
     async def describe_up_to(self, index: Index) -> list[str]:
         """Say which of the cluster's backups in the store may hold data from up to `index`."""
@@ -340,6 +340,9 @@ class _Tenure:
         """As of the last upload."""
         self._needs_snapshot = False
         """The newest point needs a file that is corrupt, or is for other keys or other code."""
+        self._has_erasure = False
+        """An erasure awaits its snapshot, which is taken no earlier than `_follows_erasure_at`."""
+        self._follows_erasure_at = 0.0
         self._found_other_keys = False
         """As of `_resume`, an end of its newest chain was not written for these keys."""
         self._found_term: Term = 0
@@ -369,6 +372,9 @@ class _Tenure:
 
     async def _maintain_once(self) -> None:
         """A store that refuses uploads is still pruned, since it may be full."""
+        if self._has_erasure and (now := self._group.clock()) >= self._follows_erasure_at:
+            self._follows_erasure_at = now + erasure_interval(self._config.backup_retention_seconds)
+            self._has_erasure, self._needs_snapshot = False, True
         if "upload" not in self.errors:
             await self._attempt("snapshot", self._renew_snapshot)
         if self._snapshot and self.verifier.is_due:
@@ -386,6 +392,11 @@ class _Tenure:
             return False
         self._is_due.set()
         return True
+
+    def follow_erasure(self) -> None:
+        """Upload a snapshot soon, since only later snapshots let the erased data expire."""
+        self._has_erasure = True
+        self._is_maintenance_due.set()
 
     def follow_code(self) -> None:
         """Upload a snapshot after a change of code, so that the new code alone can restore."""
