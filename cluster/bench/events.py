@@ -42,7 +42,7 @@ class _System(NamedTuple):
 
 
 @asynccontextmanager
-async def _cluster(
+async def local_log(
     directory: Path, count: int = 3, prefix: tuple[str, ...] = ()
 ) -> AsyncIterator[tuple[LocalCluster, EventLog]]:
     with LocalCluster.create(str(directory), count, process={"app": "events"}) as cluster:
@@ -58,7 +58,7 @@ async def _cluster(
 
 @asynccontextmanager
 async def _replog(directory: Path, prefix: tuple[str, ...]) -> AsyncIterator[_System]:
-    async with _cluster(directory / "replog", prefix=prefix) as (cluster, log):
+    async with local_log(directory / "replog", prefix=prefix) as (cluster, log):
 
         async def replay(count: int) -> None:
             async for record in log.read(limit=count):
@@ -143,7 +143,7 @@ async def _rates(system: _System, seconds: float) -> list[float]:
 async def growth(directory: Path, sizes: Sequence[int], *, has_ids: bool = False) -> Lines:
     """One node, filled round-robin. A start after a kill also replays the unflushed records."""
     yield header("Records", "Peak memory", "Start after a clean stop", "Start after a kill", labels=0)
-    async with _cluster(directory / "growth", 1) as (cluster, log):
+    async with local_log(directory / "growth", 1) as (cluster, log):
         (name,), count = cluster.nodes, 0
         for size in sizes:
             for first in range(count, size, 5000):
@@ -211,7 +211,10 @@ async def _pool_rate(cluster: LocalCluster, log: EventLog, workers: int, seconds
 async def features(directory: Path, *, seconds: float, rounds: int, sync_ms: float = 0) -> Lines:
     """The table of what ids cost, and of what more workers gain."""
     yield header("Comparison", "First, records/s", "Second, records/s", "Ratio")
-    async with _cluster(directory / "features", prefix=slow_syncs.command_prefix(directory, sync_ms)) as (cluster, log):
+    async with local_log(directory / "features", prefix=slow_syncs.command_prefix(directory, sync_ms)) as (
+        cluster,
+        log,
+    ):
         appends = partial(log.append, "bench", _DATA), partial(_append_with_id, log)
         pairs = {
             f"Appends without and with ids, {tasks:,} in flight": [

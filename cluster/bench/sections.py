@@ -21,6 +21,7 @@ from cluster.bench import (
     compare,
     delays,
     django_admin,
+    event_costs,
     events,
     postgres_cluster,
     sql,
@@ -214,6 +215,10 @@ def _event_features(run: Run) -> Lines:
     return events.features(Path(run.directory), seconds=0.1 if run.is_quick else 3, rounds=1 if run.is_quick else 3)
 
 
+def _event_costs(run: Run) -> Lines:
+    return event_costs.costs(Path(run.directory), rounds=run.pick(3, 1), count=run.pick(event_costs.RECORDS, 20))
+
+
 async def _sql_reports(run: Run) -> Lines:
     yield await sql_reports.table(Path(run.directory), seconds=run.pick(8, 0.2))
 
@@ -280,6 +285,7 @@ SECTIONS: Final = {
     "events": Section(_events, 90, [_nats]),
     "events-slower-disk": Section(lambda run: _events(run, sync_ms=2), 90, [_nats, _COMPILER]),
     "event-features": Section(_event_features, 90),
+    "event-costs": Section(_event_costs, 240),
     "event-growth": Section(_event_growth, 180),
     "catch-up": Section(lambda run: catch_up(run.directory, run.pick([200, 2048], [100])), 600),
     "wal": Section(_wal, 25),
