@@ -115,9 +115,10 @@ class Service:
         return {}
 
     def metrics(self) -> Iterable[Metric]:
-        """Return metric families of `prometheus_client`, as `HasMetrics.state_metrics` does.
+        """Return metric families of `prometheus_client` for this service's own work on this node.
 
-        If you serve the node's registry yourself, this runs in your thread.
+        Figures of the replicated state belong in `HasMetrics`. If you serve the node's registry
+        yourself, this runs in your thread.
         """
         return ()
 
