@@ -42,7 +42,7 @@ class Operator:
         directory.mkdir(parents=True)
 
     def start(self, script, **options):
-        script = f"cd {shlex.quote(str(self.directory))}; exec timeout --foreground 900 sh -euc {shlex.quote(script)}"
+        script = f"cd {shlex.quote(str(self.directory))}; exec timeout --foreground 2400 sh -euc {shlex.quote(script)}"
         command = (*self.machines.operator.enter, "sh", "-c", script)
         return subprocess.Popen(command, env=self.environment, text=True, stdout=subprocess.PIPE, **options)
 

@@ -55,7 +55,7 @@ def _release(cluster: SeveralHosts, node: str, new: Machine, members: list[str])
         removal = cluster.inside(others[0], "replog", "member", "remove", node, streams=Streams.CAPTURED)
         removal.checked()
     cluster.remedy = "repeat the command, which continues"
-    if former is not None:
+    if former is not None and former.machine != new:
         with suppress(Failure):  # the host may be failing, and the revocation shuts it out anyway
             former.remove_container()
             former.delete_certificates()
