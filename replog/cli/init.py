@@ -99,6 +99,8 @@ def init(
     lines = [f"{outcome:<9}{path}" for path, outcome in files.items()]
     for each, report in zip(deployments, reports, strict=True):
         lines += _describe(each, report)
+    if len(layout.homes(host)) > 1:
+        lines.append("To start all services, run: replog compose up")
     # The fields of the first service are at the top too, where a project with one service has them.
     print_result(as_json, {**reports[0], "files": files, "services": reports}, *lines)
 
