@@ -9,8 +9,10 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import UTC, datetime
+from functools import reduce
 
 import pytest
+import yaml
 
 import replog.blocking
 from replog.deploy import env_file
@@ -22,7 +24,16 @@ from tests.containers.guide import commands
 
 pytestmark = [pytest.mark.containers, pytest.mark.exhaustive, pytest.mark.timeout(2400)]
 
-CLASS = re.search(r"(?s)```python\n(.*?)```", (ROOT / "docs/compose.md").read_text())[1]
+GUIDE = (ROOT / "docs/compose.md").read_text()
+CLASS = re.search(r"(?s)```python\n(.*?)```", GUIDE)[1]
+BOTH = """
+import os, replog, sqlalchemy, visits
+with replog.blocking.ReplogClient(os.environ["REPLOG_ENDPOINTS"].split(",")) as client:
+    print(client.call(visits.Visits().add, "home"))
+with sqlalchemy.create_engine(os.environ["DATABASE_URL"]).begin() as database:
+    database.exec_driver_sql("INSERT INTO pages VALUES ('home')")
+    print(database.exec_driver_sql("SELECT count(*) FROM pages").scalar())
+"""
 PYPROJECT = """
 [build-system]
 requires = ["setuptools"]
@@ -46,6 +57,7 @@ class Clone:
 
     def shell(self, script):
         script = script.replace("docker compose", self.compose)
+        script = script.replace("~/", f"{self.directory.parent}/")
         script = re.sub(r"127\.0\.0\.1:700(\d)", lambda found: f"127.0.0.1:{self.ports[int(found[1]) - 1]}", script)
         command = ("timeout", "900", "sh", "-euc", script)
         return images.run(*command, seconds=960, directory=self.directory, environment=self.environment)
@@ -53,11 +65,12 @@ class Clone:
     def follow(self, heading, replacements=None, position=0):
         return self.shell(commands("compose", heading, replacements, position))
 
-    def prepare(self):
+    def prepare(self, home=".", *overrides):
         """Keep stopped nodes' names from the host's DNS server, and allow for a busy machine."""
         node = {"dns": ["127.0.0.1"], "healthcheck": {"interval": "5s", "timeout": "60s"}}
-        (self.directory / "compose.override.yaml").write_text(json.dumps({"services": dict.fromkeys(FIVE, node)}))
-        self.shell(f"cp {self.wheels}/*.whl .replog/wheels")
+        override = reduce(merged, overrides, {"services": dict.fromkeys(FIVE, node)})
+        (self.directory / home / "compose.override.yaml").write_text(json.dumps(override))
+        self.shell(f"cp {self.wheels}/*.whl {home}/.replog/wheels")
 
     def setting(self, name):
         return env_file.parse((self.directory / ".env").read_text())[name]
@@ -67,13 +80,13 @@ class Clone:
         return int(re.search(r"visits: (\d+)", self.shell(script))[1])
 
     def status(self):
-        return json.loads(self.shell("replog status -e 127.0.0.1:7001 --certificates .replog/client --json"))
+        return json.loads(self.shell("replog status --json"))
 
     def remove(self):
-        if (self.directory / ".env").exists():
-            print(self.shell("docker compose logs --tail 20"))
-            self.shell("docker compose down --volumes --remove-orphans --timeout 1")
-            images.succeeds("docker", "image", "rm", self.setting("REPLOG_IMAGE"))
+        for path in sorted(self.directory.glob("**/.env"), key=lambda path: len(path.parts)):
+            print(self.shell(f"cd {path.parent} && docker compose logs --tail 20"))
+            self.shell(f"cd {path.parent} && docker compose down --volumes --remove-orphans --timeout 1")
+            images.succeeds("docker", "image", "rm", env_file.parse(path.read_text())["REPLOG_IMAGE"])
 
 
 def install_wheel(tmp_path, base):
@@ -82,7 +95,8 @@ def install_wheel(tmp_path, base):
     images.run(*pip, "wheel", "--no-deps", "--wheel-dir", str(tmp_path), str(ROOT), seconds=300)
     (wheel,) = tmp_path.glob("replog-*.whl")
     download = (*pip, "download", "--only-binary=:all:", "--python-version", images.python_version(base))
-    for wanted in (["-r", str(ROOT / "cluster/requirements/image.txt")], ["setuptools", "python-slugify", "lmdb"]):
+    more = ["setuptools", "python-slugify", "lmdb", "sqlalchemy"]
+    for wanted in (["-r", str(ROOT / "cluster/requirements/image.txt")], more):
         images.run(*download, "--dest", str(wheels), *wanted, seconds=300)
     images.run(sys.executable, "-m", "venv", "--without-pip", str(tmp_path / "venv"))
     images.run(*pip, "--python", str(tmp_path / "venv/bin/python"), "install", str(wheel), "lmdb", seconds=600)
@@ -172,6 +186,9 @@ def test_from_a_class_to_a_restore(clones):
     check_a_second_clone(first, second)
 
     first.shell("replog compose backup create /backups/last.rbk && docker compose down --volumes")
+    project = first.setting("COMPOSE_PROJECT_NAME")
+    first.shell(f"git clean -xdfq && replog init && replog compose setup {project}")
+    first.prepare()
     first.shell("replog compose restore /backups/last.rbk")
     assert first.visit("home") == 5
 
@@ -188,11 +205,47 @@ def test_the_store_of_its_own_tutorial(clones):
     assert '{"value": "ann", "revision": 1}' in clone.shell(commands("own-store", "Deploy it", position=1))
 
 
+def test_an_application_reaches_two_services(clones):
+    clone = clones[0]
+    ports = {name: clone.environment.pop(name) for name in [*clone.environment] if re.match("REPLOG_.*PORT", name)}
+    (clone.directory / "visits.py").write_text(CLASS)
+    (clone.directory / "requirements.txt").write_text("sqlalchemy")
+    issuing, joining = map(yaml.safe_load, re.findall(r"(?s)```yaml\n(.*?)```", GUIDE))
+    add, *use = commands("compose", "Run several services").splitlines()
+    (clone.directory / ".env").write_text("".join(f"{name}={value}\n" for name, value in ports.items()))
+    clone.follow("Write the deployment")
+    clone.shell(add)
+    clone.prepare()
+    clone.prepare("replog-sql", issuing)
+    clone.follow("Start it")
+
+    status = clone.shell("\n".join(use))
+
+    assert re.findall(r"(?m)^(\S+) \(--dir (\S+)\)", status) == [("visits:Visits", "."), ("sql", "replog-sql")]
+    override = yaml.safe_load((ROOT / "examples/compose/compose.yml").read_text())
+    override["services"]["web"] |= {"entrypoint": ["sleep", "infinity"], "ports": [], "init": True}
+    clone.prepare(".", override, joining)
+    clone.follow("Run several services", position=1)
+    (clone.directory / "both.py").write_text(BOTH)
+    for count, leader in enumerate(FIVE[:3], 1):
+        for home in (".", "replog-sql"):
+            clone.shell(f"replog transfer-leader {leader} --dir {home} --timeout 60")
+        assert clone.shell("docker compose exec -T web python3 - <both.py").split() == [str(count)] * 2
+    assert clone.shell("""replog objects call Visits.add '{"page": "home"}'""").strip() == "4"
+
+
+def merged(first, second):
+    """Combine two parts of a compose file."""
+    if not (isinstance(first, dict) and isinstance(second, dict)):
+        return second
+    return first | {key: merged(first.get(key), value) for key, value in second.items()}
+
+
 def check_secrets(clone):
     clone.shell("replog compose keygen 'spare key' && replog compose upgrade --no-build")
     clone.shell("echo AWS_SECRET_ACCESS_KEY=dummy >>.replog/secrets.env && docker compose build certificates")
     search = "grep -rlE 'PRIVATE KEY|AGE-SECRET-KEY|AWS_SECRET' {} || [ $? = 1 ]"
-    assert len(clone.shell(search.format(". --exclude='*.whl' --exclude-dir=replog-backups")).splitlines()) == 4
+    assert len(clone.shell(search.format(". --exclude='*.whl'")).splitlines()) == 3
 
     image = clone.setting("REPLOG_IMAGE")
     assert images.run("docker", "run", "--rm", "--entrypoint=sh", image, "-c", search.format("/opt/app")) == ""

@@ -1,6 +1,7 @@
 """The image's installation of ordinary projects, with the real pip in a virtual environment."""
 
 import os
+import re
 import subprocess
 import sys
 
@@ -88,3 +89,14 @@ def test_a_project_that_needs_another_version_of_replog_is_refused(install):
     done = install({"pyproject.toml": PROJECT + 'dependencies = ["replog>=99"]\n'})
 
     assert (done.returncode, "replog>=99" in done.stdout + done.stderr) == (1, True)
+
+
+@pytest.mark.parametrize("version", ["3.11", "3.15"])
+def test_the_extras_that_every_image_gets_have_wheels(version, tmp_path):
+    """The base images have no compiler."""
+    subprocess.run([sys.executable, "-m", "replog_program", "init"], cwd=tmp_path, check=True)
+    extras = re.search(r"(?m)^ && .*\.whl\)(\[.*\])", (tmp_path / "Dockerfile").read_text())[1]
+    (wheel,) = tmp_path.glob(".replog/wheels/*.whl")
+
+    download = [sys.executable, "-m", "pip", "download", "--quiet", "--only-binary=:all:", "--dest", tmp_path]
+    assert subprocess.run([*download, "--python-version", version, f"{wheel}{extras}"]).returncode == 0
