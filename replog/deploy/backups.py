@@ -11,7 +11,7 @@ from typing import Final
 
 from replog.deploy.cluster import Cluster
 from replog.deploy.host import Failure, Host, Result, Streams
-from replog.deploy.layout import SUBDIRECTORY
+from replog.deploy.layout import is_below_project
 
 _OTHER_TARGETS: Final = ("--data-dir", "--node-id", "--cluster-id", "--initial-members")
 _GENERATE: Final = (
@@ -86,6 +86,8 @@ def keygen(cluster: Cluster, path: str) -> None:
     _keep_out_of_the_image(cluster, f"{directory}/{name}")
     host.create_private(path, heading + key)
     host.say(key.partition("\n")[0])
+    if host.run("git", "-C", directory, "check-ignore", "--quiet", "--", name, streams=Streams.SILENT).has_succeeded:
+        cluster.warn(f"warning: `git clean -x` would delete {path}, so keep a copy outside of the repository")
 
 
 def _as_pattern(path: str) -> str:
@@ -107,7 +109,7 @@ def _keep_out_of_git(host: Host, directory: str, name: str) -> None:
 
 def _keep_out_of_the_image(cluster: Cluster, path: str) -> None:
     context = cluster.host.real_path(".") or ""
-    if cluster.is_generated and posixpath.basename(context) == SUBDIRECTORY:
+    if is_below_project(cluster.host):
         context = posixpath.dirname(context)
     relative = path.removeprefix(f"{context}/")
     if cluster.is_generated:

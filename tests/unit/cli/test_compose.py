@@ -103,3 +103,13 @@ def test_a_restore_into_new_volumes_issues_the_certificates_while_the_nodes_are_
     assert (first.code, Path("node1/tls.key").exists()) == (0, True)
     assert steps[0] < steps[1] < steps[2] < calls.index("--initial-members")
     assert "-T certificates\n" not in later_calls
+
+
+def test_a_key_beside_a_further_service_stays_out_of_the_image(compose, monkeypatch):
+    Path("replog-sql").mkdir()
+    Path("replog-sql/compose.yaml").write_text(f"# {layout.SECRETS}\nbuild:\n  context: ..\n")
+    monkeypatch.chdir("replog-sql")
+
+    done, _ = compose("keygen", "../sql.key")
+
+    assert (done.code, Path("../.dockerignore").read_text().split()) == (0, ["sql.key"])
