@@ -28,8 +28,10 @@ from replog.errors import CallerError, ConfigError
 from replog.server.local_files import taken_port
 from replog.server.services import Service, service_of, split_services
 from replog.server.state_machine import KEY_VALUE, MACHINE_HELP, module_names
+from replog.text.escaping import quote
 
 _PAGE_PORT: Final = 7080
+_BOTH: Final = "replog init {0} && replog init {0} {1}"
 
 app = Commands()
 
@@ -77,6 +79,7 @@ def init(
             raise ConfigError("MACHINE", name, "one line without $ or #, which Compose would interpret")
     host = Host()
     deployments = _plan(host, split_services("MACHINE", machine or ([SAMPLE] if sample else [])))
+    former = {each.home: layout.app_of(host, str(each.home)) for each in deployments}
     choices = Choices(sample=sample, systemd=systemd, monitoring=monitoring, helm=helm)
     files: dict[str, str] = {}
     reports = []
@@ -99,6 +102,10 @@ def init(
     lines = [f"{outcome:<9}{path}" for path, outcome in files.items()]
     for each, report in zip(deployments, reports, strict=True):
         lines += _describe(each, report)
+        if (replaced := former[each.home]) and not service_of(each.app).continues(service_of(replaced)):
+            lines.append(
+                f"This has replaced {replaced}. To run both, use: {_BOTH.format(quote(replaced), quote(each.app))}"
+            )
     if len(layout.homes(host)) > 1:
         lines.append("To start all services, run: replog compose up")
     # The fields of the first service are at the top too, where a project with one service has them.
@@ -127,6 +134,8 @@ def _plan(host: Host, named: list[Service]) -> list[Deployment]:
     ]
     if not present and len(named) == 1:
         free = [scaffold.first_home(host)]
+    elif len(present) == len(named) == 1 and scaffold.is_unedited(host, *present):
+        free = [*present]  # one name selects what a project with one service hosts
     planned: list[Deployment] = []
     for service in named:
         matching = [home for home, each in present.items() if service.continues(each) and home not in free]

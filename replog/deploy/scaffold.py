@@ -8,7 +8,7 @@ import re
 import sys
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
@@ -112,14 +112,19 @@ def is_provisional(host: Host, home: Path) -> bool:
     )
 
 
+def is_unedited(host: Host, home: Path) -> bool:
+    """Whether the settings are as written. Comments differ between releases, and do not count."""
+    written = Deployment(home=home, service="", app=layout.app_of(host, str(home)) or "kv")
+    present = host.read(str(home / layout.SETTINGS)) or ""
+    return env_file.parse(present) == env_file.parse(_render("settings.env", written))
+
+
 def check_settings(host: Host, deployment: Deployment) -> None:
     """Raise `Failure` if the application would change in settings that the user has edited."""
     settings, former = deployment.home / layout.SETTINGS, layout.app_of(host, str(deployment.home))
     if former is None or former == deployment.app:
         return
-    unedited = _render("settings.env", replace(deployment, app=former))
-    # Comments do not count, because they differ between releases.
-    if env_file.parse(host.read(str(settings)) or "") != env_file.parse(unedited):
+    if not is_unedited(host, deployment.home):
         raise Failure(f"{settings} was edited, and selects {former}; set REPLOG_APP there. Nothing was changed")
 
 

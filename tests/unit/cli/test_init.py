@@ -235,7 +235,7 @@ def test_a_further_service_leaves_the_first_one_alone(init, replog, first):
     init(first)
     before = files()
 
-    assert replog("init", "events").code == replog("init", first, "events").code == 0
+    assert replog("init", first, "events").code == replog("init", "events").code == 0
 
     assert apps() == {".": first, "replog-events": "events"}
     assert {name for name, content in files().items() if before.get(name, content) != content} == {".dockerignore"}
@@ -254,9 +254,20 @@ def test_the_default_service_is_replaced_until_it_is_used(init, use):
     elif use == "name":
         init("kv")
 
+    init("sql", "events")
+
+    assert apps() == {"replog-events": "events"} | ({".": "kv", "replog-sql": "sql"} if use else {".": "sql"})
+
+
+def test_one_other_name_replaces_the_only_service_as_it_always_has(init, replog):
     init("sql")
 
-    assert apps() == ({".": "kv", "replog-sql": "sql"} if use else {".": "sql"})
+    advice = replog("init", "events").out.partition("To run both, use: ")[2]
+
+    assert apps() == {".": "events"}
+    for command in advice.split(" && "):
+        init(*command.split()[2:])
+    assert apps() == {".": "sql", "replog-events": "events"}
 
 
 def test_a_bare_command_sets_up_every_service_of_a_clone(init, replog):
@@ -291,7 +302,7 @@ def test_no_service_is_added_inside_the_directory_of_another(init, replog, monke
     replog("init", "sql", "events")
     monkeypatch.chdir("replog-sql")
 
-    assert (replog("init", "kv").code, replog("init", "--monitoring").code) == (2, 0)
+    assert (replog("init", "sql", "kv").code, replog("init", "--monitoring").code) == (2, 0)
 
 
 def test_a_second_cluster_gets_free_ports(init, monkeypatch):
