@@ -23,9 +23,9 @@ from replog.types import Consistency
 from replog.validation.arguments import check_timeout
 
 _CLIENTS: Final = {
-    MachineKind.KEY_VALUE: "KeyValueClient, KeyValueLock or `replog kv`",
-    MachineKind.SQL_SERVICE: "replog.sqlite.dbapi or `replog sql`",
-    MachineKind.EVENT_LOG: "EventLog or `replog events`",
+    MachineKind.KEY_VALUE: "KeyValueClient, KeyValueLock or the command replog kv",
+    MachineKind.SQL_SERVICE: "replog.sqlite.dbapi or the command replog sql",
+    MachineKind.EVENT_LOG: "EventLog or the command replog events",
     MachineKind.OBJECTS: "call, read and lock",
 }
 _STEP_SECONDS: Final = 0.05

@@ -559,7 +559,7 @@ def _size_notes(best: Status, rows: tuple[NodeRow, ...]) -> list[str]:
         return [
             (
                 f"there are {voters} voters instead of the intended {intended}, so the quorum depends on the extra "
-                "nodes: run `replog member remove` for spare ones before you power them off, or set "
+                "nodes: run `replog member remove NODE` for spare ones before you power them off, or set "
                 f"expected_size = {voters} on all nodes to keep them"
             )
         ]

@@ -93,7 +93,7 @@ def _from_here(station: Station) -> str:
     except OSError as error:
         return (
             f"this machine cannot reach {station.machine.address} on port {station.port} ({error.strerror or error})."
-            " `replog compose` works all the same, but clients such as `replog status` do not work from here."
+            " This command works all the same, but clients such as `replog status` do not work from here."
         )
     return ""
 

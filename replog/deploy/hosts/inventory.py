@@ -29,7 +29,7 @@ _SSH: Final = re.compile(rf"(?:({_NAME})@)?({_NAME}|\[[0-9A-Fa-f:.]+\])(?::([0-9
 _PROJECT: Final = re.compile(r"[a-z0-9]+([_-][a-z0-9]+)*")
 _HEADING: Final = """\
 # The machines of this cluster. Commit this file, and never change `project`, which leads to the data.
-# `replog compose replace` and `replog compose scale` rewrite it.
+# The commands that replace a host or change the number of nodes rewrite it.
 #
 # ssh       [USER@]HOST[:PORT], or a name from ~/.ssh/config
 # address   the name or IP address at which the other nodes and the clients reach the machine

@@ -59,6 +59,9 @@ MIGRATION = ("etcd import", "etcd export")
 ELSEWHERE = {
     "events tail": "unit/cli/test_events.py",
     "events reset-consumer": "unit/cli/test_events.py",
+    "events redeliver": "unit/cli/test_events.py",
+    "events discard-dead-letters": "unit/cli/test_events.py",
+    "events read": "unit/cli/test_events.py",
     "accept": "integration/programs/test_accept.py",
     "wal bench": "unit/cli/test_wal_bench.py",
 }
