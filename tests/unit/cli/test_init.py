@@ -293,7 +293,7 @@ def test_other_directories_are_no_homes(init, replog):
     init("events")
     Path("replog-notes").touch()
 
-    replog("init", "sql")
+    replog("init", "events", "sql")
 
     assert apps() == {".": "events", "replog-sql-2": "sql"}
 
