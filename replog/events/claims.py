@@ -8,10 +8,11 @@ In a plain loop there is no such record, and `ttl` simply counts from the delive
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections import OrderedDict
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from replog.events.values import Record
 
@@ -20,7 +21,10 @@ _PATIENCE_FACTOR: Final = 10
 _PATIENCE_STEPS_MAX: Final = 4
 _SLOWNESS_MEMORY: Final = 10
 """A late commit raises the patience for this multiple of the new patience."""
-_PROMPT_SECONDS_MAX: Final = 5.0
+_STALL_SECONDS_PER_RECORD: Final = 1 / 256
+"""A small window doubles soon, since little is lost if the records only wait in a queue."""
+_CLOCK_SECONDS: Final = 0.001
+"""A timer may fire this early."""
 _ENDED_MAX: Final = 4096
 
 
@@ -45,6 +49,15 @@ class Claim:
     users: int = 0
     """The `working_on` blocks and the commits in progress."""
     is_finished: bool = False
+    rank: int = 0
+    """How many records the worker held once it had received this one."""
+
+
+class Interruption(NamedTuple):
+    """The cancellation of a `working_on` block, and the task that will retry its record."""
+
+    time: float
+    retry: asyncio.Task[None]
 
 
 class Claims:
@@ -55,11 +68,15 @@ class Claims:
         """By position and history, in the order of delivery."""
         self._ended: OrderedDict[tuple[int, int], Claim] = OrderedDict()
         """The latest claims that are finished or overdue. A handler may still use them."""
+        self.interrupted: dict[Claim, Interruption] = {}
+        """The claims whose block was cancelled. They are renewed, but take up no room."""
         self.in_loop: Claim | None = None
         """The record of the loop's body, until the loop asks for the next one."""
         self._progress: list[tuple[int, float]] = []
         """The ticket and the time of each record that was finished since `_age` has run."""
         self._has_tasks = False
+        self._stalled_since: float | None = None
+        """When the worker was first full after its latest commit, retry or widening."""
         self._slow_seconds, self._slow_until = 0.0, -math.inf
 
     def find(self, record: Record) -> Claim | None:
@@ -71,11 +88,13 @@ class Claims:
         key = record.position, record.history
         known = self.held.pop(key, None) or self._ended.pop(key, None)
         if known is not None and not known.is_finished:
+            self.resume(known)
             claim.first_since, claim.users = known.first_since, known.users
             for name in Claim.__slots__:
                 setattr(known, name, getattr(claim, name))
             claim = known
         self.held[key] = self.in_loop = claim
+        claim.rank = len(self.held)
         return claim
 
     def is_held(self, record: Record) -> bool:
@@ -105,20 +124,26 @@ class Claims:
         elif now < self._slow_until and now - claim.since > self._ttl:
             self._slow_until = now + _SLOWNESS_MEMORY * self._slow_seconds
         self._has_tasks |= is_loop_waiting
-        is_prompt = now - claim.received_at < min(self._ttl / 2, _PROMPT_SECONDS_MAX)
-        if is_prompt and self.is_full and not self._is_bounded:
-            self._window += 1
+        self._stalled_since = None
+        if now - claim.received_at < self._ttl and not self._is_bounded:  # the program copes with that many
+            self._window = max(self._window, 2 * claim.rank)
         if is_held:
             self._end(key)
         if self.held:
             self._progress.append((claim.ticket, now))
+
+    def resume(self, claim: Claim) -> None:
+        """Call off the retry of an interrupted claim."""
+        if (interruption := self.interrupted.pop(claim, None)) is not None:
+            interruption.retry.cancel()
 
     def lose(self, tickets: set[int]) -> None:
         for key in [key for key, claim in self.held.items() if claim.ticket in tickets]:
             self._end(key)
 
     def _end(self, key: tuple[int, int]) -> None:
-        self._ended[key] = self.held.pop(key)
+        self._ended[key] = claim = self.held.pop(key)
+        self.resume(claim)
         if len(self._ended) > _ENDED_MAX + self._window:
             self._ended.popitem(last=False)
 
@@ -126,22 +151,25 @@ class Claims:
 
     @property
     def is_full(self) -> bool:
-        return len(self.held) >= self._window
+        return len(self.held) - len(self.interrupted) >= self._window
 
-    @property
-    def stall_seconds(self) -> float | None:
-        """How long a full worker waits for a commit before it calls `widen`; None for ever.
+    def widen_if_stalled(self, now: float) -> float | None:
+        """Return how long a full worker waits before it calls this again; None for ever.
 
-        A loop that collects a batch, or that skips failed records, will commit nothing meanwhile.
+        A large pool, or a loop that collects a batch or skips records, commits nothing meanwhile.
         """
         if self._is_bounded:
             return None
-        return min(self._ttl, 10.0) if self._has_tasks else min(self._ttl / 4, 1.0)
-
-    def widen(self, waited_seconds: float) -> None:
-        self._window *= 2
+        if self._stalled_since is None:
+            self._stalled_since = now
+        longest = min(self._ttl, 10.0) if self._has_tasks else min(self._ttl / 4, 1.0)
+        seconds = min(self._window * _STALL_SECONDS_PER_RECORD, longest)
+        if (left := self._stalled_since + seconds - now) > _CLOCK_SECONDS:
+            return left
+        self._window, self._stalled_since = 2 * self._window, None
         if not self._has_tasks:
-            self.postpone(waited_seconds)
+            self.postpone(seconds)
+        return 0.0
 
     # -- how long ---------------------------------------------------------------------------------
 
@@ -171,7 +199,7 @@ class Claims:
         for claim in self.held.values():
             while progress and progress[-1][0] < claim.ticket:
                 latest = max(latest, progress.pop()[1])
-            if claim.users:
+            if claim.users or claim in self.interrupted:
                 latest = now
             claim.since = max(claim.since, latest)
 

@@ -248,8 +248,9 @@ class Consumer:
         """Keep the claim on a shared consumer's `record` for a block, however long that takes.
 
         The end of the block commits the record, unless you have called `commit` or `retry`. An
-        exception calls `retry`, and is raised again. Entering raises `LeaseLost` if the record is
-        no longer this worker's.
+        exception calls `retry`, and is raised again. So does a timeout or another cancellation,
+        unless the worker is shutting down. Entering raises `LeaseLost` if the record is no longer
+        this worker's.
         """
         end = await self._begin_work(record)
         try:

@@ -109,8 +109,7 @@ class Holds:
             return False
         oldest = self._ledger.start(consumer.stream)
         if name in self.pools.by_name:
-            if self.pools.accept_loss(name, oldest):
-                consumer.progress = -oldest
+            self.pools.accept_loss(name, oldest)
         elif max(consumer.committed, self._deleted.get(consumer.stream or "", 0)) + 1 < oldest:
             self.reset(protocol.ResetConsumer(name, None), may_follow_oldest=True)
         return True

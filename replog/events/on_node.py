@@ -43,7 +43,9 @@ class EventsOnNode(BuiltInService):
         lost = _listed(f"{name!r} has lost {count}" for name, pool in pools if (count := pool.setbacks.expired))
         return {
             "event_dead_letters": dead
-            and f"shared consumers have dead letters ({dead}); fix the cause, and run `replog events redeliver NAME`",
+            and f"shared consumers have dead letters ({dead}); fix the cause, and run `replog events redeliver NAME`."
+            " If you have appended them again or handled them otherwise, that would repeat their work:"
+            " run `replog events discard-dead-letters NAME` instead",
             "event_records_expired": lost
             and f"retention has removed unfinished records of shared consumers ({lost});"
             " `replog events reset-consumer NAME --keep-commits` accepts the loss",

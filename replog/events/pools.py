@@ -72,17 +72,22 @@ class Pools:
         """The records from `start` on come again by themselves, so their letters are settled."""
         setbacks = self.by_name[name].setbacks
         setbacks.drop_letters(lambda letter: letter.number >= start)
-        setbacks.expired, setbacks.endings, setbacks.redelivered = 0, {}, {}
+        setbacks.expired, setbacks.endings, setbacks.redelivered, setbacks.is_resuming = 0, {}, {}, False
         self._adopt(name, PoolState(start))
 
-    def accept_loss(self, name: str, oldest: int) -> bool:
-        """Pass the records before `oldest`, and return whether any were unfinished."""
-        pool = self.by_name[name]
+    def accept_loss(self, name: str, oldest: int) -> None:
+        """Pass the records before `oldest`."""
+        pool, stream = self.by_name[name], self._consumers[name].stream
         is_behind = pool.state.next_number < oldest
         pool.state.next_number, pool.setbacks.expired = max(pool.state.next_number, oldest), 0
         count = sum(self._drop_expired(pool, key, oldest, uses_letters=True) for key in list(pool.lanes))
+        pool.setbacks.is_resuming |= is_behind or (count > 0 and stream is not None)
+        self._end_resuming_if_idle(pool, stream)
         self._note_change(name)
-        return is_behind or count > 0
+
+    def _end_resuming_if_idle(self, pool: Pool, stream: str | None) -> None:
+        if pool.setbacks.is_resuming and not pool.waiting and pool.state.next_number > self._ledger.newest(stream):
+            pool.setbacks.is_resuming = False
 
     def delete(self, name: str) -> None:
         if self.by_name.pop(name, None) is not None:
@@ -122,7 +127,7 @@ class Pools:
         if not pool.wants_records:
             return pool.has_free_lane
         start = following = max(
-            pool.state.next_number, self._ledger.start(source.stream) if consumer.follows_oldest else 0
+            pool.state.next_number, self._ledger.start(source.stream) if _follows_oldest(consumer, pool) else 0
         )
         scan = protocol.Scan(source.stream, start, None, False, OFFER_RECORDS, None, source.prefix)
         for _ in range(_OFFER_PAGES_MAX):  # passing other streams costs a command for each offer
@@ -169,6 +174,7 @@ class Pools:
         finally:
             self._note_change(take.source.consumer)
         if lane is None:
+            self._end_resuming_if_idle(pool, consumer.stream)
             return None
         delivery = protocol.Delivery(number := lane.numbers[0], lane.attempts, head.anchor_at(head.last_position))
         if not isinstance(take, protocol.Assign):
@@ -197,20 +203,20 @@ class Pools:
 
         Only that lane is examined. A handler that has its record already may still commit it.
         """
-        if self._head.oldest.position == 1 and not consumer.follows_oldest:
+        follows_oldest = _follows_oldest(consumer, pool)
+        if self._head.oldest.position == 1 and not follows_oldest:
             return
         oldest, uses_letters = self._ledger.start(consumer.stream), isinstance(take, protocol.Assign)
-        if consumer.follows_oldest:
+        if follows_oldest:
             pool.state.next_number = max(pool.state.next_number, oldest)
         elif pool.state.next_number < oldest:
             self._ledger.start(consumer.stream, pool.state.next_number)  # it refuses if unseen records are gone
         while (key := pool.lane_of(take.holder, take.ticket) or pool.first_free) is not None:
             if not self._is_expired(pool, first := pool.lanes[key].numbers[0], oldest, uses_letters=uses_letters):
                 break
-            if not (consumer.follows_oldest or first in pool.setbacks.redelivered or consumer.stream is None):
+            if not (follows_oldest or first in pool.setbacks.redelivered or consumer.stream is None):
                 self._ledger.start(consumer.stream, first)  # it refuses, since there is no other stream to serve
-            count = self._drop_expired(pool, key, oldest, uses_letters=uses_letters)
-            pool.setbacks.expired += 0 if consumer.follows_oldest else count
+            pool.setbacks.expired += self._drop_expired(pool, key, oldest, uses_letters=uses_letters)
 
     def _is_expired(self, pool: Pool, number: int, oldest: int, *, uses_letters: bool) -> bool:
         letter = pool.setbacks.redelivered.get(number) if uses_letters else None
@@ -224,6 +230,7 @@ class Pools:
     def extend(self, extend: protocol.Extend, time: int) -> list[int]:
         if (pool := self.by_name.get(extend.consumer)) is None:
             return extend.kept
+        pool.setbacks.is_resuming = False
         pool.extend(extend.holder, extend.overdue, None)
         lost = pool.extend(extend.holder, extend.kept, time + extend.ttl_ms)
         self._note_change(extend.consumer)
@@ -231,6 +238,7 @@ class Pools:
 
     def retry(self, retry: protocol.Retry, time: int) -> None:
         if (pool := self.by_name.get(retry.consumer)) is not None:
+            pool.setbacks.is_resuming = False
             pool.retry(retry.holder, retry.ticket, time + retry.delay_ms if retry.delay_ms else None)
             self._note_change(retry.consumer)
 
@@ -249,6 +257,7 @@ class Pools:
         if (key := pool.lane_at(commit.number)) is None:
             return
         pool.finish(key)
+        pool.setbacks.is_resuming = False
         self._consumers[commit.consumer].progress = 0  # the pool has it, and no longer follows the oldest record
         self._note_change(commit.consumer)
         match output:
@@ -288,6 +297,10 @@ class Pools:
                     count = pool.setbacks.count_before(oldest)
                     pool.setbacks.drop_first_letters(count)
                     pool.setbacks.expired += count
+
+
+def _follows_oldest(consumer: ConsumerState, pool: Pool) -> bool:
+    return consumer.follows_oldest or pool.setbacks.is_resuming
 
 
 def _first_kept(consumer: ConsumerState, deletion: Deletion) -> int:

@@ -46,9 +46,14 @@ class Setbacks(Struct, array_like=True):
     """
     redelivered: dict[int, Letter] = {}
     """By number, until the record is finished. A letter stands in for an expired original."""
+    is_resuming: bool = False
+    """A loss was accepted, and the workers are not back yet.
+
+    In a log that is at its limit, the oldest record is gone again before they arrive.
+    """
 
     def __bool__(self) -> bool:
-        return bool(self.expired or self.endings or self.letters or self.redelivered)
+        return bool(self.expired or self.endings or self.letters or self.redelivered or self.is_resuming)
 
     @property
     def letter_count(self) -> int:

@@ -29,6 +29,8 @@ _T = TypeVar("_T")
 _PASSING_SECONDS: Final = 1.0
 """A pool with idle workers moves past the records of other streams at most this often."""
 _PASSES_PER_RETENTION: Final = 8
+_SHORT_AGE_MS: Final = 10_000
+"""Below this `max_age`, the records of other streams could expire before a poll times out."""
 
 
 class _Interests(Generic[_T]):
@@ -94,6 +96,11 @@ class Waiters:
         self._seen_state: tuple[Ledger, Pools] | None = None
         self._seen_position = self._passed_offset = 0
 
+    @property
+    def _passes_at_once(self) -> bool:
+        max_age_ms = self.state[0].head.max_age_ms
+        return max_age_ms is not None and max_age_ms < _SHORT_AGE_MS
+
     # -- subscribers ------------------------------------------------------------------------------
 
     def reader(self, read: protocol.Read) -> GroupedCondition:
@@ -102,7 +109,7 @@ class Waiters:
 
         def has_arrived() -> bool:
             ledger = self.state[0]
-            if not prefix:
+            if not prefix or self._passes_at_once:
                 return ledger.newest(read.stream) >= start
             entries, following, last = ledger.pager(replace(read, start=start, limit=1)).entries()
             return bool(entries) or following <= last
@@ -158,7 +165,7 @@ class Waiters:
         pool = pools.by_name[source.consumer]
         if not isinstance(offer, Offer):
             return [(lane.numbers[0], lane.attempts) for lane in pool.free_lanes(count)]
-        if offer.only_passes:
+        if offer.only_passes and not self._passes_at_once:
             return []
         firsts = {key: number for number, key in reversed(offer.records) if key not in pool.lanes}
         return [(number, 0) for number in sorted(firsts.values())[:count]] or [offer.start]
@@ -168,7 +175,7 @@ class Waiters:
         crew = self._crews.get(source.consumer, {}).get(source)
         if crew is None or source.stream or not (isinstance(offer, Offer) and offer.only_passes):
             return True
-        if (now := asyncio.get_running_loop().time()) < crew.passes_at:
+        if (now := asyncio.get_running_loop().time()) < crew.passes_at and not self._passes_at_once:
             return False
         crew.passes_at = now + _PASSING_SECONDS
         return True
@@ -199,19 +206,25 @@ class Waiters:
                 streams = ledger.store.view.streams_from(first)
             _wake(self._readers.of(streams))
             self._offering.update(dict.fromkeys(self._sources.of(streams), -math.inf))
-            if head.max_bytes is not None:
+            if self._passes_at_once:
+                self._wake_passing_readers(head)
+                self._offering.update(dict.fromkeys(self._sources.with_prefix(), -math.inf))
+            elif head.max_bytes is not None:
                 self._keep_ahead(head, head.max_bytes)
 
     def _keep_ahead(self, head: Head, max_bytes: int) -> None:
         """Let the waiters pass other streams before retention overtakes them."""
         if head.end_offset - self._passed_offset >= max(PAGE_BYTES, max_bytes // _PASSES_PER_RETENTION):
             self._passed_offset = head.end_offset
-            forgets_streams = head.extension is not None and head.extension.expired_streams_max
-            _wake(self._readers.of(None) if forgets_streams else self._readers.with_prefix())
+            self._wake_passing_readers(head)
             for source in self._sources.with_prefix():
                 crew = self._crews[source.consumer][source]
                 crew.passes_at = -math.inf
                 crew.wake(1)
+
+    def _wake_passing_readers(self, head: Head) -> None:
+        forgets_streams = head.extension is not None and head.extension.expired_streams_max
+        _wake(self._readers.of(None) if forgets_streams else self._readers.with_prefix())
 
 
 def _wake(futures: Iterable[asyncio.Future[Any]]) -> None:

@@ -23,7 +23,7 @@ from replog.errors import (
     UpgradePending,
 )
 from replog.events import letters, protocol
-from replog.events.claims import Claim, Claims
+from replog.events.claims import Claim, Claims, Interruption
 from replog.events.consumer import Consumer, EndOfWork
 from replog.events.protocol import Assignment, Offer, Scan, pack
 from replog.events.reader import Reader
@@ -46,6 +46,9 @@ ATTEMPTS_DEFAULT: Final = 5
 _ATTEMPTS_WITH_RETRIES: Final = 20
 """With the backoff, these take about eight hours, as in a `Queue`."""
 _BACKOFF_SECONDS_MAX: Final = 3600
+_SHUTDOWN_SECONDS_MIN: Final = 1.0
+_SHUTDOWN_SECONDS_MAX: Final = 30.0
+"""The time from a block's cancellation to the end of the worker, if both are one shutdown."""
 _PROMPT_SECONDS: Final = 0.02
 _AHEAD_SECONDS_MAX: Final = 0.1
 """A record that was taken ahead is confirmed after this time, since it may have been deleted."""
@@ -106,6 +109,7 @@ class Worker(Consumer):
         """Whether the caller has last asked for a record directly after a commit."""
         self._ahead: asyncio.Task[Assignment | None] | None = None
         """The `Take` that went out with the last commit, so that both share one round and sync."""
+        self._retries: set[asyncio.Task[None]] = set()
 
     async def __aenter__(self) -> Self:
         await self._claim(is_shared=True)
@@ -120,7 +124,8 @@ class Worker(Consumer):
         holder, self._holder = self._holder, None
         if holder is None:
             return
-        tasks, self._ahead = [self._renewals, *filter(None, [self._ahead])], None
+        interrupted = dict(self._claims.interrupted)
+        tasks, self._ahead = [self._renewals, *self._retries, *filter(None, [self._ahead])], None
         for task in tasks:
             task.cancel()
         self._has_fewer_claims.set()
@@ -128,6 +133,9 @@ class Worker(Consumer):
         has_failed = isinstance(error, Exception)
         # A loop that has run to its end has abandoned whatever it has not committed.
         is_stop = self._has_version_15 and not has_failed and (error is not None or not self._is_exhausted)
+        if isinstance(error, TimeoutError) or not (is_stop or has_failed):  # no shutdown has cancelled these blocks
+            retries = (self._retry_of(claim, holder, None, each.time) for claim, each in interrupted.items())
+            await asyncio.gather(*map(self._give_back, retries))
         await self._give_back(
             (protocol.Stop if is_stop else protocol.Leave)(self.name, holder, self._ticket, has_failed)
         )
@@ -192,8 +200,7 @@ class Worker(Consumer):
         while self._alone is not None and self._alone in claims.held.values():
             await self._until_fewer_claims(None)
         while claims.is_full:
-            if not await self._until_fewer_claims(seconds := claims.stall_seconds):
-                claims.widen(seconds or 0.0)
+            await self._until_fewer_claims(claims.widen_if_stalled(_now()))
 
     async def _until_alone(self) -> None:
         """The ticket's record is renewed meanwhile, and the next `Take` gets it again."""
@@ -204,13 +211,12 @@ class Worker(Consumer):
         finally:
             self._awaits_solitude = False
 
-    async def _until_fewer_claims(self, seconds: float | None) -> bool:
+    async def _until_fewer_claims(self, seconds: float | None) -> None:
         self._has_fewer_claims.clear()
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._has_fewer_claims.wait()
         self._held()
-        return self._has_fewer_claims.is_set()
 
     async def _take(self) -> Assignment | None:
         """Wait until a record is this worker's. Returns None after `idle_timeout`."""
@@ -357,12 +363,40 @@ class Worker(Consumer):
         await self._need_version_15()
         if (claim := self._claims.find(record)) is None or claim.is_finished:
             return
+        await self._send_retry(record, self._retry_of(claim, holder, delay, _now()))
+
+    def _retry_of(self, claim: Claim, holder: int, delay: float | None, failed_at: float) -> protocol.Retry:
         if delay is None:
-            delay = min(2 ** min(claim.retries, 32), _BACKOFF_SECONDS_MAX)
+            delay = max(0, min(2 ** min(claim.retries, 32), _BACKOFF_SECONDS_MAX) - (_now() - failed_at))
         # No attempt follows the last one, so its stream need not wait.
-        retry = protocol.Retry(self.name, holder, claim.ticket, 0 if claim.is_last else round(delay * 1000))
+        return protocol.Retry(self.name, holder, claim.ticket, 0 if claim.is_last else round(delay * 1000))
+
+    async def _send_retry(self, record: Record, retry: protocol.Retry) -> None:
         self._finish(record)
-        await through_outages(partial(self._send, retry, holder))
+        await through_outages(partial(self._send, retry, retry.holder))
+
+    def _interrupt(self, record: Record, claim: Claim) -> None:
+        self._claims.resume(claim)
+        retry = asyncio.create_task(self._retry_unless_stopping(record, claim), name=f"replog-worker-{self.name}")
+        self._retries.add(retry)
+        retry.add_done_callback(self._retries.discard)
+        self._claims.interrupted[claim] = Interruption(_now(), retry)
+        self._has_fewer_claims.set()
+
+    async def _retry_unless_stopping(self, record: Record, claim: Claim) -> None:
+        """A timeout and a shutdown both cancel a block, but the loop goes on only after a timeout.
+
+        The wait is a part of the backoff. The end of the worker cancels it.
+        """
+        failed_at, ticket = self._claims.interrupted[claim].time, self._ticket
+        while True:
+            await asyncio.sleep(_SHUTDOWN_SECONDS_MIN)
+            goes_on = self._taking.locked() or self._ticket != ticket or _now() >= failed_at + _SHUTDOWN_SECONDS_MAX
+            if goes_on and not claim.users:
+                break
+        del self._claims.interrupted[claim]
+        with suppress(ReplogError):  # the record then expires
+            await self._send_retry(record, self._retry_of(claim, self._held(), None, failed_at))
 
     async def _begin_work(self, record: Record) -> EndOfWork:
         claim, holder = self._claim_of(record), self._held()
@@ -372,6 +406,7 @@ class Worker(Consumer):
             await self._extend([])
         if not self._claims.is_held(record):
             raise LeaseLost(protocol.describe_hold(self._commit_of(record)))
+        self._claims.resume(claim)
         claim.users += 1
 
         async def end(error: BaseException | None) -> None:
@@ -380,8 +415,14 @@ class Worker(Consumer):
                     await self.commit(record)
                 elif isinstance(error, Exception) and not claim.is_finished and self._holder == holder:
                     await self._retry(record, None)
+            except asyncio.CancelledError as cancellation:
+                error = cancellation
+                raise
             finally:
                 claim.users -= 1
+                is_cancelled = error is not None and not isinstance(error, Exception)
+                if is_cancelled and self._holder == holder and self._claims.is_held(record):
+                    self._interrupt(record, claim)
 
         return end
 

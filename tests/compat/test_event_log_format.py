@@ -106,7 +106,7 @@ def test_a_reset_follows_the_oldest_record_from_cluster_version_14_on(version, p
 
 
 @pytest.mark.parametrize(
-    ("version", "ending"), [(14, b"\x90\x00\x80"), (15, b"\x90\x00\x80\x81\xa1c\x94\x01\x80\xc4\x00\x80\x80")]
+    ("version", "ending"), [(14, b"\x90\x00\x80"), (15, b"\x90\x00\x80\x81\xa1c\x95\x01\x80\xc4\x00\x80\xc2\x80")]
 )
 def test_a_pool_passes_and_counts_an_expired_record_from_cluster_version_15_on(version, ending, tmp_path):
     driver, source = Driver(tmp_path, version), protocol.Source("c", None, "in")

@@ -3,14 +3,15 @@
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from itertools import pairwise
 
 import pytest
 from prometheus_client import generate_latest
 
 from replog import blocking
-from replog.errors import ConfigError, LeaseLost, UpgradePending
-from replog.events import EventLog, EventLogService, pools
-from replog.events.claims import WINDOW_MIN
+from replog.errors import ConfigError, LeaseLost, RecordsRemoved, UpgradePending
+from replog.events import EventLog, EventLogService, Record, pools
+from replog.events.claims import WINDOW_MIN, Claim, Claims
 from replog.events.worker import Worker
 from replog.testing.shell import VirtualCluster
 from tests.unit.events.support import embedded_node
@@ -95,6 +96,58 @@ async def test_a_task_pool_whose_jobs_outlast_the_ttl_finishes_them():
         await run_pool(log, 2, 0.5, ttl=0.2, idle_timeout=0.5)
 
         assert await outcome(log) == (20, 0)
+
+
+@virtual
+async def test_a_large_task_pool_is_filled():
+    async def handle(record):
+        await asyncio.sleep(6)
+        await consumer.commit(record)
+
+    async with event_log() as (_, log), worker(log, ttl=30, idle_timeout=60) as consumer, asyncio.TaskGroup() as tasks:
+        await add_jobs(log, 1)
+        tasks.create_task(handle(await anext(consumer)))
+        waiting = asyncio.create_task(anext(consumer))
+        await asyncio.sleep(7)
+        await add_jobs(log, 300)
+        began = now()
+
+        tasks.create_task(handle(await waiting))
+        for _ in range(299):
+            tasks.create_task(handle(await anext(consumer)))
+
+        assert now() - began < 3
+
+
+@pytest.mark.parametrize(("seconds", "grows"), [(6, True), (29, True), (31, False)])
+def test_the_window_grows_while_records_are_finished_within_the_ttl(seconds, grows):
+    claims, records = Claims(30, None), (Record(each, "job", each, 0, 0, b"") for each in range(1, 1000))
+
+    def fill():
+        while not claims.is_full:
+            record = next(records)
+            claims.add(record, Claim(record.position, 1, 0, 0, False, 0, 0, 0, id(record)))
+            yield record
+
+    for record in list(fill()):
+        claims.finish(record, seconds, is_loop_waiting=True)
+
+    assert len(list(fill())) == WINDOW_MIN * (2 if grows else 1)
+
+
+@virtual
+async def test_skipped_records_do_not_hold_up_the_other_streams():
+    async with event_log() as (_, log), worker(log, ttl=10) as consumer:
+        await add_jobs(log, 1)
+        first, waiting = await anext(consumer), asyncio.create_task(anext(consumer))
+        await consumer.commit(first)  # as a task of a pool does, while the loop waits
+        await add_jobs(log, 200)
+        await log.append("job-healthy", b"healthy")
+        began = now()
+
+        await waiting
+        while (await anext(consumer)).data != b"healthy":
+            assert now() - began < 2
 
 
 @virtual
@@ -197,6 +250,63 @@ async def test_a_block_that_raises_is_retried_with_backoff(max_attempts, count, 
         assert await outcome(log) == (0, 1)
 
 
+async def hang(consumer, record):
+    async with consumer.working_on(record):
+        await asyncio.sleep(999)
+
+
+@pytest.mark.parametrize("in_task", [False, True])
+@virtual
+async def test_a_block_that_times_out_is_retried_with_backoff(in_task, monkeypatch):
+    async def handle(record):
+        times.append(now())
+        with suppress(TimeoutError):
+            await asyncio.wait_for(hang(consumer, record), 0.1)
+
+    monkeypatch.setattr("replog.events.worker._BACKOFF_SECONDS_MAX", 3)
+    async with event_log() as (_, log), worker(log, idle_timeout=4) as consumer, asyncio.TaskGroup() as tasks:
+        await add_jobs(log, 1)
+        times = []
+        async for record in consumer:
+            if in_task:
+                tasks.create_task(handle(record))
+            else:
+                await handle(record)
+            if len(times) == 7:
+                break
+
+        assert [round(later - earlier) for earlier, later in pairwise(times)] == [1, 2, 3, 3, 3, 3]
+
+
+@pytest.mark.parametrize("is_caught", [False, True])
+@virtual
+async def test_a_timeout_is_a_retry_even_if_the_worker_ends_soon(is_caught):
+    async with event_log() as (cluster, log):
+        await add_jobs(log, 1)
+        with suppress(TimeoutError):
+            async with worker(log, idle_timeout=0.1) as consumer:
+                async for record in consumer:
+                    with suppress(*[TimeoutError] * is_caught):
+                        await asyncio.wait_for(hang(consumer, record), 0.1)
+
+        endings = cluster.nodes["n1"]._group.state_machine._replog_pools()["c"].setbacks.endings
+        assert [(each.retries, each.stops) for each in endings.values()] == [(1, 0)]
+
+
+@virtual
+async def test_a_record_whose_block_timed_out_leaves_room_and_can_be_taken_up_again():
+    async with event_log() as (_, log), worker(log, max_in_flight=1) as consumer:
+        await add_jobs(log, 2)
+        with suppress(TimeoutError):
+            await asyncio.wait_for(hang(consumer, first := await anext(consumer)), 0.1)
+
+        await consumer.commit(await asyncio.wait_for(anext(consumer), 0.5))
+        async with consumer.working_on(first):
+            await asyncio.sleep(5)
+
+        assert (await log.consumers())[0].lag == 0
+
+
 @virtual
 async def test_a_retry_delays_only_its_own_stream():
     async with event_log() as (_, log), worker(log, idle_timeout=9) as consumer:
@@ -247,6 +357,31 @@ async def test_orderly_stops_use_up_no_attempts(stop):
                         raise stop
 
         assert await outcome(log) == (0, 0)
+
+
+@pytest.mark.parametrize("cancels_handler_first", [False, True])
+@virtual
+async def test_a_shutdown_that_cancels_a_block_uses_up_no_attempt(cancels_handler_first):
+    async def work():
+        async with worker(log, max_attempts=1) as consumer:
+            try:
+                async with asyncio.TaskGroup() as tasks:
+                    async for record in consumer:
+                        handlers[record.data] = tasks.create_task(hang(consumer, record))
+            finally:
+                await asyncio.sleep(5)  # the program's own cleanup
+
+    async with event_log() as (_, log):
+        await add_jobs(log, 1)
+        handlers, working = {}, asyncio.create_task(work())
+        await asyncio.sleep(1)
+        if cancels_handler_first:
+            handlers[b"0"].cancel()
+            await asyncio.sleep(0.5)
+        working.cancel()
+        await asyncio.wait([working])
+
+        assert [each.data for each in await commit_all(log)] == [b"0"]
 
 
 @pytest.mark.usefixtures("killable")
@@ -304,7 +439,8 @@ async def test_dead_letters_are_visible_and_are_redelivered_once_to_their_consum
 
         assert await dead_letters(log) == 3
         await asyncio.sleep(1)
-        assert "'c' has 3" in node.status().warnings["event_dead_letters"]
+        warning = node.status().warnings["event_dead_letters"]
+        assert all(words in warning for words in ("'c' has 3", "redeliver NAME", "discard-dead-letters NAME"))
         assert b'replog_events_consumer_dead_letters{consumer="c"} 3.0' in generate_latest(node.registry)
         end = (await log.info()).last_position
 
@@ -374,6 +510,87 @@ async def test_a_settled_dead_letter_is_not_redelivered(act, delivered, target):
         await log.redeliver_dead_letters("c")
 
         assert ([each.data for each in await commit_all(log)], await dead_letters(log)) == (delivered, 0)
+
+
+@pytest.mark.parametrize("redelivers_first", [False, True])
+@pytest.mark.parametrize("target", [None, "failed"])
+@virtual
+async def test_deleting_a_forgotten_stream_settles_its_dead_letters(target, redelivers_first, monkeypatch):
+    monkeypatch.setattr("replog.events.ledger.STREAMS_PER_MARK", 1)
+    async with event_log() as (_, log):
+        await log.set_retention(max_expired_streams=1)
+        await log.append_batch([("job", b"secret"), *((f"other{each}", bytes(5000)) for each in range(9))])
+        await give_up_all(log, dead_letter_stream=target)
+        await log.set_retention(max_bytes=11_000)
+        await asyncio.sleep(1)
+        await log.append("other", b"")
+        assert (await log.version("job"), await dead_letters(log)) == (0, 1)
+        if redelivers_first:
+            await log.redeliver_dead_letters("c")
+
+        await log.delete_stream("job")
+
+        assert (await log.redeliver_dead_letters("c"), await commit_all(log)) == (0, [])
+
+
+# -- retention --
+
+
+async def retry_all(log, **options):
+    async with log.consumer("c", shared=True, idle_timeout=0.5, **options) as consumer:
+        async for record in consumer:
+            await consumer.retry(record, delay=2)
+
+
+@pytest.mark.parametrize("keep_commits", [False, True])
+@virtual
+async def test_a_loss_after_a_reset_is_counted(keep_commits):
+    async with event_log() as (_, log):
+        for round_ in range(2):
+            await log.set_retention(max_bytes=None)
+            await log.append_batch([(f"job{round_}", b""), *FILLER])
+            await retry_all(log, prefix="job")
+            await log.set_retention(max_bytes=11_000)
+            if not round_:
+                await log.reset_consumer("c", keep_commits=keep_commits)
+
+        assert (await commit_all(log), (await log.consumers())[0].expired) == ([], 1)
+
+
+@pytest.mark.parametrize("kept", [[], [("job", b"kept")]])
+@pytest.mark.parametrize("source", [{"stream": "job"}, {"prefix": "job"}])
+@virtual
+async def test_an_accepted_loss_ends_when_the_workers_are_back(source, kept):
+    async with event_log() as (_, log):
+        await retry_all(log, **source)
+        await log.set_retention(max_bytes=11_000)
+        await log.append_batch([("job", b"lost"), *FILLER])
+        await log.reset_consumer("c", keep_commits=True)
+        if kept:
+            await log.append_batch([*FILLER, *kept])  # the oldest record moves on meanwhile
+        await retry_all(log, **source)
+
+        await log.append_batch([("job", b"lost later"), *FILLER])
+
+        with pytest.raises(RecordsRemoved):
+            await retry_all(log, **source)
+
+
+@pytest.mark.parametrize("pause", [0.2, 2.3])
+@pytest.mark.parametrize("max_age", [0.3, 0.8])
+@virtual
+async def test_a_short_retention_of_other_streams_does_not_overtake_those_who_wait(max_age, pause):
+    async with event_log() as (_, log), worker(log, idle_timeout=None) as consumer:
+        await log.set_retention(max_age=max_age)
+        waiting = asyncio.gather(anext(log.subscribe(prefix="job")), anext(consumer))
+        for _ in range(12):
+            await asyncio.sleep(pause)
+            await log.append("other", b"")
+            await log.append("other", b"")
+
+        await log.append("job", b"mine")
+
+        assert [each.data for each in await waiting] == [b"mine"] * 2
 
 
 # -- other clients and clusters --
