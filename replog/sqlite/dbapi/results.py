@@ -5,14 +5,13 @@ new result begins with the rows that the program has seen. All of its rows are t
 one state. That state may be newer than the first, except in two cases, which need an equal result:
 
 - The query belongs to a transaction, whose other results must come from the same state.
-- The connection has written to a table of the query. A loop that copies rows would copy its copies.
+- The connection's own writes may affect the query. A loop that copies rows would copy its copies.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-import re
 import sqlite3
 import time
 from collections.abc import Callable, Coroutine, Generator, Iterable
@@ -21,11 +20,15 @@ from contextlib import AbstractContextManager, suppress
 from hashlib import sha256
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
+from msgspec import structs
+
 from replog import errors
 from replog.client.requests import Affinity, Consistency
 from replog.sqlite import protocol
-from replog.sqlite.protocol import Fetch, Read, SQLReply, SQLStep, Status, StepKind
+from replog.sqlite.dbapi.dependencies import may_affect
+from replog.sqlite.protocol import Fetch, Read, SQLReply, SQLStep, Statement, Status, StepKind
 from replog.sqlite.statements import written_table
+from replog.sqlite.unsupported import SCHEMA_QUERY
 
 _T = TypeVar("_T")
 _KEEPALIVE_SECONDS: Final = 1.0
@@ -43,6 +46,7 @@ class _Channel(Protocol):
 
     def query(self, query: protocol.Query, consistency: Consistency = ..., *, node: Affinity) -> SQLReply: ...
     async def query_on_loop(self, query: protocol.Query, node: Affinity, timeout: float) -> SQLReply: ...
+    def rows(self, reply: SQLReply) -> Generator[tuple[Any, ...], None, None]: ...
     def in_background(self, work: Callable[[], Coroutine[Any, Any, _T]]) -> Future[_T] | None: ...
     def time_limit(self, seconds: float) -> AbstractContextManager[None]: ...
     def check_statement(self) -> None: ...
@@ -67,6 +71,8 @@ class RemoteResult:
         self._channel, self._node, self._spool, self._version = channel, node, first.more[0], first.version
         self._statement = query.steps[-1].statement if isinstance(query, Read) else None
         self._may_be_newer = isinstance(query, Read) and not query.snapshot
+        self._written_tables: set[str] = set()
+        """The tables that the cursor's own connection has written to since the query began."""
         self.repeat_under_lock: Callable[[], SQLReply | None] = lambda: None
         """Runs a statement of a transaction again, in its place among the transaction's steps."""
         self._seconds_left = channel.statement_ends_at - time.monotonic()
@@ -85,9 +91,16 @@ class RemoteResult:
 
     def note_writes(self, writes: Iterable[str]) -> None:
         """The cursor's own connection is about to commit this SQL."""
-        if self._may_be_newer and (statement := self._statement):
-            names = {re.escape(table) for sql in writes if (table := written_table(sql))}
-            self._may_be_newer = not any(re.search(rf"(?i)(?<!\w){name}(?!\w)", statement.sql) for name in names)
+        if self._may_be_newer:
+            self._written_tables.update(filter(None, map(written_table, writes)))
+
+    def _may_see_own_writes(self, statement: Statement) -> bool:
+        if not self._written_tables:
+            return False
+        channel = self._channel
+        step = SQLStep(StepKind.READ, structs.replace(statement, sql=SCHEMA_QUERY, bindings=[[]]))
+        schema = channel.query(Read(channel.serial(), [step]), node=self._node)
+        return bool(schema.error) or may_affect(self._written_tables, statement.sql, channel.rows(schema))
 
     def rows(self, page: SQLReply) -> Generator[tuple[Any, ...], None, None]:
         """Yield a placeholder, and then all rows. Closing the generator frees them on the node."""
@@ -155,6 +168,7 @@ class RemoteResult:
         if self._statement is None:
             first = self.repeat_under_lock()
         else:
+            self._may_be_newer = self._may_be_newer and not self._may_see_own_writes(self._statement)
             steps = [SQLStep(StepKind.READ, self._statement)]
             if is_partial and not self._may_be_newer:  # even one version may have another order on another node
                 steps.insert(0, SQLStep(StepKind.READ, self._statement))

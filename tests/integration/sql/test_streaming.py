@@ -166,6 +166,38 @@ def test_a_lost_result_continues_only_as_the_result_of_one_state(
             cursor.fetchall()
 
 
+INDIRECT = """
+    CREATE TABLE parent (id INTEGER PRIMARY KEY); INSERT INTO parent VALUES (1), (2);
+    CREATE TABLE "a""b" (v, parent REFERENCES parent ON DELETE CASCADE);
+    CREATE VIEW direct AS SELECT v FROM "a""b"; CREATE VIEW nested AS SELECT v FROM direct;
+    CREATE TABLE inbox (v); CREATE TRIGGER forward AFTER INSERT ON inbox BEGIN INSERT INTO nested VALUES (new.v); END;
+    CREATE TRIGGER store INSTEAD OF INSERT ON nested BEGIN INSERT INTO "a""b" (v) VALUES (new.v); END
+"""
+
+
+@pytest.mark.parametrize(
+    ("source", "write", "continues"),
+    [
+        ('"a""b"', 'INSERT INTO "A""B" (v) VALUES (1)', False),
+        ("nested", 'INSERT INTO "a""b" (v) VALUES (1)', False),
+        ("direct", "INSERT INTO inbox VALUES (1)", False),
+        ("direct", "DELETE FROM parent WHERE id = 2", False),
+        ("nested /* other */", "INSERT INTO other VALUES (1)", True),
+    ],
+)
+def test_a_lost_result_never_shows_the_indirect_writes_of_its_own_loop(source, write, continues, node, auto):
+    auto.executescript(INDIRECT)
+    auto.executemany('INSERT INTO "a""b" (v, parent) VALUES (?1, 1 + ?1 / 99)', zip(NUMBERS))
+    cursor = auto.execute(f"SELECT v, zeroblob(100000) FROM {source}")
+    auto.execute(write)
+    lose_results(node)
+    if continues:
+        assert numbers(cursor) == NUMBERS
+    else:
+        with pytest.raises(sqlite3.OperationalError, match="run the query again"):
+            cursor.fetchall()
+
+
 @pytest.mark.parametrize("kept", [0, 11, 30])
 def test_a_lost_result_fails_if_rows_that_were_seen_are_gone(kept, node, auto, connect):
     auto.executemany("INSERT INTO other VALUES (?)", zip(NUMBERS))
