@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from typing import Final
 
 from replog.sqlite import protocol
 from replog.sqlite.protocol import SQLReply, Status, connection_of
@@ -16,6 +17,9 @@ from replog.sqlite.service.lock import WriteLock
 from replog.sqlite.service.speculation import Speculation
 from replog.sqlite.service.speculator import Speculator
 from replog.sqlite.service.worker import Worker
+
+_RETURNS_MAX: Final = 3
+"""How often a deferred write is returned to its client as cheap, before it gets its dry run."""
 
 
 @dataclass(slots=True)
@@ -41,6 +45,8 @@ class DeferredWrites:
         self._worker, self._speculator, self._lock = worker, speculator, lock
         self._jobs, self._flushes = jobs, flushes
         self._writes: dict[bytes, _DeferredWrite] = {}
+        self._returns: dict[bytes, tuple[int, float]] = {}
+        """By connection: how often its present write has been returned as cheap, and when last."""
 
     def __contains__(self, connection: bytes) -> bool:
         return connection in self._writes
@@ -64,7 +70,7 @@ class DeferredWrites:
         self._writes.pop(connection, None)
 
     def clear(self) -> None:
-        self._writes = {}
+        self._writes, self._returns = {}, {}
 
     def cancel(self, connection: bytes) -> None:
         if deferred := self._writes.pop(connection, None):
@@ -72,15 +78,21 @@ class DeferredWrites:
             self._lock.release(connection)
 
     def needs_dry_run(self, connection: bytes) -> bool:
-        """Not if the examination of another write has meanwhile shown it to be cheap."""
-        deferred = self._writes.get(connection)
+        """Not if it has meanwhile turned out to be cheap. Its client then proposes it again.
+
+        A search can be measured only while the thread is idle. Under load that is so after a batch,
+        but may never be so when a proposal arrives, and the write would go back and forth for ever.
+        """
+        deferred, (returns, _) = self._writes.get(connection), self._returns.get(connection, (0, 0.0))
         if (
             deferred
+            and returns < _RETURNS_MAX
             and not deferred.is_long
             and deferred.job.work is None
             and self._speculator.is_cheap(deferred.payload)
         ):
             self.cancel(connection)
+            self._returns[connection] = returns + 1, time.monotonic()
         return connection in self._writes
 
     def try_dry_run(self, connection: bytes, wake: Callable[[], None] | None = None) -> Job | None:
@@ -100,10 +112,12 @@ class DeferredWrites:
     def on_applied(self, connection: bytes, *, is_write: bool) -> None:
         if is_write:
             self.forget(connection)
+            self._returns.pop(connection, None)
         elif self.needs_dry_run(connection):  # the driver of an embedded follower sends no query here
             self.try_dry_run(connection)
 
     def tick(self, now: float) -> None:
+        self._returns = {name: each for name, each in self._returns.items() if now - each[1] <= patience_seconds()}
         for connection, deferred in [*self._writes.items()]:
             if deferred.has_failed:
                 self._lock.release(connection)

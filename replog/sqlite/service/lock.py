@@ -112,6 +112,11 @@ class WriteLock:
     def is_contended(self) -> bool:
         return any(claim.is_exclusive for claim in self._queue.values())
 
+    @property
+    def granted_at(self) -> float:
+        """When the first holder has got the lock; 0 if the lock is free."""
+        return next((claim.granted_at for claim in self._queue.values()), 0.0)
+
     def is_held_by(self, connection: bytes) -> bool:
         return connection in self._queue and self._queue[connection].is_granted
 

@@ -51,6 +51,8 @@ _T = TypeVar("_T")
 _AMPLE_BYTES: Final = 512 << 20
 _LONG_COMMIT_SECONDS: Final = 0.25
 """Such a commit gets a checkpoint. Otherwise reads would wait for its redo after an interrupt."""
+_SKIPPED_SECONDS_MAX: Final = 60.0
+"""After digests have been skipped for this long, the next transaction does not prevent one."""
 
 
 def _unlogged(error: CommandError) -> CommandError:
@@ -81,6 +83,7 @@ class SQLService(SQLiteStateMachine):
     _cluster_version = VERSION_8
     _keeps_speculation = False
     _batch_began_at = 0.0
+    _skips_digests_since = math.inf
     _defers_version_from = math.inf
     """The first index of the batch that the thread is running, if that sets the version once."""
     _role: Callable[[], tuple[Term, bool]] = staticmethod(lambda: (0, True))
@@ -255,11 +258,18 @@ class SQLService(SQLiteStateMachine):
         return results
 
     def _replog_digest(self, sweep: int) -> Generator[None, None, Digest]:
-        """Skipped during a long transaction, which could not finish if each digest restarted it."""
-        is_locked = self._is_open and self._dispatcher.writers.lock.is_contended
+        """Skipped during a long transaction, which could not finish if each digest restarted it.
+
+        A queue of such transactions may never end, so now and then one of them has to run twice.
+        """
+        lock = self._dispatcher.writers.lock if self._is_open else None
+        due_at = self._skips_digests_since + _SKIPPED_SECONDS_MAX
+        may_skip = lock is not None and lock.is_contended and lock.granted_at <= due_at
         # The speculation knows the cost of a statement or a dry run only once that has ended.
-        if is_locked and (wait([self._last], CHEAP_SECONDS).not_done or self._speculation.is_costly):
+        if may_skip and (wait([self._last], CHEAP_SECONDS).not_done or self._speculation.is_costly):
+            self._skips_digests_since = min(self._skips_digests_since, clock.monotonic())
             return Digest({})
+        self._skips_digests_since = math.inf
         return (yield from super()._replog_digest(sweep))
 
     # -- queries --

@@ -4,7 +4,7 @@ import itertools
 import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, nullcontext
 from types import SimpleNamespace
 
 import pytest
@@ -21,6 +21,7 @@ from replog.sqlite.service import (
     lock,
     machine,
     speculation,
+    writers,
 )
 from tests.integration.sql.conftest import AMPLE_SECONDS, column
 
@@ -237,6 +238,22 @@ def test_a_write_with_a_timeout_has_a_dry_run_unless_its_search_is_short(connect
 @pytest.mark.usefixtures("orders")
 def test_without_a_timeout_a_search_needs_no_dry_run(auto, statements_run):
     assert {runs_of(*each[:3], auto, statements_run) for each in SEARCHES} == {1}
+
+
+@pytest.mark.usefixtures("orders")
+def test_a_write_with_a_timeout_commits_although_each_proposal_meets_a_busy_thread(node, connect, monkeypatch):
+    db, proposals, screen = connect(isolation_level=None, statement_timeout=AMPLE_SECONDS), [], writers.Writers.screen
+    sql, values, rows, _ = SEARCHES[0]
+    db.execute(sql, values)
+
+    def while_busy(self, payloads):
+        proposals.extend(payloads)
+        with node.state_machine._replog_mutex if len(proposals) < 20 else nullcontext():
+            return screen(self, payloads)
+
+    monkeypatch.setattr(writers.Writers, "screen", while_busy)
+    assert db.execute(sql, values).rowcount == rows
+    assert len(proposals) < 10
 
 
 @pytest.mark.long

@@ -11,7 +11,8 @@ import pytest
 from replog.replica.audit.digester import Digester
 from replog.sqlite import SQLService, protocol
 from replog.sqlite.dbapi.channel import statement_of
-from replog.sqlite.service import commands, speculation
+from replog.sqlite.machine import SQLiteStateMachine
+from replog.sqlite.service import commands, machine, speculation
 from replog.sqlite.service.speculation import Speculation
 from replog.sqlite.transaction import OpenTransaction
 from replog.types import Entry, EntryKind
@@ -92,6 +93,29 @@ def test_a_digest_neither_waits_for_a_long_write_nor_discards_it(level, node, au
         finally:
             may_end.set()
     assert write.result().rowcount == 0
+
+
+def test_a_queue_of_long_transactions_does_not_prevent_all_digests(node, auto, monkeypatch):
+    digest, found = machine.SQLService._replog_digest, []
+
+    def has_digest():
+        steps = digest(node.state_machine, 0)
+        while True:
+            try:
+                next(steps)
+            except StopIteration as end:
+                return bool(end.value.parts)
+
+    monkeypatch.setattr(speculation.Speculation, "is_costly", True)
+    monkeypatch.setattr(machine, "_SKIPPED_SECONDS_MAX", 0)
+    # The node's own digests would take the turn of this test's.
+    monkeypatch.setattr(machine.SQLService, "_replog_digest", SQLiteStateMachine._replog_digest)
+    for value in range(2):
+        auto.executescript(f"BEGIN IMMEDIATE; INSERT INTO t (v) VALUES ({value})")
+        found += [has_digest(), has_digest()]
+        auto.commit()
+    assert found == [False, False, True, False]
+    assert column(auto) == [0, 1]
 
 
 def test_a_commit_decides_its_outcome_if_its_rehearsal_fails(auto, connect, all_writes_are_long, monkeypatch):
