@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+import shlex
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
@@ -41,6 +42,7 @@ from replog.validation.arguments import check_seconds, check_timeout, check_type
 _TTL_SECONDS_MIN: Final = 0.1
 _FRESH_SECONDS: Final = 1.0
 _RELEASE_SECONDS: Final = 2.0
+_CAUSES_OF_LOSS: Final = "it was not renewed in time, or was reset, deleted or restored; another client may hold it"
 EndOfWork = Callable[[BaseException | None], Coroutine[Any, Any, None]]
 """Ends a `working_on` block, and takes the exception that it has raised."""
 
@@ -138,7 +140,13 @@ class Consumer:
         return self
 
     async def __anext__(self) -> Record:
-        if (record := await self._next()) is None:
+        try:
+            record = await self._next()
+        except RecordsRemoved as error:
+            remedy = f"replog events reset-consumer {shlex.quote(self.name)} --keep-commits"
+            error.args = (f"consumer {self.name!r} cannot continue: {error}; `{remedy}` accepts the loss",)
+            raise
+        if record is None:
             raise StopAsyncIteration
         return record
 
@@ -318,15 +326,15 @@ class Consumer:
         if self._holder is None:
             raise RuntimeError(f"the consumer {self.name!r} can be used only inside its `with` block")
         if self._is_lost:
-            raise LeaseLost(f"the consumer {self.name!r}")
+            raise lost_because(f"the consumer {self.name!r}", _CAUSES_OF_LOSS)
         return self._holder
 
     async def _send(self, command: protocol.Command, holder: int) -> Any:
         try:
             return await outcome_of(self._access.propose(pack(command)))
-        except LeaseLost:
+        except LeaseLost as error:
             self._is_lost |= holder == self._holder
-            raise
+            raise lost_because(error.what, _CAUSES_OF_LOSS) from None
 
     def _lost_in_a_restore(self) -> LeaseLost:
         """The cluster's own position has gone back with the log, so a new hold continues there."""
@@ -351,6 +359,13 @@ class Consumer:
                 await self._renew()
                 if (passed := self._passed(self._held())) is not None:
                     await self._advance(passed)
+
+
+def lost_because(what: str, cause: str) -> LeaseLost:
+    """Return a `LeaseLost` whose message has `cause` in place of a failed renewal."""
+    error = LeaseLost(what)
+    error.args = (f"{what} is lost: {cause}",)
+    return error
 
 
 def _needs_sharing(method: str) -> ConfigError:

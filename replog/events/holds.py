@@ -5,11 +5,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from replog.errors import AlreadyCommitted, ConfigError, LeaseLost
 from replog.events import protocol
+from replog.events.backlogs import Backlogs
 from replog.events.head import ConsumerState
 from replog.events.ledger import Ledger
 from replog.events.pools import Pools
@@ -32,6 +33,7 @@ class Holds:
         """No holder of a whole consumer loses it before this cluster time."""
         self._deleted = {each: ledger.store.view.deletion(each).version for each in self._head.consumed_streams()}
         """For the lag: the last deleted version of each stream that has a consumer."""
+        self._backlogs = Backlogs(ledger)
 
     @property
     def next_expiry(self) -> int | None:
@@ -42,7 +44,7 @@ class Holds:
 
     # -- both kinds of consumer -------------------------------------------------------------------
 
-    def claim(self, claim: protocol.Claim, time: int) -> int | None:
+    def claim(self, claim: protocol.Claim, time: int, *, is_15: bool) -> int | None:
         name, consumer = claim.consumer, self._consumers.get(claim.consumer)
         prefix, is_shared = (claim.prefix, claim.is_shared) if isinstance(claim, protocol.Join) else ("", False)
         created = f"with which consumer {name!r} was created"
@@ -69,7 +71,28 @@ class Holds:
         else:
             consumer.holder, consumer.ttl_ms = claim.holder, claim.ttl_ms
             self._extend(consumer, time)
+            if is_15 and prefix and 1 < self._head.oldest.position == consumer.committed + 1:
+                # In a log that is at its limit, that position is gone before the holder reads it.
+                return self._backlogs.first(name, consumer.committed + 1, self._head.last_position + 1)
         return consumer.committed + 1
+
+    def pass_other_streams(self, end: int) -> None:
+        """Move the prefix consumers over the records of other streams that expire before `end`.
+
+        A consumer is therefore behind the oldest record only if it has lost one of its own.
+        """
+        for name in self._head.extension.prefixes if self._head.extension is not None else ():
+            consumer, start = self._consumers[name], self._next_unseen(name)
+            if self._head.oldest.position <= start < end and not consumer.follows_oldest:
+                start = self._backlogs.first(name, start, end)
+                if (pool := self.pools.by_name.get(name)) is not None:
+                    pool.state.next_number = start
+                else:
+                    consumer.progress = start - 1
+
+    def _next_unseen(self, name: str) -> int:
+        pool = self.pools.by_name.get(name)
+        return self._consumers[name].committed + 1 if pool is None else pool.state.next_number
 
     def check_commit(self, commit: protocol.Commit, *, has_output: bool) -> None:
         if (pool := self.pools.by_name.get(commit.consumer)) is None:
@@ -116,6 +139,7 @@ class Holds:
 
     def delete(self, name: str) -> bool:
         self.pools.delete(name)
+        self._backlogs.forget(name)
         if self._head.extension is not None:
             self._head.extension.prefixes.pop(name, None)
         consumer = self._consumers.pop(name, None)
@@ -126,6 +150,7 @@ class Holds:
         if stream in self._deleted:
             self._deleted[stream] = deletion.version
         self.pools.stream_deleted(stream, deletion)
+        self._backlogs.stream_deleted(stream)
 
     def void(self) -> None:
         """Let no present holder commit. Others still wait until its hold would have expired."""
@@ -144,7 +169,16 @@ class Holds:
     def _first_expiry(self) -> int | None:
         return min((each.expires_at for each in self._holders()), default=None)
 
-    def describe(self) -> list[ConsumerInfo]:
+    def survey(self) -> dict[str, int]:
+        """Update the lags of prefixes, and return the pools' losses that no worker has counted."""
+        for name in self._head.extension.prefixes if self._head.extension is not None else ():
+            self._backlogs.refresh(name, max(self._next_unseen(name), self._head.oldest.position))
+        return {
+            name: self.pools.unreported_loss(name, self._deleted.get(self._consumers[name].stream or "", 0))
+            for name in self.pools.by_name
+        }
+
+    def describe(self, losses: Mapping[str, int]) -> list[ConsumerInfo]:
         """Return each consumer's progress from memory, since metrics may run in any thread."""
         found = []
         for name, each in sorted(self._consumers.copy().items()):
@@ -152,13 +186,17 @@ class Holds:
             setbacks = 0, 0
             if (pool := self.pools.by_name.get(name)) is not None:
                 committed, seen = pool.first_unfinished - 1, pool.state.next_number - 1
-                waiting, is_held = pool.waiting, name in self.pools.deadlines
-                setbacks = pool.setbacks.expired, pool.setbacks.letter_count
-            if each.stream is None:
+                waiting, is_held = pool.waiting, pool.is_held
+                setbacks = pool.setbacks.expired + losses.get(name, 0), pool.setbacks.letter_count
+            if prefix := self._head.prefix_of(name):
+                oldest = self._head.oldest.position
+                has_lost = seen + 1 < oldest and not (each.follows_oldest or (pool and pool.setbacks.is_resuming))
+                unseen = self._backlogs.count(name, max(seen + 1, oldest)) + has_lost
+            elif each.stream is None:
                 unseen = self._head.last_position - seen
             else:
                 unseen = self._ledger.versions.get(each.stream, seen) - max(seen, self._deleted.get(each.stream, 0))
-            prefix, lag = self._head.prefix_of(name), waiting + unseen
+            lag = waiting + unseen
             found.append(ConsumerInfo(name, each.stream, committed, lag, is_held, prefix, pool is not None, *setbacks))
         return found
 

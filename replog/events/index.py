@@ -220,6 +220,13 @@ class Index:
         rows = self._rows(sql, bucket, prefix, prefix.encode() + b"\xff", f"{first:012X}")
         return [position for position in _unpacked(rows) if position < first]
 
+    def runs_between(self, prefix: str, start: int, end: int, stored_end: int) -> Iterator[tuple[str, list[int]]]:
+        """The stream and the positions of each run of `prefix` that overlaps `start` to `end`."""
+        sql = f"SELECT positions, stream FROM runs WHERE {_OF_PREFIX} AND last_position >= ? AND {_FIRST_IN_HEX} < ?"  # noqa: S608 - literals
+        for bucket in range(start // BUCKET_RECORDS, stored_end // BUCKET_RECORDS + 1):
+            for row in self._many_rows(sql, bucket, prefix, prefix.encode() + b"\xff", start, f"{end:012X}"):
+                yield row[1], _unpacked([row])
+
     # -- writing --
 
     def prepare_to_write(self) -> None:

@@ -6,7 +6,7 @@ Each method makes all of its checks before it changes anything, since there is n
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 from zlib import crc32
 
@@ -54,6 +54,8 @@ class Ledger:
         """A cache of the versions of streams. It always has those with a consumer."""
         self._reset_versions()
         self._prefixes = PrefixFinder()
+        self.before_removal: Callable[[int], None] = lambda _: None
+        """It is called with the position up to which retention is about to remove records."""
 
     def extension(self) -> Extension:
         """Return the state of cluster version 14, which its first use creates."""
@@ -239,13 +241,17 @@ class Ledger:
         head, expires_at = self.head, self.oldest_expires_at()
         if expires_at is not None and time >= expires_at:
             kept = self.store.view.first_block("cluster_time", head.oldest.cluster_time + time - expires_at + 1)
-            head.oldest = kept or Block(head.last_position + 1, head.end_offset, 0, 0)
+            self._remove_before(kept or Block(head.last_position + 1, head.end_offset, 0, 0))
 
     def _remove_excess(self) -> None:
         """Size never removes the newest block, so that a large record can still be read."""
         head = self.head
         if head.max_bytes is not None and head.size_bytes > head.max_bytes:
-            head.oldest = self.store.view.first_block("offset", head.end_offset - head.max_bytes) or head.newest
+            self._remove_before(self.store.view.first_block("offset", head.end_offset - head.max_bytes) or head.newest)
+
+    def _remove_before(self, block: Block) -> None:
+        self.before_removal(block.position)
+        self.head.oldest = block
 
     def _count_stream(self, position: int) -> None:
         if (extension := self.head.extension) is not None and extension.expired_streams_max:

@@ -25,6 +25,8 @@ class ServedLog(Protocol):
 
     def _replog_pools(self) -> Mapping[str, Pool]: ...
 
+    def _replog_survey(self) -> Mapping[str, int]: ...
+
     def _replog_letter_streams(self) -> list[str]: ...
 
 
@@ -40,7 +42,14 @@ class EventsOnNode(BuiltInService):
     def conditions(self) -> dict[str, str]:
         pools = sorted(self._log._replog_pools().items())
         dead = _listed(f"{name!r} has {count}" for name, pool in pools if (count := pool.setbacks.letter_count))
-        lost = _listed(f"{name!r} has lost {count}" for name, pool in pools if (count := pool.setbacks.expired))
+        unreported = self._log._replog_survey()
+        lost = _listed(
+            f"{name!r} has lost at least {pool.setbacks.expired + unreported[name]} and cannot continue"
+            if unreported.get(name)
+            else f"{name!r} has lost {pool.setbacks.expired}"
+            for name, pool in pools
+            if pool.setbacks.expired or unreported.get(name)
+        )
         return {
             "event_dead_letters": dead
             and f"shared consumers have dead letters ({dead}); fix the cause, and run `replog events redeliver NAME`."

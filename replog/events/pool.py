@@ -73,6 +73,11 @@ class Pool:
         return min(firsts, default=self.state.next_number)
 
     @property
+    def is_held(self) -> bool:
+        """Whether a worker has a record whose deadline has not passed. Any thread may use it."""
+        return any(lane.holder is not None and lane.deadline is not None for lane in self.lanes.copy().values())
+
+    @property
     def first_free(self) -> bytes | None:
         """The key of the free lane with the oldest record."""
         while self._free and not self._is_free(*self._free[0]):
@@ -129,6 +134,8 @@ class Pool:
             self._begin(key, sorted(numbers))
         elif lane.attempts:
             lane.numbers[1:] = sorted(lane.numbers[1:] + numbers)
+            if lane.holder is None and lane.deadline is not None:
+                self._set_deadline(key, None)  # the cause is fixed, so its backoff ends
         else:
             self._end_first(key)
             self._begin(key, sorted(lane.numbers + numbers))

@@ -85,6 +85,21 @@ class Pools:
         self._end_resuming_if_idle(pool, stream)
         self._note_change(name)
 
+    def unreported_loss(self, name: str, deleted: int) -> int:
+        """Count the removed records for which the workers would raise `RecordsRemoved`.
+
+        For a prefix only the first one is known. `deleted` is a single stream's deleted version.
+        """
+        consumer, pool = self._consumers[name], self.by_name[name]
+        if self._head.oldest.position == 1 or _follows_oldest(consumer, pool):
+            return 0
+        oldest = self._ledger.start(consumer.stream)
+        unseen = max(0, oldest - max(pool.state.next_number, deleted + 1))
+        if consumer.stream is None:
+            return min(unseen, 1) if self._head.prefix_of(name) else unseen
+        queued = (number for lane in pool.lanes.values() for number in lane.numbers)
+        return unseen + sum(number < oldest and number not in pool.setbacks.redelivered for number in queued)
+
     def _end_resuming_if_idle(self, pool: Pool, stream: str | None) -> None:
         if pool.setbacks.is_resuming and not pool.waiting and pool.state.next_number > self._ledger.newest(stream):
             pool.setbacks.is_resuming = False

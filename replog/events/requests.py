@@ -168,7 +168,8 @@ async def through_outages(attempt: Callable[[], Awaitable[_T]]) -> _T:
         except ClientClosed:
             raise
         except (TryLater, TryElsewhere, OutcomeUnknown, SessionExpired) as error:
-            if pause == PAUSE_SECONDS_MIN:
+            # After a close, the next attempt raises `ClientClosed`.
+            if pause == PAUSE_SECONDS_MIN and "this client was closed" not in str(error):
                 logger.warning("the event log is waiting for its cluster: %s", error)
             await asyncio.sleep(pause)
             pause = min(2 * pause, _PAUSE_SECONDS_MAX)

@@ -131,7 +131,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
                 case protocol.Append() | protocol.AppendFull():
                     result = self._append(command, entry)
                 case protocol.Claim():
-                    result = holds.claim(command, entry.time)
+                    result = holds.claim(command, entry.time, is_15=is_15)
                 case protocol.Renew():
                     result = holds.renew(command, entry.time)
                 case protocol.Release():
@@ -256,7 +256,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
             case protocol.IsFree(name):
                 return self._holds.is_free(name)
             case protocol.ListConsumers():
-                return [_without_unused_fields(each) for each in self._holds.describe()]
+                return [_without_unused_fields(each) for each in self._holds.describe(self._replog_survey())]
             case protocol.GetOffer(source):
                 offer = self._holds.pools.offer(source)
                 return offer if self._waiters.may_answer(source, offer) else False
@@ -309,7 +309,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
             "Event log: records that a shared consumer has given up, until they are redelivered or discarded",
             labels=["consumer"],
         )
-        for consumer in self._holds.describe() if self._is_loaded else ():
+        for consumer in self._holds.describe({}) if self._is_loaded else ():
             lag.add_metric([consumer.name], consumer.lag)
             if consumer.is_shared:
                 dead.add_metric([consumer.name], consumer.dead_letters)
@@ -317,6 +317,14 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
 
     def _replog_pools(self) -> Mapping[str, Pool]:
         return self._holds.pools.by_name if self._is_loaded else {}
+
+    def _replog_survey(self) -> Mapping[str, int]:
+        """See `Holds.survey`. The node asks for its warnings, and so for this, before a scrape."""
+        return self._holds.survey() if self._is_loaded and self._cluster_version >= _VERSION_15 else {}
+
+    def _before_removal(self, end: int) -> None:
+        if self._cluster_version >= _VERSION_15:
+            self._holds.pass_other_streams(end)
 
     def _replog_letter_streams(self) -> list[str]:
         """The dead-letter streams of the workers' choice that still have letters."""
@@ -347,6 +355,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
     def _adopt(self, head: Head) -> None:
         self._head, self._failure = head, None
         self._ledger = Ledger(head, self._store)
+        self._ledger.before_removal = self._before_removal
         self._holds, self._is_loaded = Holds(self._ledger), True
         self._waiters.state = self._ledger, self._holds.pools
 

@@ -101,7 +101,7 @@ class ConsumerInfo(Struct, frozen=True, array_like=True):
     committed: int
     """The consumer continues after this version of its stream, or this position of the log."""
     lag: int
-    """The number of uncommitted records. With a prefix, unread ones of other streams count too."""
+    """The number of uncommitted records. With a prefix, it is an upper bound above 10,000."""
     is_held: bool
     """Whether a client holds it, or one of its records, now."""
     prefix: str = ""

@@ -201,6 +201,25 @@ class View:
                 version = first_version + number + 1
                 yield version - 1, positions[number]
 
+    def prefix_positions(self, prefix: str, start: int, end: int) -> Iterator[int]:
+        """The undeleted positions of `prefix` in a retained range, in any order."""
+
+        def kept(runs: Iterable[tuple[str, Sequence[int]]], end: int) -> Iterator[int]:
+            for stream, positions in runs:
+                if positions[-1] >= start:
+                    first = bisect_left(positions, max(start, self.deletion(stream).before))
+                    yield from positions[first : bisect_left(positions, end)]
+
+        if start < (stored_end := self.buffers[0].first):
+            yield from kept(self.index.runs_between(prefix, start, end, stored_end), min(end, stored_end))
+        for buffer in self.buffers:
+            if wanted := range(max(start, buffer.first) - buffer.first, min(end, buffer.end) - buffer.first):
+                if (streams := buffer.streams_with(prefix, len(wanted))) is not None:
+                    yield from kept(((each, buffer.positions[each]) for each in streams), end)
+                else:  # the prefix has more streams than there are records to examine
+                    records = _LOCATED.decode(as_array(buffer.entries[wanted.start : wanted.stop]))
+                    yield from kept(((it.stream, [it.position]) for it in records if it.stream.startswith(prefix)), end)
+
     # -- deletions --
 
     def deletion(self, stream: str) -> Deletion:

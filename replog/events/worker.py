@@ -24,7 +24,7 @@ from replog.errors import (
 )
 from replog.events import letters, protocol
 from replog.events.claims import Claim, Claims, Interruption
-from replog.events.consumer import Consumer, EndOfWork
+from replog.events.consumer import Consumer, EndOfWork, lost_because
 from replog.events.protocol import Assignment, Offer, Scan, pack
 from replog.events.reader import Reader
 from replog.events.requests import (
@@ -454,9 +454,16 @@ class Worker(Consumer):
         except (AlreadyCommitted, PositionUnknown, LeaseLost) as error:
             if claim is not None and claim.ticket == ticket:  # otherwise it has come again since
                 self._finish(record)
-            if isinstance(error, LeaseLost):
-                raise
-            raise LeaseLost(protocol.describe_hold(command.commit)) from error
+            hold = protocol.describe_hold(command.commit)
+            if isinstance(error, AlreadyCommitted):
+                cause = "the record is already committed, or was deleted, has expired or was passed by a reset"
+            elif isinstance(error, PositionUnknown):
+                cause = "the log was restored to a point before the record"
+            elif error.what == hold:
+                cause = "the record was given back or reset, or another worker has taken it after its ttl"
+            else:
+                raise lost_because(error.what, "the consumer was deleted") from None
+            raise lost_because(hold, f"{cause}; nothing was stored") from error
         finally:
             if claim is not None:
                 claim.users -= 1

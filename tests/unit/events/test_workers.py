@@ -2,11 +2,14 @@
 
 import asyncio
 from contextlib import suppress
+from random import Random
 
 import pytest
+from prometheus_client import generate_latest
 
 from replog import blocking
-from replog.errors import ConfigError, LeaseLost, RecordsRemoved
+from replog.errors import ClientClosed, ConfigError, LeaseLost, RecordsRemoved
+from replog.events import EventLog, protocol
 from tests.unit.events.support import embedded_node
 from tests.unit.events.test_client import data_of, event_log, now, virtual
 
@@ -284,3 +287,143 @@ async def test_a_record_that_was_taken_with_a_commit_is_not_delivered_after_its_
         await asyncio.sleep(1)
 
         assert (await anext(consumer)).data == b"d"
+
+
+async def consume(log, **options):
+    async with log.consumer("c", idle_timeout=1, **options) as consumer:
+        return [await consumer.commit(each) or each.data async for each in consumer]
+
+
+@pytest.mark.parametrize("shared", [False, True])
+@pytest.mark.parametrize("retention", [{"max_bytes": 11_000}, {"max_age": 3}])
+@virtual
+async def test_a_stopped_prefix_consumer_that_has_missed_nothing_continues(retention, shared):
+    async with event_log() as (cluster, log):
+        await log.append("in", b"old")
+        assert await consume(log, prefix="in", shared=shared) == [b"old"]
+        await log.append("in-deleted", b"")
+        await log.delete_stream("in-deleted")
+        await log.set_retention(**retention)
+        for _ in range(3):
+            await log.append_batch(FILLER)
+            await asyncio.sleep(5)
+        await log.set_retention(max_age=None)
+        await log.append("in", b"new")
+
+        assert [(each.lag, each.expired) for each in await log.consumers()] == [(1, 0)]
+        assert not cluster.nodes["n1"].status().warnings
+        assert await consume(log, prefix="in", shared=shared) == [b"new"]
+
+
+@virtual
+async def test_retention_may_pass_other_streams_between_a_claim_and_its_first_read():
+    async with event_log() as (_, log):
+        await consume(log, prefix="in")
+        await log.set_retention(max_bytes=11_000)
+        await log.append_batch([*FILLER, ("in", b"new")])
+
+        async with log.consumer("c", prefix="in") as consumer:
+            await log.append("other", bytes(5000))
+            assert (await anext(consumer)).data == b"new"
+
+
+@pytest.mark.parametrize("source", [{"stream": "in"}, {"prefix": "in"}])
+@virtual
+async def test_an_overtaken_pool_is_reported_while_no_worker_runs(source):
+    async with event_log() as (cluster, log):
+        await consume(log, shared=True, **source)
+        await log.append_batch([*FILLER, ("in", b"lost"), *FILLER, ("in", b"kept")])
+        await log.set_retention(max_bytes=11_000)
+
+        assert "'c' has lost" in cluster.nodes["n1"].status().warnings["event_records_expired"]
+        assert [(each.lag, each.expired) for each in await log.consumers()] == [(2, 1)]
+        for _ in range(2):
+            with pytest.raises(RecordsRemoved, match=r"consumer 'c'.*reset-consumer c --keep-commits"):
+                await consume(log, shared=True, **source)
+        await log.reset_consumer("c", keep_commits=True)
+        assert not cluster.nodes["n1"].status().warnings
+
+
+@pytest.mark.parametrize("shared", [False, True])
+@virtual
+async def test_the_lag_of_a_prefix_counts_only_its_own_records(shared, monkeypatch):
+    async def lag():
+        found = (await log.consumers())[0].lag
+        assert b'lag_records{consumer="c"} %d.0' % found in generate_latest(cluster.nodes["n1"].registry)
+        return found
+
+    monkeypatch.setattr("replog.events.backlogs.COUNTED_MAX", 3)
+    async with event_log() as (cluster, log):
+        await consume(log, prefix="in", shared=shared)
+        await log.append_batch(FILLER)
+        assert await lag() == 0
+        await log.append_batch([("in1", b""), *FILLER, ("in2", b""), ("in1", b""), *FILLER])
+        assert await lag() == 3
+        await log.delete_stream("in1")
+        assert await lag() == 1
+        await log.append_batch([("in3", b"")] * 9)
+        assert await lag() >= 10
+        await consume(log, prefix="in", shared=shared)
+        await log.append_batch(FILLER)
+        assert await lag() == 0
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_prefix_consumer_stops_at_its_first_lost_record_whatever_a_node_has_flushed(seed, make_driver):
+    random, drivers = Random(seed), [make_driver(version=15) for _ in range(2)]
+    records = [(f"other{random.randrange(9)}", bytes(300)) for _ in range(300)]
+    for at in (lost := sorted(random.sample(range(200), 3))):
+        records[at] = (f"in{random.randrange(2)}", b"")
+    for driver, size in zip(drivers, (300, 7), strict=True):
+        driver.apply(protocol.Join("c", 1, 1000, None, None, "in", True))
+        driver.apply(protocol.SetRetention(None, 20_000))
+        for first in range(0, 300, size):
+            driver.append(*records[first : first + size])
+            if random.random() < 0.3:
+                driver.checkpoint()()
+                driver.restart()
+
+        assert driver.ask(protocol.ListConsumers())[0][2] == lost[0]
+
+
+@virtual
+async def test_a_record_in_backoff_is_not_held_and_a_redelivery_ends_the_backoff():
+    async with event_log() as (_, log):
+        await log.append_batch([("in", b"1"), ("in", b"2")])
+        async with worker(log, "in", max_attempts=1) as consumer:
+            await consumer.retry(await anext(consumer))
+            await anext(consumer)
+        async with worker(log, "in") as consumer:
+            await consumer.retry(await anext(consumer), delay=3600)
+        assert not (await log.consumers())[0].is_held
+
+        await log.redeliver_dead_letters("c")
+
+        assert await consume(log, stream="in", shared=True) == [b"2", b"1"]
+
+
+@virtual
+async def test_a_refused_commit_names_its_cause():
+    async with event_log() as (_, log), worker(log, prefix="in") as consumer:
+        await log.append_batch([(f"in{each}", b"") for each in range(3)])
+        records = [await anext(consumer) for _ in range(3)]
+        await consumer.commit(records[0])
+        await log.delete_stream("in1")
+
+        for record, words in zip(records, ("already committed", "deleted", "consumer was deleted"), strict=True):
+            if record is records[2]:
+                await log.delete_consumer("c")
+            with pytest.raises(LeaseLost, match=words):
+                await consumer.commit(record)
+
+
+@virtual
+async def test_closing_the_client_under_a_loop_logs_no_outage(caplog):
+    async with event_log() as (cluster, _):
+        async with cluster.client() as client:
+            waiting = asyncio.ensure_future(anext(EventLog(client).subscribe("in")))
+            await asyncio.sleep(1)
+
+        with pytest.raises(ClientClosed):
+            await waiting
+        assert "waiting for its cluster" not in caplog.text
