@@ -355,12 +355,12 @@ def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_n
         for node, status in by_node.items()
         if (error := status.get("revocation_error"))
     ]
-    notes += [
-        f"{node}: {text}"
-        for node, status in by_node.items()
-        for kind, text in status.get("warnings", {}).items()
-        if kind != "revocation_list_unreadable"  # earlier releases report it too, as above
-    ]
+    warned: dict[str, list[str]] = {}
+    for node, status in by_node.items():
+        for kind, text in status.get("warnings", {}).items():
+            if kind != "revocation_list_unreadable":  # earlier releases report it too, as above
+                warned.setdefault(text, []).append(node)
+    notes += [f"{', '.join(nodes)}: {text}" for text, nodes in warned.items()]
     notes += [
         f"{node}: {_snapshot_note(each)}"
         for node, status in by_node.items()

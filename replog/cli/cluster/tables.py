@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import re
+import textwrap
+
 from rich.console import Console
 from rich.text import Text
 
 from replog.cli.output import format_number, format_size
 from replog.cli.rendering import ROLE_STYLES, new_table, print_table, styled
 from replog.client.cluster_report import ClusterReport, NodeRow, duration
+from replog.text.escaping import escape
 
 _GROUPED_MAX = 10_000_000
 """From here on, five columns of numbers with separators are wider than 80 characters."""
@@ -122,7 +126,15 @@ def _print_code_versions(console: Console, report: ClusterReport) -> None:
 
 def _print_notes(console: Console, report: ClusterReport) -> None:
     for note in report.notes:
-        console.print(styled(f"! {note}", "yellow"))
+        for line in _wrapped(escape(f"! {note}"), console.width):
+            console.print(Text(line, style="yellow"), soft_wrap="`" in line)
+
+
+def _wrapped(text: str, width: int) -> list[str]:
+    """Break escaped text at spaces, but not within a command in backticks."""
+    joined = re.sub(r"`[^`]*`", lambda command: command[0].replace(" ", "\0"), text)
+    lines = textwrap.wrap(joined, width, break_long_words=False, break_on_hyphens=False)
+    return [line.replace("\0", " ") for line in lines]
 
 
 def _plain_number(value: int | None) -> str:

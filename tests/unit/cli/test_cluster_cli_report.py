@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from dataclasses import asdict, replace
 from io import StringIO
 from typing import Any
@@ -75,7 +76,8 @@ def shown(found: dict[str, Any], show: Any = print_status) -> str:
     show(console, report_of(found))
     assert isinstance(console.file, StringIO)
     text = console.file.getvalue()
-    assert max(map(len, text.splitlines())) <= 80, text
+    # A command is never broken, so a long one has a line to itself.
+    assert all(len(line) <= 80 or re.fullmatch(r"\S*`[^`]+`\S*", line) for line in text.splitlines()), text
     return text
 
 
@@ -92,6 +94,15 @@ def test_the_lag_is_what_the_leader_knows_of_each() -> None:
 
     assert [row.lag for row in report.nodes] == [0, 250, BIG]
     assert report.notes == ()
+
+
+def test_a_warning_of_several_nodes_is_shown_once_with_its_command_on_one_line() -> None:
+    text = "a consumer has lost records, so run `replog events reset-consumer NAME --keep-commits`"
+
+    output = shown(answers(*(status(node, warnings={"event_records_expired": text}) for node in ("n1", "n2"))))
+
+    assert "! n1, n2: a consumer" in output
+    assert output.count("`replog events reset-consumer NAME --keep-commits`") == 1
 
 
 def test_different_versions_are_shown_by_node():
