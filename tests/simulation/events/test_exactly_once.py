@@ -213,10 +213,10 @@ def records_are_not_synced(monkeypatch):
 def the_last_commit_is_lost_with_its_holder(monkeypatch):
     claim = Holds.claim
 
-    def forgetful(self, command, time):
+    def forgetful(self, command, time, **options):
         if (consumer := self._head.consumers.get(command.consumer)) and consumer.holder is None:
             consumer.progress = max(0, consumer.committed - 1)
-        return claim(self, command, time)
+        return claim(self, command, time, **options)
 
     monkeypatch.setattr(Holds, "claim", forgetful)
 
