@@ -282,6 +282,8 @@ class SeveralHosts(Cluster):
             self.warn(f"{self.stations[node].name} has no volumes")
             return Result(1, "")
         options = [*(("--entrypoint", program) if program else ()), *(("--volume", self._mount) if self._mount else ())]
+        if arguments[:2] == ("backup", "restore"):  # its trial needs members, which no node's settings have
+            options += ["--env", f"REPLOG_INITIAL_MEMBERS={node}={self.address(node)}"]
         return self._compose(
             node, "run", "--rm", "-T", *options, "node", *arguments, streams=streams, piped=piped or ""
         )
