@@ -91,7 +91,8 @@ def deploy(replog):
 
     def run(*services):
         for each in json.loads(replog("init", *services, "--json").out)["services"]:
-            Authority.create(f"ca/{each['project']}").certify_client(each["certificates"], "host", ClientRole.ADMIN)
+            if not Path(authority := f"ca/{each['project']}").exists():
+                Authority.create(authority).certify_client(each["certificates"], "host", ClientRole.ADMIN)
 
     return run
 
@@ -130,7 +131,7 @@ def test_each_command_finds_the_deployment_of_its_service(deploy, target):
 @pytest.mark.parametrize("command", ["member list", "kv get a"])
 def test_an_ambiguous_command_names_the_choices(deploy, replog, target, command):
     deploy("sql")
-    deploy("events")
+    deploy("sql", "events")
 
     done = replog(*command.split())
 
