@@ -88,7 +88,7 @@ def _is_committed(host: Host, path: str) -> bool:
 
 
 def uses_pydantic_settings(host: Host) -> bool:
-    """That library rejects the variables in `.env` that the application does not declare."""
+    """Whether the project uses pydantic-settings, which rejects unknown variables in `.env`."""
     if Path(env_file.FILE).is_file() and find_spec("pydantic_settings") is not None:
         return True
     for parent, directories, names in os.walk("."):

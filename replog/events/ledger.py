@@ -55,7 +55,7 @@ class Ledger:
         self._reset_versions()
         self._prefixes = PrefixFinder()
         self.before_removal: Callable[[int], None] = lambda _: None
-        """It is called with the position up to which retention is about to remove records."""
+        """The ledger calls this with the position up to which retention will remove records."""
 
     def extension(self) -> Extension:
         """Return the state of cluster version 14, which its first use creates."""

@@ -26,7 +26,7 @@ class Lane(Struct, array_like=True):
     """The unfinished records of one stream. The other fields concern the first of them."""
 
     numbers: list[int]
-    """They ascend, except that a redelivered record waits behind one that was already attempted."""
+    """The record numbers, ascending, except that a redelivered one follows an attempted one."""
     attempts: int = 0
     holder: int | None = None
     """The worker that may commit it. That lasts beyond the deadline, until another one takes it."""

@@ -26,7 +26,7 @@ def check_machines(stations: Mapping[str, Station], new: Sequence[str]) -> None:
     for node, rivals in for_each(new, lambda node: stations[node].rivals()).items():
         problems += [
             f"{stations[node].name}: the cluster {rival} has data for the port {stations[node].port} there. To operate"
-            f" that cluster, get its {FILE} from whoever started it. For a separate one, choose another port in yours."
+            f" that cluster, get its {FILE} from its operator. For a separate one, choose another port in yours."
             for rival in sorted(rivals)
         ]
     if problems:

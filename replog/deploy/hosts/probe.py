@@ -1,6 +1,6 @@
 """A program that tests the network of a host. It runs there in a container, with only Python.
 
-listen PORT OWN_ADDRESS TOKEN     sends the token to whoever connects, until its input ends
+listen PORT OWN_ADDRESS TOKEN     sends the token to each client, until its input ends
 connect PORT ADDRESS=TOKEN...     prints a line for each address that does not send its token
 """
 

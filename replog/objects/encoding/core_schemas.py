@@ -23,7 +23,7 @@ _compiling: Final = threading.Lock()
 
 class Field(NamedTuple):
     keys: frozenset[str]
-    """Its name and its alias. It is empty if the alias is a path, or a choice of several."""
+    """The field's name and alias. The set is empty if the alias is a path or a choice."""
     is_required: bool
     literals: dict[str, list[Any]]
     """For a `Literal`, the key that pydantic looks at first, and the allowed values."""

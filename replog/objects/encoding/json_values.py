@@ -121,7 +121,7 @@ class _Annotation(NamedTuple):
     convert: Callable[[Any, Any, Any, _Reading], Any] | None
     """For a class with fields, or one of pydantic's types."""
     members: list[Any]
-    """Those of a union. `float` comes last, since it would also take an integer."""
+    """The members of a union. `float` comes last, since it would also take an integer."""
 
 
 _annotations: Final[dict[int, _Annotation]] = {}

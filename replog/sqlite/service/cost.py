@@ -90,7 +90,7 @@ class Allowance(NamedTuple):
     """How many existing rows one run may change."""
     returns: bool = False
     searches: bool = False
-    """It is an `UPDATE` or `DELETE` whose rows no unique key names."""
+    """Whether the statement is an `UPDATE` or `DELETE` that selects by no unique key."""
     has_virtual_tables: bool = False
 
     def covers(self, literal_bytes: int, bindings: Sequence[Sized], measure: Callable[[], Resources]) -> bool:
