@@ -18,10 +18,17 @@ PAGES = (*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md")))
 ARCHITECTURE = (ROOT / "docs" / "internals" / "architecture.md").read_text(encoding="utf-8")
 
 
+def anchors_in(text: str, heading: str = "#+") -> set[str]:
+    """Return the names that GitHub gives to the headings, and those kept for former headings."""
+    text = re.sub(r"(?ms)^ *```.*?^ *```", "", text)
+    headings = re.findall(rf"(?m)^{heading} (.+)$", text)
+    kept = re.findall(r'<a id="([^"]+)"></a>', text)
+    return {*kept, *(re.sub(r"[^\w\- ]", "", each.lower()).replace(" ", "-") for each in headings)}
+
+
+@cache
 def anchors(page: Path) -> set[str]:
-    """The names that GitHub gives to the headings of a page."""
-    headings = re.findall(r"^#+ (.+)$", page.read_text(encoding="utf-8"), re.MULTILINE)
-    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    return anchors_in(page.read_text(encoding="utf-8"))
 
 
 @cache
@@ -74,6 +81,19 @@ def test_every_link_in_a_message_or_an_alert_leads_somewhere(commits: tuple[str,
             broken.append(link)
 
     assert broken == []
+
+
+@pytest.mark.long
+def test_every_page_and_section_of_the_latest_release_can_still_be_linked() -> None:
+    def git(*arguments: str) -> str:
+        return subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, encoding="utf-8", check=True).stdout
+
+    pages = [path for path in git("ls-tree", "-r", "--name-only", RELEASES[-1], "docs").split() if path.endswith(".md")]
+
+    assert pages
+    assert [path for path in pages if not (ROOT / path).exists()] == []
+    lost = {path: anchors_in(git("show", f"{RELEASES[-1]}:{path}"), "##+") - anchors(ROOT / path) for path in pages}
+    assert {path: names for path, names in lost.items() if names} == {}
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
