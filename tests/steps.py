@@ -59,7 +59,7 @@ STEPS = {
         ],
         "model": ["model/"],
         "integration": ["integration/"],
-        "programs": ["integration/programs/", "test_", "test_doc_samples.py::test_the_state_machine_checks"],
+        "programs": ["guides/", "integration/programs/", "test_", "test_doc_samples.py::test_the_state_machine_checks"],
         "faults": ["fault/"],
         "compatibility": [
             "compat/",
