@@ -1,12 +1,13 @@
-"""The generated reference is complete, and pages are adapted correctly. MkDocs is not needed."""
+"""The generated reference is complete, and pages are adapted correctly. Zensical is not needed."""
 
 import pkgutil
 import re
+import tomllib
 from dataclasses import dataclass
 
 import pytest
 import typer
-from docsite import pages, reference
+from docsite import pages, reference, sources
 from prometheus_client import CollectorRegistry, Gauge
 
 from tests import ROOT
@@ -86,6 +87,15 @@ def test_every_export_is_on_an_api_page():
             assert f"::: {package}\n" in texts[package.rpartition(".")[0]], path
         elif package != "replog.errors" and path not in (*texts, "replog.errors"):
             assert f"::: {path}\n" in f"{texts[package]}\n" or f"[`{name}`]" in texts[package], path
+
+
+def test_the_navigation_has_every_page_except_those_that_have_moved():
+    navigation = tomllib.loads((ROOT / "zensical.toml").read_text(encoding="utf-8"))["project"]["nav"]
+    written = sources.written_pages().items()
+
+    current = [page for page, source in written if pages.MOVED not in (ROOT / source).read_text(encoding="utf-8")]
+
+    assert sorted(re.findall(r"'([^']+\.md)'", str(navigation))) == sorted([*current, *sources.api_pages()])
 
 
 @dataclass

@@ -26,7 +26,7 @@ jobs:
       - run: pip install build -e '.[docs]'
       - name: The tag is the version
         run: test "$(replog --version)" = "replog ${GITHUB_REF_NAME#v}"
-      - run: mkdocs build
+      - run: python -m docs.docsite.sources && zensical build --strict
       - name: Point the packages to this repository # PyPI resolves no relative links
         run: |
           url=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY

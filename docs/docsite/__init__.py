@@ -1,1 +1,1 @@
-"""Build support for the documentation site (`mkdocs.yml`). Not part of the wheel."""
+"""Build support for the documentation site (`zensical.toml`). Not part of the wheel."""

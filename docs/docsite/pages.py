@@ -13,6 +13,8 @@ ROOT_PAGES: Final = {
     "SECURITY.md": "security-policy.md",
 }
 """Files of the repository root that the site includes, and their paths there."""
+MOVED: Final = "<!-- moved -->"
+"""This marks a page that only forwards the links of earlier releases."""
 
 _CODE_OR_LINK: Final = re.compile(
     r"(?P<fence>^ *`{3,})(?s:.*?)^(?P=fence)|`[^`\n]*`"
@@ -26,7 +28,7 @@ def relink(markdown: str, root: Path, source: str, page: str) -> str:
     """Point links at pages of the site, and render links to source files as plain paths.
 
     `source` is the path of the text in the repository at `root`, and `page` its path in the site.
-    A link to a missing file stays as it is, so that MkDocs reports it.
+    A link to a missing file stays as it is, so that the build reports it.
     """
 
     def replace(link: re.Match[str]) -> str:

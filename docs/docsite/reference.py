@@ -2,7 +2,7 @@
 
 A page requests a section with a line such as `<!-- generated: metrics -->`. The pages in
 `docs/reference` also store the result, up to `<!-- end -->`, so that they are readable in a clone.
-This module does not need MkDocs, so the default tests can check it.
+This module does not need Zensical, so the default tests can check it.
 """
 
 from __future__ import annotations
