@@ -1,11 +1,12 @@
 """Finds the records that wait for a prefix consumer, in the index of streams.
 
-`apply` uses `first`, so its result must not depend on what this node has cached.
+`apply` uses `earliest`, so its result must not depend on what this node has cached.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
+from heapq import nsmallest
 from itertools import islice
 from typing import NamedTuple
 
@@ -32,21 +33,27 @@ class Backlogs:
     def __init__(self, ledger: Ledger) -> None:
         self._ledger = ledger
         self._known: dict[str, _Backlog] = {}
-        self._clear: dict[str, range] = {}
-        """Positions at which the consumer's prefix has no record."""
+        self._ahead: dict[str, _Backlog] = {}
+        """What `earliest` has found. A log at its limit asks again after almost every append."""
+
+    def earliest(self, name: str, start: int, end: int, count: int) -> list[int]:
+        """Return up to `count` positions of the consumer, from the retained `start` up to `end`."""
+        head, view, size = self._ledger.head, self._ledger.store.view, COUNTED_MAX
+        prefix, known, searched, positions = head.prefix_of(name), self._ahead.get(name), start, []
+        if known is not None and known.start <= start <= known.end:
+            searched, positions = known.end, known.positions
+            del positions[: bisect_left(positions, start)]
+        while searched < end and len(positions) < count:
+            stop, size = min(searched + size, head.last_position + 1), 2 * size
+            found = nsmallest(COUNTED_MAX, view.prefix_positions(prefix, searched, stop))
+            positions += found
+            searched = stop if len(found) < COUNTED_MAX else found[-1] + 1
+        self._ahead[name] = _Backlog(prefix, start, searched, positions)
+        return positions[: min(count, bisect_left(positions, end))]
 
     def first(self, name: str, start: int, end: int) -> int:
         """Return the consumer's first position from the retained `start` on, or at most `end`."""
-        head, view, size = self._ledger.head, self._ledger.store.view, COUNTED_MAX
-        clear = self._clear.get(name, range(0))
-        position = clear.stop if start in clear else start
-        while position < end:
-            stop, size = min(position + size, head.last_position + 1), 2 * size
-            position = min(view.prefix_positions(head.prefix_of(name), position, stop), default=stop)
-            if position < stop:
-                break
-        self._clear[name] = range(start, position)
-        return min(position, end)
+        return min(self.earliest(name, start, end, 1), default=end)
 
     def refresh(self, name: str, start: int) -> None:
         """Examine the records that have arrived since the last call. `start` is retained."""
@@ -73,7 +80,10 @@ class Backlogs:
 
     def stream_deleted(self, stream: str) -> None:
         self._known = {name: each for name, each in self._known.items() if not stream.startswith(each.prefix)}
+        for name, each in self._ahead.items():
+            if each.positions and stream.startswith(each.prefix):
+                self._ahead[name] = _Backlog(each.prefix, each.start, each.positions[0], [])
 
     def forget(self, name: str) -> None:
         self._known.pop(name, None)
-        self._clear.pop(name, None)
+        self._ahead.pop(name, None)

@@ -143,12 +143,18 @@ class Consumer:
         try:
             record = await self._next()
         except RecordsRemoved as error:
-            remedy = f"replog events reset-consumer {shlex.quote(self.name)} --keep-commits"
-            error.args = (f"consumer {self.name!r} cannot continue: {error}; `{remedy}` accepts the loss",)
+            error.args = (
+                f"consumer {self.name!r} cannot continue: {error}; `{self._accepting_command}` accepts the loss",
+            )
             raise
         if record is None:
             raise StopAsyncIteration
         return record
+
+    @property
+    def _accepting_command(self) -> str:
+        """The command with which an operator accepts the loss of expired records."""
+        return f"replog events reset-consumer {shlex.quote(self.name)} --keep-commits"
 
     async def _next(self) -> Record | None:
         self._held()

@@ -13,7 +13,7 @@ from replog.events import protocol
 from replog.events.backlogs import Backlogs
 from replog.events.head import ConsumerState
 from replog.events.ledger import Ledger
-from replog.events.pools import Pools
+from replog.events.pools import Loss, Pools
 from replog.events.protocol import Refusal
 from replog.events.streams import Deletion
 from replog.events.values import ConsumerInfo
@@ -28,12 +28,12 @@ class Holds:
     def __init__(self, ledger: Ledger) -> None:
         self._ledger, self._head = ledger, ledger.head
         self._consumers = ledger.head.consumers
-        self.pools = Pools(ledger)
+        self._backlogs = Backlogs(ledger)
+        self.pools = Pools(ledger, self._backlogs)
         self._next_expiry = self._first_expiry()
         """No holder of a whole consumer loses it before this cluster time."""
         self._deleted = {each: ledger.store.view.deletion(each).version for each in self._head.consumed_streams()}
         """For the lag: the last deleted version of each stream that has a consumer."""
-        self._backlogs = Backlogs(ledger)
 
     @property
     def next_expiry(self) -> int | None:
@@ -76,19 +76,20 @@ class Holds:
                 return self._backlogs.first(name, consumer.committed + 1, self._head.last_position + 1)
         return consumer.committed + 1
 
-    def pass_other_streams(self, end: int) -> None:
-        """Move the prefix consumers over the records of other streams that expire before `end`.
+    def before_removal(self, end: int) -> None:
+        """Move the consumers of several streams over the records before `end`, which now expire.
 
-        A consumer is therefore behind the oldest record only if it has lost one of its own.
+        A shared consumer passes all of them, and counts its own. One with a single holder passes
+        only other streams, so it is behind the oldest record only if it has lost one of its own.
         """
-        for name in self._head.extension.prefixes if self._head.extension is not None else ():
-            consumer, start = self._consumers[name], self._next_unseen(name)
-            if self._head.oldest.position <= start < end and not consumer.follows_oldest:
-                start = self._backlogs.first(name, start, end)
-                if (pool := self.pools.by_name.get(name)) is not None:
-                    pool.state.next_number = start
-                else:
-                    consumer.progress = start - 1
+        oldest = self._head.oldest.position
+        for name, consumer in self._consumers.items():
+            start = consumer.committed + 1
+            if name in self.pools.by_name:
+                if consumer.stream is None:
+                    self.pools.pass_unseen(name, end)
+            elif self._head.prefix_of(name) and oldest <= start < end and not consumer.follows_oldest:
+                consumer.progress = self._backlogs.first(name, start, end) - 1
 
     def _next_unseen(self, name: str) -> int:
         pool = self.pools.by_name.get(name)
@@ -169,16 +170,16 @@ class Holds:
     def _first_expiry(self) -> int | None:
         return min((each.expires_at for each in self._holders()), default=None)
 
-    def survey(self) -> dict[str, int]:
-        """Update the lags of prefixes, and return the pools' losses that no worker has counted."""
+    def survey(self) -> dict[str, Loss]:
+        """Update the lags of prefixes, and return what each shared consumer has lost."""
         for name in self._head.extension.prefixes if self._head.extension is not None else ():
             self._backlogs.refresh(name, max(self._next_unseen(name), self._head.oldest.position))
         return {
-            name: self.pools.unreported_loss(name, self._deleted.get(self._consumers[name].stream or "", 0))
+            name: self.pools.loss(name, self._deleted.get(self._consumers[name].stream or "", 0))
             for name in self.pools.by_name
         }
 
-    def describe(self, losses: Mapping[str, int]) -> list[ConsumerInfo]:
+    def describe(self, losses: Mapping[str, Loss]) -> list[ConsumerInfo]:
         """Return each consumer's progress from memory, since metrics may run in any thread."""
         found = []
         for name, each in sorted(self._consumers.copy().items()):
@@ -187,10 +188,10 @@ class Holds:
             if (pool := self.pools.by_name.get(name)) is not None:
                 committed, seen = pool.first_unfinished - 1, pool.state.next_number - 1
                 waiting, is_held = pool.waiting, pool.is_held
-                setbacks = pool.setbacks.expired + losses.get(name, 0), pool.setbacks.letter_count
+                setbacks = losses[name].records if name in losses else 0, pool.setbacks.letter_count
             if prefix := self._head.prefix_of(name):
                 oldest = self._head.oldest.position
-                has_lost = seen + 1 < oldest and not (each.follows_oldest or (pool and pool.setbacks.is_resuming))
+                has_lost = seen + 1 < oldest and not each.follows_oldest
                 unseen = self._backlogs.count(name, max(seen + 1, oldest)) + has_lost
             elif each.stream is None:
                 unseen = self._head.last_position - seen

@@ -9,6 +9,7 @@ from msgspec.msgpack import Decoder
 
 from replog.events import protocol
 from replog.events.pool import Pool
+from replog.events.pools import Loss
 from replog.events.requests import check_name, outcome_of
 from replog.events.routes import route_of
 from replog.service import Request, Route, ServiceContext
@@ -25,7 +26,7 @@ class ServedLog(Protocol):
 
     def _replog_pools(self) -> Mapping[str, Pool]: ...
 
-    def _replog_survey(self) -> Mapping[str, int]: ...
+    def _replog_survey(self) -> Mapping[str, Loss]: ...
 
     def _replog_letter_streams(self) -> list[str]: ...
 
@@ -42,13 +43,10 @@ class EventsOnNode(BuiltInService):
     def conditions(self) -> dict[str, str]:
         pools = sorted(self._log._replog_pools().items())
         dead = _listed(f"{name!r} has {count}" for name, pool in pools if (count := pool.setbacks.letter_count))
-        unreported = self._log._replog_survey()
         lost = _listed(
-            f"{name!r} has lost at least {pool.setbacks.expired + unreported[name]} and cannot continue"
-            if unreported.get(name)
-            else f"{name!r} has lost {pool.setbacks.expired}"
-            for name, pool in pools
-            if pool.setbacks.expired or unreported.get(name)
+            f"{name!r} has lost {loss.records}{' and cannot continue' if loss.stops_workers else ''}"
+            for name, loss in sorted(self._log._replog_survey().items())
+            if loss.records
         )
         return {
             "event_dead_letters": dead

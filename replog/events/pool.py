@@ -35,6 +35,11 @@ class Lane(Struct, array_like=True):
     deadline: int | None = None
     """The cluster time at which another worker may take it; None if one may now."""
 
+    @property
+    def is_in_work(self) -> bool:
+        """Whether a worker has the first record, and its deadline has not passed."""
+        return self.holder is not None and self.deadline is not None
+
 
 class PoolState(Struct, array_like=True):
     next_number: int
@@ -75,7 +80,7 @@ class Pool:
     @property
     def is_held(self) -> bool:
         """Whether a worker has a record whose deadline has not passed. Any thread may use it."""
-        return any(lane.holder is not None and lane.deadline is not None for lane in self.lanes.copy().values())
+        return any(lane.is_in_work for lane in self.lanes.copy().values())
 
     @property
     def first_free(self) -> bytes | None:

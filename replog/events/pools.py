@@ -1,18 +1,25 @@
-"""The rules for shared consumers: which record a worker gets, and what becomes of a failed one."""
+"""The rules for shared consumers: which record a worker gets, and what becomes of a failed one.
+
+A record that retention removes before it is finished is *lost*. It is counted until an operator
+accepts the loss, and the consumer continues, unless it has a single stream. A record that is not in
+a lane yet enters `Setbacks.expired` at its removal, after which the index no longer has its stream.
+One in a lane is its own evidence, and enters that count when a `Take` drops it.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import asdict, replace
 
 from replog.errors import LeaseLost
 from replog.events import protocol
+from replog.events.backlogs import Backlogs
 from replog.events.head import ConsumerState
 from replog.events.ledger import Ledger
 from replog.events.pages import RECORD
-from replog.events.pool import Pool, PoolState
+from replog.events.pool import Lane, Pool, PoolState
 from replog.events.protocol import CONSUMER_HEADER, DEAD_LETTERS_HEADER, Refusal
 from replog.events.setbacks import Endings, Letter, Setbacks
 from replog.events.streams import NO_DELETION, Deletion, key_of
@@ -20,14 +27,24 @@ from replog.events.streams import NO_DELETION, Deletion, key_of
 OFFER_RECORDS: Final = 128
 LETTERS_AT_ONCE = 4096
 """One command redelivers this many dead letters. The number is part of the format."""
+EXACT_LOSSES_MAX = 10_000
+"""Further losses are not looked up in the index, which bounds the work. The format fixes it."""
 _OFFER_PAGES_MAX: Final = 8
 _NO_ENDINGS: Final = Endings()
+
+
+class Loss(NamedTuple):
+    """What retention has taken from a shared consumer since its last reset."""
+
+    records: int
+    stops_workers: bool
 
 
 class Pools:
     """The shared consumers of one `Ledger`. `is_15` selects the rules of cluster version 15."""
 
-    def __init__(self, ledger: Ledger) -> None:
+    def __init__(self, ledger: Ledger, backlogs: Backlogs) -> None:
+        self._backlogs = backlogs
         self._ledger, self._head, self._consumers = ledger, ledger.head, ledger.head.consumers
         self.by_name: dict[str, Pool] = {}
         self.deadlines: dict[str, int] = {}
@@ -75,35 +92,6 @@ class Pools:
         setbacks.expired, setbacks.endings, setbacks.redelivered, setbacks.is_resuming = 0, {}, {}, False
         self._adopt(name, PoolState(start))
 
-    def accept_loss(self, name: str, oldest: int) -> None:
-        """Pass the records before `oldest`."""
-        pool, stream = self.by_name[name], self._consumers[name].stream
-        is_behind = pool.state.next_number < oldest
-        pool.state.next_number, pool.setbacks.expired = max(pool.state.next_number, oldest), 0
-        count = sum(self._drop_expired(pool, key, oldest, uses_letters=True) for key in list(pool.lanes))
-        pool.setbacks.is_resuming |= is_behind or (count > 0 and stream is not None)
-        self._end_resuming_if_idle(pool, stream)
-        self._note_change(name)
-
-    def unreported_loss(self, name: str, deleted: int) -> int:
-        """Count the removed records for which the workers would raise `RecordsRemoved`.
-
-        For a prefix only the first one is known. `deleted` is a single stream's deleted version.
-        """
-        consumer, pool = self._consumers[name], self.by_name[name]
-        if self._head.oldest.position == 1 or _follows_oldest(consumer, pool):
-            return 0
-        oldest = self._ledger.start(consumer.stream)
-        unseen = max(0, oldest - max(pool.state.next_number, deleted + 1))
-        if consumer.stream is None:
-            return min(unseen, 1) if self._head.prefix_of(name) else unseen
-        queued = (number for lane in pool.lanes.values() for number in lane.numbers)
-        return unseen + sum(number < oldest and number not in pool.setbacks.redelivered for number in queued)
-
-    def _end_resuming_if_idle(self, pool: Pool, stream: str | None) -> None:
-        if pool.setbacks.is_resuming and not pool.waiting and pool.state.next_number > self._ledger.newest(stream):
-            pool.setbacks.is_resuming = False
-
     def delete(self, name: str) -> None:
         if self.by_name.pop(name, None) is not None:
             extension = self._ledger.extension()
@@ -134,16 +122,69 @@ class Pools:
                 self.by_name[name].expire(time, notes_failures=is_15)
                 self._note_change(name)
 
+    # -- retention --------------------------------------------------------------------------------
+
+    def pass_unseen(self, name: str, end: int) -> None:
+        """Move a consumer of several streams to at least `end`, and count the records it misses."""
+        pool = self.by_name[name]
+        if (start := pool.state.next_number) >= end:
+            return
+        # Records that expired before version 15, or before the consumer was shared, have no index.
+        retained = max(start, self._head.oldest.position)
+        pool.setbacks.expired += retained - start
+        pool.setbacks.expired += self._count_own(name, retained, end, EXACT_LOSSES_MAX - pool.setbacks.expired)
+        pool.state.next_number = end
+
+    def _count_own(self, name: str, start: int, end: int, exact_max: int) -> int:
+        """Count a consumer's records in a range. After `exact_max` of them, all positions count.
+
+        Nodes batch appends differently, so the sum must not depend on how a range is divided.
+        """
+        if exact_max <= 0 or not self._head.prefix_of(name):
+            return end - start
+        own = self._backlogs.earliest(name, start, end, exact_max)
+        return len(own) + (end - own[-1] - 1 if len(own) == exact_max else 0)
+
+    def loss(self, name: str, deleted: int) -> Loss:
+        """Count all lost records. `deleted` is the last deleted version of a single stream."""
+        consumer, pool = self._consumers[name], self.by_name[name]
+        if self._head.oldest.position == 1:
+            return Loss(pool.setbacks.expired, stops_workers=False)
+        oldest, resumes = self._ledger.start(consumer.stream), _resumes(consumer, pool)
+        unseen = 0 if resumes else max(0, oldest - max(pool.state.next_number, deleted + 1))
+        queued = [number for lane in pool.lanes.values() for number in self._lost_in(pool, lane, oldest)]
+        has_gap = unseen > 0 or any(number not in pool.setbacks.redelivered for number in queued)
+        return Loss(pool.setbacks.expired + unseen + len(queued), has_gap and not _skips_gaps(consumer, pool))
+
+    def _lost_in(self, pool: Pool, lane: Lane, oldest: int) -> list[int]:
+        """Return a lane's expired records, except one that its handler may still commit."""
+        waiting = lane.numbers[1:] if lane.is_in_work else lane.numbers
+        return [each for each in waiting if each < oldest and self._is_expired(pool, each, oldest, uses_letters=True)]
+
+    def accept_loss(self, name: str, oldest: int) -> None:
+        """Pass the lost records, which precede `oldest`, and clear their count."""
+        pool, stream = self.by_name[name], self._consumers[name].stream
+        waiting, is_behind = pool.waiting, pool.state.next_number < oldest
+        pool.state.next_number, pool.setbacks.expired = max(pool.state.next_number, oldest), 0
+        for key, lane in list(pool.lanes.items()):
+            pool.drop(key, set(self._lost_in(pool, lane, oldest)).__contains__)
+        pool.setbacks.is_resuming |= stream is not None and (is_behind or pool.waiting < waiting)
+        self._end_resuming_if_idle(pool, stream)
+        self._note_change(name)
+
+    def _end_resuming_if_idle(self, pool: Pool, stream: str | None) -> None:
+        if pool.setbacks.is_resuming and not pool.waiting and pool.state.next_number > self._ledger.newest(stream):
+            pool.setbacks.is_resuming = False
+
     # -- offers -----------------------------------------------------------------------------------
 
-    def offer(self, source: protocol.Source) -> protocol.Offer | bool:
+    def offer(self, source: protocol.Source, *, is_15: bool) -> protocol.Offer | bool:
         """Answer `GetOffer`."""
         consumer, pool = self._shared(source)
         if not pool.wants_records:
             return pool.has_free_lane
-        start = following = max(
-            pool.state.next_number, self._ledger.start(source.stream) if _follows_oldest(consumer, pool) else 0
-        )
+        skips_gaps = _skips_gaps(consumer, pool) if is_15 else consumer.follows_oldest
+        start = following = max(pool.state.next_number, self._ledger.start(source.stream) if skips_gaps else 0)
         scan = protocol.Scan(source.stream, start, None, False, OFFER_RECORDS, None, source.prefix)
         for _ in range(_OFFER_PAGES_MAX):  # passing other streams costs a command for each offer
             entries, following, last = self._ledger.pager(replace(scan, start=following)).entries()
@@ -176,7 +217,7 @@ class Pools:
 
     # -- attempts ---------------------------------------------------------------------------------
 
-    def take(self, take: protocol.Take, time: int, *, is_15: bool) -> protocol.Delivery | None:
+    def take(self, take: protocol.Take, time: int, *, is_15: bool) -> protocol.Delivery | int | None:
         (consumer, pool), head = self._shared(take.source), self._head
         try:
             if is_15:
@@ -190,7 +231,7 @@ class Pools:
             self._note_change(take.source.consumer)
         if lane is None:
             self._end_resuming_if_idle(pool, consumer.stream)
-            return None
+            return pool.setbacks.expired if isinstance(take, protocol.Assign) else None
         delivery = protocol.Delivery(number := lane.numbers[0], lane.attempts, head.anchor_at(head.last_position))
         if not isinstance(take, protocol.Assign):
             return delivery
@@ -202,6 +243,7 @@ class Pools:
             is_suspect=endings.shared_attempt == lane.attempts - 1 > 0,
             has_more=len(lane.numbers) > 1 or pool.has_free_lane,
             letter=None if letter is None else (letter.position, head.anchor_at(letter.original_position)),
+            expired=pool.setbacks.expired,
         )
 
     def _check_retention_before_15(self, consumer: ConsumerState, pool: Pool) -> None:
@@ -218,29 +260,27 @@ class Pools:
 
         Only that lane is examined. A handler that has its record already may still commit it.
         """
-        follows_oldest = _follows_oldest(consumer, pool)
-        if self._head.oldest.position == 1 and not follows_oldest:
+        if self._head.oldest.position == 1 and not _resumes(consumer, pool):
             return
         oldest, uses_letters = self._ledger.start(consumer.stream), isinstance(take, protocol.Assign)
-        if follows_oldest:
+        if consumer.stream is None:
+            self.pass_unseen(take.source.consumer, oldest)
+        elif _resumes(consumer, pool):
             pool.state.next_number = max(pool.state.next_number, oldest)
         elif pool.state.next_number < oldest:
             self._ledger.start(consumer.stream, pool.state.next_number)  # it refuses if unseen records are gone
         while (key := pool.lane_of(take.holder, take.ticket) or pool.first_free) is not None:
             if not self._is_expired(pool, first := pool.lanes[key].numbers[0], oldest, uses_letters=uses_letters):
                 break
-            if not (follows_oldest or first in pool.setbacks.redelivered or consumer.stream is None):
+            if not (_skips_gaps(consumer, pool) or first in pool.setbacks.redelivered):
                 self._ledger.start(consumer.stream, first)  # it refuses, since there is no other stream to serve
-            pool.setbacks.expired += self._drop_expired(pool, key, oldest, uses_letters=uses_letters)
+            waiting = pool.waiting
+            pool.drop(key, lambda number: self._is_expired(pool, number, oldest, uses_letters=uses_letters))
+            pool.setbacks.expired += waiting - pool.waiting
 
     def _is_expired(self, pool: Pool, number: int, oldest: int, *, uses_letters: bool) -> bool:
         letter = pool.setbacks.redelivered.get(number) if uses_letters else None
         return number < oldest and (letter is None or letter.position < self._head.oldest.position)
-
-    def _drop_expired(self, pool: Pool, key: bytes, oldest: int, *, uses_letters: bool) -> int:
-        waiting = pool.waiting
-        pool.drop(key, lambda number: self._is_expired(pool, number, oldest, uses_letters=uses_letters))
-        return waiting - pool.waiting
 
     def extend(self, extend: protocol.Extend, time: int) -> list[int]:
         if (pool := self.by_name.get(extend.consumer)) is None:
@@ -314,8 +354,14 @@ class Pools:
                     pool.setbacks.expired += count
 
 
-def _follows_oldest(consumer: ConsumerState, pool: Pool) -> bool:
-    return consumer.follows_oldest or pool.setbacks.is_resuming
+def _resumes(consumer: ConsumerState, pool: Pool) -> bool:
+    """Whether a consumer of one stream was reset, and begins at whichever record is the oldest."""
+    return consumer.stream is not None and (consumer.follows_oldest or pool.setbacks.is_resuming)
+
+
+def _skips_gaps(consumer: ConsumerState, pool: Pool) -> bool:
+    """Whether the workers continue after a lost record, instead of raising `RecordsRemoved`."""
+    return consumer.stream is None or _resumes(consumer, pool)
 
 
 def _first_kept(consumer: ConsumerState, deletion: Deletion) -> int:

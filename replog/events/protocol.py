@@ -116,6 +116,8 @@ class Assignment(Delivery, frozen=True):
     """Another record is free, or will be after this one's commit."""
     letter: tuple[Number, Anchor] | None = None
     """For a redelivered record: the position of its dead letter, and its own anchor."""
+    expired: Number = 0
+    """The records that the consumer has skipped since its last reset, because they had expired."""
 
 
 class ErasureStatus(Message, frozen=True):
@@ -237,7 +239,7 @@ class LimitExpiredStreams(Message, frozen=True, tag=14):
 
 
 class Assign(Take, frozen=True, tag=32):
-    """As `Take`, but returns an `Assignment`."""
+    """As `Take`, but returns an `Assignment`, or only its `expired` if no record is free."""
 
 
 class Extend(Message, frozen=True, tag=33):

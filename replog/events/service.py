@@ -22,6 +22,7 @@ from replog.events.holds import Holds
 from replog.events.ledger import Batch, Ledger
 from replog.events.on_node import EventsOnNode
 from replog.events.pool import Pool
+from replog.events.pools import Loss
 from replog.events.protocol import QUERIES, Refusal, encode, unpack
 from replog.events.segments import Place
 from replog.events.store import Store
@@ -78,7 +79,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
 
     def set_cluster_version(self, version: int) -> None:
         """Select the rules for the following entries."""
-        self._cluster_version = version
+        self._cluster_version, self._waiters.is_15 = version, version >= _VERSION_15
         self._commands = protocol.COMMANDS if version >= _VERSION_15 else protocol.COMMANDS_BEFORE_15
         if version < _VERSION_14:
             self._commands = protocol.COMMANDS_BEFORE_14
@@ -258,7 +259,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
             case protocol.ListConsumers():
                 return [_without_unused_fields(each) for each in self._holds.describe(self._replog_survey())]
             case protocol.GetOffer(source):
-                offer = self._holds.pools.offer(source)
+                offer = self._holds.pools.offer(source, is_15=self._cluster_version >= _VERSION_15)
                 return offer if self._waiters.may_answer(source, offer) else False
             case protocol.GetClusterVersion():
                 return self._cluster_version
@@ -318,13 +319,13 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
     def _replog_pools(self) -> Mapping[str, Pool]:
         return self._holds.pools.by_name if self._is_loaded else {}
 
-    def _replog_survey(self) -> Mapping[str, int]:
+    def _replog_survey(self) -> Mapping[str, Loss]:
         """See `Holds.survey`. The node asks for its warnings, and so for this, before a scrape."""
         return self._holds.survey() if self._is_loaded and self._cluster_version >= _VERSION_15 else {}
 
     def _before_removal(self, end: int) -> None:
         if self._cluster_version >= _VERSION_15:
-            self._holds.pass_other_streams(end)
+            self._holds.before_removal(end)
 
     def _replog_letter_streams(self) -> list[str]:
         """The dead-letter streams of the workers' choice that still have letters."""

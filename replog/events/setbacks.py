@@ -47,7 +47,7 @@ class Setbacks(Struct, array_like=True):
     redelivered: dict[int, Letter] = {}
     """By number, until the record is finished. A letter stands in for an expired original."""
     is_resuming: bool = False
-    """A loss was accepted, and the workers are not back yet.
+    """A single stream's loss was accepted, and the workers are not back yet.
 
     In a log that is at its limit, the oldest record is gone again before they arrive.
     """

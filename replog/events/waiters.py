@@ -85,6 +85,8 @@ class Waiters:
 
     state: tuple[Ledger, Pools]
     """A restore replaces it, possibly in another thread."""
+    is_15 = False
+    """Whether the rules of cluster version 15 are in force."""
 
     def __init__(self) -> None:
         self._readers = _Interests[asyncio.Future[Any]]()
@@ -159,7 +161,7 @@ class Waiters:
         """Identify up to `count` things that each need a `Take`."""
         pools = self.state[1]
         try:
-            offer = pools.offer(source)
+            offer = pools.offer(source, is_15=self.is_15)
         except Refusal:  # every worker must learn of it
             return [object() for _ in range(count)]
         pool = pools.by_name[source.consumer]

@@ -55,9 +55,10 @@ _AHEAD_SECONDS_MAX: Final = 0.1
 _REVIEW_SECONDS_MAX: Final = 5.0
 _REVIEWS_PER_TTL_MAX: Final = 20
 _OLDER_CLUSTER_SECONDS: Final = 30.0
+_LOSS_WARNING_SECONDS: Final = 60.0
 _NEARBY_RECORDS: Final = 64
 _NEARBY_BYTES: Final = 32 << 10
-_ASSIGNMENT: Final = Decoder(Assignment | None)
+_ASSIGNMENT: Final = Decoder(Assignment | int | None)
 _OFFER: Final = Decoder(Offer | bool)
 
 
@@ -110,10 +111,14 @@ class Worker(Consumer):
         self._ahead: asyncio.Task[Assignment | None] | None = None
         """The `Take` that went out with the last commit, so that both share one round and sync."""
         self._retries: set[asyncio.Task[None]] = set()
+        self._logged_loss = 0
+        self._logs_loss_at = -math.inf
 
     async def __aenter__(self) -> Self:
         await self._claim(is_shared=True)
         self._claims, self._alone = Claims(self._ttl, self._max_in_flight), None
+        self._is_new = True
+        """The first `Assign` reports a loss in the workers' absence, even if no record is left."""
         self._has_claims, self._has_fewer_claims = asyncio.Event(), asyncio.Event()
         self._renewals = asyncio.create_task(self._keep_renewing(), name=f"replog-consumer-{self.name}")
         return self
@@ -226,7 +231,8 @@ class Worker(Consumer):
             self._ahead = None
             if _now() < self._ahead_until and (assignment := ahead.result()) is not None:
                 return assignment  # otherwise the repeat of its ticket sets a new deadline
-        offer: Offer | bool = self._expects_record or await self._until_offer(idle_at)
+        asks_now = self._expects_record or (self._is_new and self._has_version_15)
+        offer: Offer | bool = asks_now or await self._until_offer(idle_at)
         while offer:
             if (assignment := await self._try_to_take(offer if isinstance(offer, Offer) else None)) is not None:
                 return assignment
@@ -252,7 +258,7 @@ class Worker(Consumer):
         take = pack(kind(self._source, self._held(), self._ticket, round(self._ttl * 1000), offer))
         self._expects_record = True  # until the caller has the record, only this ticket finds it
         try:
-            found: Assignment | None = await through_outages(
+            found: Assignment | int | None = await through_outages(
                 lambda: outcome_of(self._access.propose(take), _ASSIGNMENT)
             )
         except UpgradePending:
@@ -260,8 +266,21 @@ class Worker(Consumer):
                 raise
             self._has_version_15 = False  # the cluster was restored from an earlier backup
             return await self._try_to_take(offer)
-        self._expects_record = found is not None
-        return found
+        self._log_loss(found.expired if isinstance(found, Assignment) else found or 0)
+        self._expects_record, self._is_new = isinstance(found, Assignment), False
+        return found if isinstance(found, Assignment) else None
+
+    def _log_loss(self, expired: int) -> None:
+        if not expired:
+            self._logged_loss = 0
+        elif expired != self._logged_loss and _now() >= self._logs_loss_at:
+            self._logged_loss, self._logs_loss_at = expired, _now() + _LOSS_WARNING_SECONDS
+            logger.warning(
+                "consumer %r has lost %d unfinished records to retention, and continues; `%s` accepts the loss",
+                self.name,
+                expired,
+                self._accepting_command,
+            )
 
     async def _take_ahead(self) -> Assignment | None:
         began = _now()

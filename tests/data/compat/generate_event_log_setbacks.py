@@ -30,9 +30,12 @@ def requests(ask):
     yield protocol.Stop("pool", 4, 2, False)
     yield protocol.Extend("pool", 1, 100, [], [1])
     yield protocol.AcceptLoss("pool")
+    yield protocol.Join("absent", 1, 60_000, None, None, "order-0", True)
+    yield protocol.Join("absent from all", 1, 60_000, None, None, "", True)
     yield protocol.SetRetention(None, 4000)
     for ticket in (1, 2):
         yield protocol.Assign(SOURCE, 5, ticket, 60_000, None)
+    yield protocol.Assign(protocol.Source("absent", None, "order-0"), 6, 1, 60_000, None)
     yield protocol.Follow("order-1", 2, None, False, 99, None, "", None)
     yield from (protocol.ListConsumers(), protocol.GetOffer(SOURCE), protocol.GetClusterVersion())
 

@@ -558,22 +558,21 @@ async def test_a_loss_after_a_reset_is_counted(keep_commits):
 
 
 @pytest.mark.parametrize("kept", [[], [("job", b"kept")]])
-@pytest.mark.parametrize("source", [{"stream": "job"}, {"prefix": "job"}])
 @virtual
-async def test_an_accepted_loss_ends_when_the_workers_are_back(source, kept):
+async def test_an_accepted_loss_of_one_stream_ends_when_the_workers_are_back(kept):
     async with event_log() as (_, log):
-        await retry_all(log, **source)
+        await retry_all(log, stream="job")
         await log.set_retention(max_bytes=11_000)
         await log.append_batch([("job", b"lost"), *FILLER])
         await log.reset_consumer("c", keep_commits=True)
         if kept:
             await log.append_batch([*FILLER, *kept])  # the oldest record moves on meanwhile
-        await retry_all(log, **source)
+        await retry_all(log, stream="job")
 
         await log.append_batch([("job", b"lost later"), *FILLER])
 
         with pytest.raises(RecordsRemoved):
-            await retry_all(log, **source)
+            await retry_all(log, stream="job")
 
 
 @pytest.mark.parametrize("pause", [0.2, 2.3])

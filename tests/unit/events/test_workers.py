@@ -168,18 +168,6 @@ async def test_a_record_that_only_inherits_the_headers_of_a_dead_letter_is_deliv
 
 
 @virtual
-async def test_a_new_pool_notices_a_record_that_expired_before_its_first_commit():
-    async with event_log() as (_, log):
-        await log.set_retention(max_bytes=11_000)
-        await log.append_batch([("other", bytes(5000))] * 9)
-        async with worker(log, prefix="a") as consumer:
-            await log.append_batch([("a", b""), *[("other", bytes(5000))] * 9])
-
-            with pytest.raises(RecordsRemoved):
-                await anext(consumer)
-
-
-@virtual
 async def test_a_record_that_was_taken_with_a_commit_keeps_its_attempts_when_the_worker_leaves():
     async with event_log() as (_, log):
         await log.append_batch([("a", b"%d" % each) for each in range(4)])
@@ -240,8 +228,9 @@ async def test_a_reset_without_arguments_rewinds_also_after_a_loss():
         assert await commit_all_but_stuck(log) == [b"a"]
 
 
-@pytest.mark.parametrize("shared", [False, True])
-@pytest.mark.parametrize("source", [{"stream": "in"}, {"prefix": "in"}])
+@pytest.mark.parametrize(
+    ("source", "shared"), [({"stream": "in"}, False), ({"stream": "in"}, True), ({"prefix": "in"}, False)]
+)
 @virtual
 async def test_accepting_a_loss_moves_a_consumer_only_forwards(source, shared):
     async def consume():
@@ -327,19 +316,18 @@ async def test_retention_may_pass_other_streams_between_a_claim_and_its_first_re
             assert (await anext(consumer)).data == b"new"
 
 
-@pytest.mark.parametrize("source", [{"stream": "in"}, {"prefix": "in"}])
 @virtual
-async def test_an_overtaken_pool_is_reported_while_no_worker_runs(source):
+async def test_an_overtaken_pool_of_one_stream_is_reported_while_no_worker_runs():
     async with event_log() as (cluster, log):
-        await consume(log, shared=True, **source)
+        await consume(log, shared=True, stream="in")
         await log.append_batch([*FILLER, ("in", b"lost"), *FILLER, ("in", b"kept")])
         await log.set_retention(max_bytes=11_000)
 
-        assert "'c' has lost" in cluster.nodes["n1"].status().warnings["event_records_expired"]
+        assert "'c' has lost 1 and cannot continue" in cluster.nodes["n1"].status().warnings["event_records_expired"]
         assert [(each.lag, each.expired) for each in await log.consumers()] == [(2, 1)]
         for _ in range(2):
             with pytest.raises(RecordsRemoved, match=r"consumer 'c'.*reset-consumer c --keep-commits"):
-                await consume(log, shared=True, **source)
+                await consume(log, shared=True, stream="in")
         await log.reset_consumer("c", keep_commits=True)
         assert not cluster.nodes["n1"].status().warnings
 
@@ -375,7 +363,7 @@ def test_a_prefix_consumer_stops_at_its_first_lost_record_whatever_a_node_has_fl
     for at in (lost := sorted(random.sample(range(200), 3))):
         records[at] = (f"in{random.randrange(2)}", b"")
     for driver, size in zip(drivers, (300, 7), strict=True):
-        driver.apply(protocol.Join("c", 1, 1000, None, None, "in", True))
+        driver.apply(protocol.Join("c", 1, 1000, None, None, "in", False))
         driver.apply(protocol.SetRetention(None, 20_000))
         for first in range(0, 300, size):
             driver.append(*records[first : first + size])

@@ -1,0 +1,155 @@
+"""A shared consumer of several streams counts what retention takes from it, and continues."""
+
+import asyncio
+from random import Random
+
+import pytest
+
+from replog.errors import RecordsRemoved
+from replog.events import protocol
+from replog.events.view import View
+from tests.unit.events.test_client import event_log, virtual
+from tests.unit.events.test_workers import FILLER, consume, worker
+
+
+async def expired(log):
+    return (await log.consumers())[0].expired
+
+
+def warning(cluster):
+    return cluster.nodes["n1"].status().warnings.get("event_records_expired", "")
+
+
+def counted_by(driver):
+    return sum(driver.ask(protocol.ListConsumers())[0][7:8])
+
+
+@pytest.mark.parametrize("kept", [[], [b"kept"]])
+@pytest.mark.parametrize(("source", "lost"), [({"prefix": "in"}, 2), ({"stream": None}, 11)])
+@virtual
+async def test_workers_continue_after_a_loss_that_was_reported_in_their_absence(source, lost, kept, caplog):
+    async with event_log() as (cluster, log):
+        await log.append("in1", b"committed")
+        await consume(log, shared=True, **source)
+        await log.append_batch([("in1", b"lost"), *FILLER, ("in2", b"lost")])
+        await log.set_retention(max_age=3)
+        await asyncio.sleep(5)
+        await log.set_retention(max_age=None)
+        for data in kept:
+            await log.append("in1", data)
+
+        assert [(each.lag, each.expired) for each in await log.consumers()] == [(len(kept), lost)]
+        assert await consume(log, shared=True, **source) == kept
+        assert caplog.text.count(f"consumer 'c' has lost {lost} ") == 1
+        assert f"('c' has lost {lost})" in warning(cluster)
+
+        await log.reset_consumer("c", keep_commits=True)
+        assert (await consume(log, shared=True, **source), await expired(log), warning(cluster)) == ([], 0, "")
+
+
+@pytest.mark.parametrize("keep_commits", [False, True])
+@virtual
+async def test_a_reset_hides_no_later_loss(keep_commits):
+    async with event_log() as (_, log):
+        await consume(log, prefix="in", shared=True)
+        await log.set_retention(max_bytes=11_000)
+        for _ in range(2):
+            await log.append_batch([("in", b"lost"), *FILLER])
+            assert await expired(log) == 1
+            await log.reset_consumer("c", keep_commits=keep_commits)
+
+
+@virtual
+async def test_queued_records_count_once_and_before_a_worker_is_back():
+    async with event_log() as (cluster, log):
+        await log.append_batch([("in", b"in backoff"), ("in", b"queued")])
+        async with worker(log, prefix="in") as consumer:
+            await consumer.retry(await anext(consumer), delay=0.5)
+        await log.append_batch([("in", b"unseen"), *FILLER, ("in", b"kept")])
+        await log.set_retention(max_bytes=11_000)
+
+        assert "('c' has lost 3)" in warning(cluster)
+        assert await expired(log) == 3
+        assert (await consume(log, prefix="in", shared=True), await expired(log)) == ([b"kept"], 3)
+
+
+@pytest.mark.parametrize("commits", [False, True])
+@virtual
+async def test_a_record_in_work_is_lost_only_if_its_attempt_fails(commits):
+    async with event_log() as (_, log), worker(log, prefix="in", ttl=600) as consumer:
+        await log.append_batch([("in", b"slow"), *FILLER])
+        record = await anext(consumer)
+        await log.set_retention(max_bytes=11_000)
+        assert await expired(log) == 0
+        await log.reset_consumer("c", keep_commits=True)
+
+        await (consumer.commit if commits else consumer.retry)(record)
+
+        assert await expired(log) == (not commits)
+
+
+@virtual
+async def test_a_worker_that_keeps_losing_records_logs_once_a_minute(caplog):
+    async with event_log() as (_, log), worker(log, prefix="in") as consumer:
+        await log.set_retention(max_bytes=11_000)
+        for _ in range(3):
+            await log.append_batch([("in", b"lost"), *FILLER, ("in", b"kept")])
+            await consumer.commit(await anext(consumer))
+            await asyncio.sleep(40)
+
+    assert [each.args[1] for each in caplog.records if "has lost" in each.msg] == [1, 3]
+
+
+@pytest.mark.parametrize("prefix", ["in", ""])
+def test_a_loss_from_before_cluster_version_15_counts_every_position(prefix, make_driver):
+    driver, source = make_driver(version=14), protocol.Source("c", None, prefix)
+    driver.apply(protocol.Join("c", 1, 1000, None, None, prefix, True))
+    driver.append(("in", b"lost"), *FILLER, ("in", bytes(5000)))
+    driver.apply(protocol.SetRetention(None, 6000))
+    with pytest.raises(RecordsRemoved):
+        driver.ask(protocol.GetOffer(source))
+
+    driver.service.set_cluster_version(15)
+
+    assert counted_by(driver) == 10
+    assert driver.apply(protocol.Take(source, 1, 1, 1000, driver.ask(protocol.GetOffer(source))))[0] == 11
+    assert counted_by(driver) == 10
+
+
+@pytest.mark.parametrize("exact_max", [25, 1000])
+@pytest.mark.parametrize("seed", range(4))
+def test_the_count_does_not_depend_on_batches_flushes_or_caches(seed, exact_max, make_driver, monkeypatch):
+    monkeypatch.setattr("replog.events.backlogs.COUNTED_MAX", 7)
+    monkeypatch.setattr("replog.events.pools.EXACT_LOSSES_MAX", exact_max)
+    random = Random(seed)
+    streams = [f"{random.choice(['in', 'other'])}{random.randrange(5)}" for _ in range(400)]
+    for size, restarts in ((20, 0), (1, 0), (5, 0.3)):
+        driver, deleted = make_driver(version=15), set()
+        driver.apply(protocol.Join("c", 1, 1000, None, None, "in", True))
+        driver.apply(protocol.SetRetention(None, 20_000))
+        for end in range(size, 401, size):
+            driver.append(*((stream, bytes(300)) for stream in streams[end - size : end]))
+            oldest = driver.ask(protocol.GetInfo())[0]
+            if end % 80 == 0:
+                driver.apply(protocol.DeleteStream("in0", None, None))
+                deleted |= {at for at in range(oldest, end + 1) if streams[at - 1] == "in0"}
+            if random.random() < restarts:
+                driver.checkpoint()()
+                driver.restart()
+
+        lost = [at for at in range(1, oldest) if streams[at - 1].startswith("in") and at not in deleted]
+        assert counted_by(driver) == (len(lost) if len(lost) < exact_max else exact_max + oldest - 1 - lost[24])
+
+
+def test_a_log_at_its_limit_does_not_search_its_index_for_each_append(make_driver, monkeypatch):
+    driver, searches, search = make_driver(version=15), [], View.prefix_positions
+    driver.apply(protocol.Join("c", 1, 1000, None, None, "in", True))
+    driver.append(*[("in", bytes(5000))] * 100)
+    monkeypatch.setattr(View, "prefix_positions", lambda *given: searches.append(given) or search(*given))
+    driver.apply(protocol.SetRetention(None, 500_000))
+
+    for _ in range(90):
+        driver.append(("in", bytes(5000)))
+
+    assert len(searches) == 1
+    assert counted_by(driver) > 90
