@@ -140,23 +140,26 @@ class Consumer:
         return self
 
     async def __anext__(self) -> Record:
+        if (record := await self._next()) is None:
+            raise StopAsyncIteration
+        return record
+
+    async def _next(self) -> Record | None:
+        """Return the next record, or None after `idle_timeout`. Threads call this too."""
         try:
-            record = await self._next()
+            return await self._receive()
         except RecordsRemoved as error:
             error.args = (
                 f"consumer {self.name!r} cannot continue: {error}; `{self._accepting_command}` accepts the loss",
             )
             raise
-        if record is None:
-            raise StopAsyncIteration
-        return record
 
     @property
     def _accepting_command(self) -> str:
         """The command with which an operator accepts the loss of expired records."""
         return f"replog events reset-consumer {shlex.quote(self.name)} --keep-commits"
 
-    async def _next(self) -> Record | None:
+    async def _receive(self) -> Record | None:
         self._held()
         clock = asyncio.get_running_loop().time
         try:

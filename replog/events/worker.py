@@ -152,7 +152,7 @@ class Worker(Consumer):
 
     # -- receiving --------------------------------------------------------------------------------
 
-    async def _next(self) -> Record | None:
+    async def _receive(self) -> Record | None:
         async with self._taking:
             self._held()
             self._claims.in_loop, self._is_exhausted = None, False

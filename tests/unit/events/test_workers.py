@@ -156,6 +156,19 @@ def test_a_consumer_becomes_shared_at_its_position_also_for_threads(tmp_path):
             log.consumer("c", "a").__enter__()
 
 
+@pytest.mark.parametrize("shared", [False, True])
+def test_a_thread_is_told_how_to_accept_a_loss(shared, tmp_path):
+    with embedded_node(tmp_path) as node:
+        log = blocking.EventLog(node)
+        log.append("a", b"lost", id="the first call of a new cluster")
+        with log.consumer("c", "a", shared=shared) as consumer:
+            log.append_batch(FILLER)
+            log.set_retention(max_bytes=11_000)
+
+            with pytest.raises(RecordsRemoved, match="reset-consumer c --keep-commits"):
+                next(consumer)
+
+
 @virtual
 async def test_a_record_that_only_inherits_the_headers_of_a_dead_letter_is_delivered():
     async with event_log() as (_, log), worker(log, max_attempts=1) as consumer:
