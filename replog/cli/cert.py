@@ -23,7 +23,8 @@ from replog.cli.options import Directory
 from replog.cli.output import JSON_OPTION, Form, console, emit, print_result, print_warning
 from replog.cli.rendering import new_table, print_table
 from replog.config import AUTHORITY_FILE, CertificateFiles
-from replog.errors import ConfigError
+from replog.deploy.hosts import inventory
+from replog.errors import CallerError, ConfigError
 from replog.security import compose_clients
 from replog.security.authority import AUTHORITY_DAYS, CERTIFICATE_DAYS, KEY_FILE, RENEWED_BEFORE, Authority
 from replog.security.description import describe, remaining, shown
@@ -212,6 +213,7 @@ def revoke(
     If the CA is in --dir, the key's files are deleted, so that you can issue new ones. Nodes that
     have the new revoked.txt close the affected connections in about a second.
     """
+    _check_authority_of_hosts(directory)
     with _keeping_owner(directory):
         done = revoke_certificates(who, directory, out)
     for warning in done.warnings:
@@ -299,7 +301,15 @@ def _inside(directory: str, name: str) -> str:
 
 
 def _authority(directory: str) -> Authority:
+    _check_authority_of_hosts(directory)
     return Authority.open(_inside(directory, _AUTHORITY))
+
+
+def _check_authority_of_hosts(directory: str) -> None:
+    """Replace the usual advice to create a CA, which the nodes on the hosts would not trust."""
+    link = Path(directory)
+    if link.match(inventory.LINK) and not Path(_inside(directory, _AUTHORITY), KEY_FILE).exists():
+        raise CallerError(f"this clone lacks the cluster's CA. {inventory.way_to_certificates(link)}")
 
 
 def _keeping_owner(directory: str) -> AbstractContextManager[None]:
@@ -317,6 +327,7 @@ def _all(directory: str) -> list[str]:
     """Every directory with a certificate that `cert` or `up` has made in `directory`."""
     found = directories_with(_CERTIFICATE, directory)
     if not found:
+        _check_authority_of_hosts(directory)
         raise ConfigError(
             "--dir", directory, f"a directory with certificates; `replog cert ca{dir_option(directory)}` creates one"
         )

@@ -17,6 +17,7 @@ from replog.cli.exit_codes import NegativeAnswer
 from replog.cli.output import AsJson, print_warning
 from replog.config import CertificateFiles
 from replog.deploy import layout
+from replog.deploy.hosts import inventory
 from replog.errors import ConfigError
 from replog.security.description import expiry_of, remaining
 from replog.security.discovery import (
@@ -162,9 +163,10 @@ def find_cluster(endpoints: str | None, directory: str, certificates: str | None
     named = chosen(certificates, ()) if certificates is not None else None
     if (access := _deployment_in(directory)) is not None:
         if certificates is None and not Path(CertificateFiles.in_directory(access.certificates).certificate).exists():
-            raise NegativeAnswer(
-                f"{access.certificates} has no client certificate yet; start the cluster with `replog compose up`"
-            )
+            remedy = "Start the cluster with `replog compose up`"
+            if Path(directory, inventory.FILE).exists():
+                remedy = inventory.way_to_certificates(Path(directory, inventory.LINK))
+            raise NegativeAnswer(f"{access.certificates} has no client certificate yet. {remedy}")
         named = named if certificates is not None else chosen(access.certificates, ())
         addresses = access.endpoints if endpoints is None else list(parsing.endpoints("--endpoints", endpoints))
         return Where(addresses, tls=_warned(named, directory))

@@ -36,6 +36,14 @@ _HEADING: Final = """\
 """
 
 
+def way_to_certificates(link: Path) -> str:
+    """Say how a clone gets the CA. It cannot tell whether another clone has started the cluster."""
+    return (
+        "If the cluster is new, start it with `replog compose up`. If a teammate has started it, copy"
+        f" {(link / 'certificates/authority').as_posix()} from that clone, and run `replog compose certificates`"
+    )
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Machine:
     ssh: str

@@ -390,3 +390,28 @@ def test_a_mistyped_module_or_class_is_noticed_without_an_import(replog, tmp_pat
     done = replog("init", machine)
 
     assert (done.code, warning in done.err, bool(done.err)) == (0, True, bool(warning))
+
+
+@pytest.mark.parametrize(
+    "command",
+    ["status", *(f"cert {each} --dir .replog/hosts" for each in ("client web --role writer", "revoke web", "renew"))],
+)
+def test_a_clone_without_the_ca_of_its_hosts_is_not_told_to_create_one(command, init, replog):
+    init("sql", "--hosts", "alpha,beta,gamma")
+
+    done = replog(*command.split())
+
+    assert done.code
+    advice = " ".join(done.err.split())
+    assert "replog compose up" in advice
+    assert "copy .replog/hosts/certificates/authority" in advice
+    assert "cert ca" not in advice
+
+
+def test_the_build_gets_the_settings_of_a_mirror(init):
+    init("sql")
+
+    arguments = yaml.safe_load(Path("compose.yaml").read_text())["services"]["certificates"]["build"]["args"]
+
+    assert {"PIP_INDEX_URL", "PIP_TRUSTED_HOST"} <= set(arguments)
+    assert [name for name in arguments if f"\nARG {name}" not in Path("Dockerfile").read_text()] == []
