@@ -1,4 +1,4 @@
-"""docs/hosts.md from replog's wheel, against test machines with a real sshd and Docker daemon."""
+"""The three machines of docs/compose.md, from the wheel, with a real sshd and Docker daemon."""
 
 import json
 import os
@@ -66,7 +66,7 @@ class Operator:
 
     def follow(self, heading, position=0):
         """Builds have no network, so they get their wheels after the guide's `replog init`."""
-        script = commands("hosts", heading, position=position)
+        script = commands("compose", heading, position=position)
         return self.shell(re.sub(r"(?m)^replog init.*", rf"\g<0>; cp {self.wheels}/*.whl .replog/wheels", script))
 
     def write_project(self):
@@ -141,9 +141,9 @@ def test_the_tutorial(operators, machines):
     first, teammate = operators
     first.follow("Start the cluster")
     assert first.voters() == at(*THREE)
-    first.follow("Call it")
-    first.follow("Call it", position=1)
-    assert "visits: 2" in first.follow("Call it", position=2)
+    first.follow("Call the machines")
+    first.follow("Call the machines", position=1)
+    assert "visits: 2" in first.follow("Call the machines", position=2)
     check_keys(first, machines)
 
     machines.add("delta")
@@ -151,7 +151,7 @@ def test_the_tutorial(operators, machines):
         first.follow("Deploy a change")
         machines.power_off("gamma")
         assert "replace OLD NEW" in first.refusal("replog compose upgrade")
-        first.interrupt(commands("hosts", "Replace a host"), at="has changed")
+        first.interrupt(commands("compose", "Replace a host"), at="has changed")
         first.follow("Replace a host")
         assert first.voters() == at("alpha", "beta", "delta")
         machines.boot("gamma")  # its node starts again, with a revoked key
@@ -162,7 +162,7 @@ def test_the_tutorial(operators, machines):
 
     first.follow("Back up and restore")
     first.visit("home")
-    first.interrupt(commands("hosts", "Back up and restore", position=1), at="== node2")
+    first.interrupt(commands("compose", "Back up and restore", position=1), at="== node2")
     assert "unfinished" in first.refusal("replog compose up")
     first.follow("Back up and restore", position=1)
     assert first.visit("home") == 4
