@@ -12,8 +12,9 @@ from tests.compat.releases import RELEASES
 
 def test_the_chart_and_its_guide_use_this_version():
     chart = yaml.safe_load((ROOT / "cluster/helm/replog/Chart.yaml").read_text())
-    tags = re.findall(r"/replog:([\w.-]+)", (ROOT / "docs/kubernetes.md").read_text())
+    tags = re.findall(r"/replog:([\w.-]+)", (ROOT / "docs/deployment.md").read_text())
 
+    assert tags
     assert {chart["version"], chart["appVersion"], *tags} == {replog.__version__}
 
 

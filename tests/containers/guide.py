@@ -11,9 +11,15 @@ from cluster.chaos.writers import Writers, judge, read_everything
 from replog import ReplogClient
 from tests import ROOT
 
+CHECKOUT_GUIDE = "../cluster/README"
+DEPLOYMENT_REFERENCE = "reference/deployment"
+
 
 def commands(page, heading, replacements=None, position=0):
-    """The shell block at `position` under `heading`, with its example values replaced."""
+    """Return the shell block at `position` under `heading`, with its example values replaced.
+
+    `page` is a path from docs/, without its suffix.
+    """
     text = (ROOT / f"docs/{page}.md").read_text()
     block = re.findall(r"```sh\n(.*?)```", re.split(rf"(?m)^#+ {heading}\n", text)[1], re.DOTALL)[position]
     for example, value in (replacements or {}).items():

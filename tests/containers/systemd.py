@@ -8,7 +8,7 @@ from urllib.request import ProxyHandler, build_opener
 
 from tests import ROOT
 from tests.containers.compose import wait_for
-from tests.containers.guide import commands
+from tests.containers.guide import CHECKOUT_GUIDE, commands
 from tests.containers.images import run
 
 CHECKOUT = "/root/replog"
@@ -67,7 +67,7 @@ class Servers(list):
 
     def config(self, server, app):
         """Return the manual's configuration file, adapted to a server."""
-        text = re.search(r"```toml\n(.*?)```", (ROOT / "docs/operations.md").read_text(), re.DOTALL)[1]
+        text = re.search(r"```toml\n(.*?)```", (ROOT / "docs/deployment.md").read_text(), re.DOTALL)[1]
         text = re.sub(r'advertise_address = ".*"', f'advertise_address = "{server.address}"', text)
         text = re.sub(r'(?m)^n(\d) = ".*"', lambda found: f'n{found[1]} = "{self.addresses[int(found[1]) - 1]}"', text)
         return text.replace('node_id = "n1"', f'node_id = "{server.node_id}"').replace("orders:Orders", app)
@@ -79,7 +79,7 @@ class Servers(list):
             server.receive(checkout, CHECKOUT)
             server.receive(self.directory / "data/certificates" / server.node_id, f"{CHECKOUT}/n1")
             server.write("replog.toml", self.config(server, "kv"))
-            server(commands("deployment", "systemd"))
+            server(commands(CHECKOUT_GUIDE, "systemd"))
         self.wait_ready()
 
     def start_afresh(self, app):

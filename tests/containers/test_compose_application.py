@@ -18,7 +18,7 @@ from replog.server.local import free_ports
 from tests import ROOT
 from tests.containers import images
 from tests.containers.compose import NODES, Compose, wait_for
-from tests.containers.guide import commands
+from tests.containers.guide import CHECKOUT_GUIDE, DEPLOYMENT_REFERENCE, commands
 
 pytestmark = [pytest.mark.containers, pytest.mark.exhaustive, pytest.mark.timeout(2400)]
 
@@ -35,7 +35,7 @@ def fetch(url, method="GET"):
 
 
 def in_checkout(heading, replacements=None):
-    """Commands of docs/compose.md, changed as docs/deployment.md says for a checkout."""
+    """Commands of docs/compose.md, changed as cluster/README.md says for a checkout."""
     block = commands("compose", heading, replacements)
     return block.replace("replog compose", "cluster/compose.sh").replace("replog.env", ".env")
 
@@ -88,7 +88,7 @@ def test_from_a_class_to_a_restore(project, tmp_path):
 
     web = f"http://127.0.0.1:{project.settings['WEB_PORT']}"
     files = {"app/compose.yml": "app/compose.yml:docker-compose.override.yml"}
-    project.shell(commands("deployment", "Your class in a checkout", files))
+    project.shell(commands(CHECKOUT_GUIDE, "Your class in a checkout", files))
     project.wait_healthy(*NODES)
     wait_for(lambda: fetch(web))
     fetch(f"{web}/Hello%20World", "POST")
@@ -110,7 +110,7 @@ def test_from_a_class_to_a_restore(project, tmp_path):
     with traffic(f"{web}/change"):
         source = project.directory / "app/visits.py"
         source.write_text(source.read_text().replace("slugify(title)", 'slugify(title, stopwords=["the"])'))
-        project.shell(commands("deployment", "Upgrading"))
+        project.shell(commands(CHECKOUT_GUIDE, "Upgrading"))
     follow("Add your application's container")
     wait_for(lambda: fetch(web))
     assert json.loads(fetch(f"{web}/The%20Hello%20World", "POST")) == {"visits": 2}
@@ -129,7 +129,7 @@ def test_from_a_class_to_a_restore(project, tmp_path):
     assert wait_for(lambda: fetch(web)) == kept
 
     with traffic(f"{web}/replacement"):
-        project.shell(commands("deployment", "Replacing a node's data"))
+        project.shell(commands(DEPLOYMENT_REFERENCE, "Replacing a node's data"))
         project.wait_healthy("node3")
         wait_for(lambda: project.replog("node3", "status"), lambda status: "failures tolerated now: 1" in status)
     check_a_new_host(project, web, tmp_path / "offsite")
@@ -141,13 +141,13 @@ def check_a_new_host(project, web, copy):
     search = in_checkout("Find the mistake", {"mistake": "last-visit"})
     wait_for(lambda: project.shell(search), lambda found: "Visits.add(" in found)
     offsite = {"/mnt/offsite/replog": str(copy)}
-    project.shell(commands("deployment", "Continuous backup", offsite, position=1))
+    project.shell(commands(DEPLOYMENT_REFERENCE, "Copying the backups", offsite))
     project("stop")
     project("run", "--rm", "-T", "certificates", "rm -r /backups/*")
     project("down", "--volumes")
 
-    with_key = {"restore /backups": "restore /backups --identity backup.key"}
-    project.shell(commands("deployment", "Restoring on a new host", offsite | with_key))
+    with_key = {"replog compose restore /backups": "cluster/compose.sh restore /backups --identity backup.key"}
+    project.shell(commands(DEPLOYMENT_REFERENCE, "Restoring on a new host", offsite | with_key))
 
     assert wait_for(lambda: fetch(web)) == kept
 

@@ -1,4 +1,4 @@
-"""The commands of docs/deployment.md, mostly under load and on an earlier release's volumes."""
+"""The commands of cluster/README.md, mostly under load and on an earlier release's volumes."""
 
 import json
 import re
@@ -11,7 +11,7 @@ import pytest
 from tests import ROOT
 from tests.containers import images
 from tests.containers.compose import FILE, FIVE, NODES, Compose, wait_for
-from tests.containers.guide import Load, commands, refusal
+from tests.containers.guide import CHECKOUT_GUIDE, DEPLOYMENT_REFERENCE, Load, commands, refusal
 
 pytestmark = [pytest.mark.containers, pytest.mark.exhaustive, pytest.mark.timeout(1800)]
 
@@ -33,7 +33,7 @@ def project(earlier_image, tmp_path_factory):
     try:
         project("up", "--detach", "--no-build")
         project.wait_healthy(*NODES)
-        follow(project, "A client certificate")
+        follow(project, "A client certificate", page=DEPLOYMENT_REFERENCE)
         yield project
     finally:
         print(project("logs", "--tail", "20"))
@@ -72,8 +72,8 @@ def start(project):
     project.wait_healthy(*NODES)
 
 
-def follow(project, heading, replacements=None):
-    return project.shell(commands("deployment", heading, replacements))
+def follow(project, heading, replacements=None, page=CHECKOUT_GUIDE):
+    return project.shell(commands(page, heading, replacements))
 
 
 def check(project, load, nodes=NODES):
@@ -110,9 +110,9 @@ def test_scaling_rotating_and_moving_keep_the_history(project, load, tmp_path):
 
     former = shutil.copytree(project.directory / "me", tmp_path / "former")
     for _ in range(3):
-        follow(project, "Rotating the CA")
+        follow(project, "Rotating the CA under Compose", page=DEPLOYMENT_REFERENCE)
         load.wait_for_writes()
-        follow(project, "A client certificate")
+        follow(project, "A client certificate", page=DEPLOYMENT_REFERENCE)
     shutil.copy(project.directory / "me/ca.crt", former)  # so that it is the node that refuses
     assert "certificate" in refusal(project.addresses[0], former, "kv", "put", "former", "CA")
     follow(project, "Adding two nodes")  # they were down during the rotation
@@ -214,6 +214,6 @@ def test_a_lost_ca_is_replaced_only_on_request(new_project):
     with pytest.raises(AssertionError, match="exit code 1"):
         new_project("up", "--detach", "--no-build")
 
-    follow(new_project, "A lost CA")
+    follow(new_project, "A lost CA", page=DEPLOYMENT_REFERENCE)
 
     assert wait_for(lambda: new_project.replog("node3", "kv", "get", "kept")) == "yes"

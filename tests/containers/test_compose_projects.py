@@ -7,7 +7,7 @@ import pytest
 
 from tests.containers import images
 from tests.containers.compose import NODES, Compose
-from tests.containers.guide import commands
+from tests.containers.guide import CHECKOUT_GUIDE, commands
 
 pytestmark = [pytest.mark.containers, pytest.mark.exhaustive, pytest.mark.timeout(900)]
 
@@ -40,7 +40,7 @@ def test_a_second_checkout_deletes_neither_the_first_cluster_nor_any_backup(buil
 
         assert (staging.directory / "backups/one.rbk").exists()
         shop.shell("cluster/compose.sh setup")
-        shop.shell(commands("deployment", "Moving the backups out of their volume"))
+        shop.shell(commands(CHECKOUT_GUIDE, "Moving the backups out of their volume"))
         assert shop.name in shop.replog("node2", "kv", "get", "owner")
         shop("down", "--volumes")
         shop.shell("docker compose run --rm -T certificates && cluster/compose.sh restore /backups/one.rbk")

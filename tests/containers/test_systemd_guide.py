@@ -9,7 +9,7 @@ from tests import ROOT
 from tests.compat.releases import python_blocks
 from tests.containers import images
 from tests.containers.compose import wait_for
-from tests.containers.guide import Load, commands
+from tests.containers.guide import CHECKOUT_GUIDE, Load, commands
 from tests.containers.systemd import CHECKOUT, CONFIG, booted
 
 pytestmark = [pytest.mark.containers, pytest.mark.exhaustive, pytest.mark.timeout(1500)]
@@ -55,7 +55,7 @@ def test_restarts_a_crash_and_a_reset_lose_no_write(servers):
 def test_a_running_node_takes_new_certificates_and_outlives_a_bad_reload(servers):
     servers.start_afresh("kv")
     server, pid = servers[0], servers[0].pid()
-    (install,) = (line for line in commands("deployment", "systemd").splitlines() if "certificates" in line)
+    (install,) = (line for line in commands(CHECKOUT_GUIDE, "systemd").splitlines() if "certificates" in line)
 
     servers.replog("cert", "node", "n1", "--host", server.host, "--out", "new")
     server.receive(servers.directory / "new", f"{CHECKOUT}/n1")
@@ -92,9 +92,9 @@ def test_a_backup_is_restored_on_old_and_new_servers(servers):
             values = {
                 "orders-20260301T020000Z-9f41c2": name,
                 "--to-index 48211": f"--to-index {index}",
-                "n1=10.1.0.1:7000,n2=10.1.0.2:7000,n3=10.1.0.3:7000": members,
+                "n1=10.0.0.1:7000,n2=10.0.0.2:7000,n3=10.0.0.3:7000": members,
             }
-            trial, restore = (commands("deployment", "Restoring under systemd", values, each) for each in (0, 1))
+            trial, restore = (commands("backup", "Restoring", values, each) for each in (1, 2))
             for step in (trial, "systemctl stop replog"):
                 for server in servers:
                     server(step)

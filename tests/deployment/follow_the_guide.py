@@ -1,4 +1,4 @@
-"""Runs the commands of docs/kubernetes.md on a local Kubernetes, under load.
+"""Runs the manual's commands for the Helm chart on a local Kubernetes, under load.
 
 `test_kubernetes.py` starts it in namespaces of its own, with a directory, an image archive and the
 names of scenarios.
@@ -19,20 +19,23 @@ from replog import __version__
 from replog.security.authority import Authority
 from replog.security.identity import ClientRole
 from tests import ROOT
-from tests.containers.guide import Load, commands, refusal
+from tests.containers.guide import DEPLOYMENT_REFERENCE, Load, commands, refusal
 from tests.containers.images import EARLIER, run
 from tests.deployment.local_kubernetes import LocalKubernetes, get, kubectl, until
 
 IMAGE = "localhost/replog"
 BACKUP = "/var/lib/replog/backup.rbk"
 CHART = "cluster/helm/replog"
+PROJECT_CHART = "./replog-chart"
+GUIDE = "deployment"
 BEGAN = time.monotonic()
 
 
-def follow(heading, replacements=None):
-    """Run the first shell block under `heading`."""
+def follow(heading, replacements=None, page=DEPLOYMENT_REFERENCE, position=0):
+    """Run a shell block under `heading`, with the checkout's chart."""
     print(f"{time.monotonic() - BEGAN:4.0f} s: {heading}", flush=True)
-    block = commands("kubernetes", heading, replacements).replace("registry.example.com/replog", IMAGE)
+    block = commands(page, heading, replacements, position)
+    block = block.replace("registry.example.com/replog", IMAGE).replace(PROJECT_CHART, CHART)
     script = "\n".join(line for line in block.splitlines() if not re.match("docker |.*kubectl patch pvc", line))
     run("sh", "-euc", script, seconds=900, directory=ROOT)
 
@@ -113,7 +116,7 @@ def lose_volume(pod):
 
 
 def installation(directory):
-    follow("Installation")
+    follow("Install the chart", page=GUIDE)
     founded = until("one history", history)
     certificates = mount_client_secret(directory)
     assert "admin" in refusal(address(0), certificates, "member", "remove", "replog-2")
@@ -123,29 +126,29 @@ def installation(directory):
 
 
 def upgrade_in_place(directory):
-    follow("Installation", {CHART: f"{directory}/earlier/{CHART} --set image.tag={EARLIER}"})
+    follow("Install the chart", {PROJECT_CHART: f"{directory}/earlier/{CHART} --set image.tag={EARLIER}"}, GUIDE)
     first = pods()
     with load_with(mount_client_secret(directory)) as load:
-        follow("Upgrading", {"TAG": EARLIER})
+        follow("Deploy a new image", {"TAG": EARLIER}, GUIDE)
         assert pods() == first, "the chart alone restarts no pod"
         lose_volume("replog-0")
-        follow("Upgrading", {"TAG": __version__})
+        follow("Deploy a new image", {"TAG": __version__}, GUIDE)
     assert not set(pods().values()) & set(first.values())
     assert "node.join" in kubectl("exec", "replog-0", "--", "cat", "/config/replog-0.toml")
     check(load)
 
 
 def operations(directory):
-    follow("Installation")
+    follow("Install the chart", page=GUIDE)
     founded, first = until("one history", history), pods()
     with load_with(mount_client_secret(directory)) as load:
         refused = upgrade("config.node.cash_bytes=1MiB")
         assert refused.returncode
         assert "cache_bytes (nearest)" in refused.stdout + refused.stderr + kubectl("logs", "job/replog-check")
 
-        follow("Scaling up")
+        follow("Scale the cluster", page=GUIDE)
         wait_for_voters(5)
-        follow("Scaling down")
+        follow("Scale the cluster", page=GUIDE, position=1)
         wait_for_voters(3)
         certificate = get("secret", "replog-tls-0")["data"]["tls.crt"]
         follow("Renewing a certificate")
@@ -171,7 +174,7 @@ def operations(directory):
 
 
 def rotation(directory):
-    follow("Installation")
+    follow("Install the chart", page=GUIDE)
     founded = until("one history", history)
     certificates = mount_client_secret(directory)
     former = certificates.resolve()
@@ -183,7 +186,7 @@ def rotation(directory):
         assert secrets() == before
 
         for step in ("trust", "sign", "done"):
-            follow("Rotating the CA", {"$step": step, "--history-max 2": ""})
+            follow("Rotating the CA under Kubernetes", {"$step": step, "--history-max 2": ""})
             load.wait_for_writes()  # with the files of the step before
             mount_client_secret(directory)
         rotated = secrets()
@@ -196,27 +199,27 @@ def rotation(directory):
         assert secrets() == rotated
 
         run("helm", "uninstall", "replog", "--wait", seconds=600)
-        follow("Installation")  # the client keeps its certificate
+        follow("Install the chart", page=GUIDE)  # the client keeps its certificate
     assert check(load) == founded
     shutil.copy(certificates / "ca.crt", former)  # so that it is the node that refuses
     assert "certificate" in refusal(address(0), former, "kv", "put", "former", "CA")
 
 
 def disasters(directory):
-    follow("Installation")
+    follow("Install the chart", page=GUIDE)
     with load_with(mount_client_secret(directory)) as load:
         founded = until("one history", history)
     assert check(load) == founded
     moment = datetime.now(UTC).isoformat()
     kubectl("exec", "replog-0", "--", "replog", "kv", "put", "mistake", "1")
     kubectl("exec", "replog-0", "--", "replog", "backup", "create", BACKUP)
-    follow("Restoring a backup", {"s3://bucket/replog": f"{BACKUP} --to-time {moment}"})
+    follow("Restoring under Kubernetes", {"s3://bucket/replog": f"{BACKUP} --to-time {moment}"})
     restored = check(load)
 
     kubectl("delete", "pvc", "data-replog-1", "data-replog-2", "--wait=false")
     kubectl("delete", "pod", "replog-1", "replog-2")
     until("new pods", lambda: kubectl("wait", "--for=jsonpath={.status.phase}=Running", "pod/replog-1", "pod/replog-2"))
-    follow("Recovering from quorum loss")
+    follow("Recovering under Kubernetes")
     assert len({founded, restored, check(load)}) == 3
 
 

@@ -18,7 +18,7 @@ from replog.security.identity import CERTIFIED_NAME
 from replog.security.trust import has_signed
 from replog.server.config_file import load
 from tests import ROOT
-from tests.containers.guide import commands
+from tests.containers.guide import DEPLOYMENT_REFERENCE, commands
 from tests.containers.images import extract_earlier
 
 pytestmark = pytest.mark.long
@@ -143,17 +143,17 @@ kubectl() {
 @pytest.mark.parametrize(
     ("heading", "failing", "emptied"),
     [
-        ("Recovering from quorum loss", "nothing", "1234"),
-        ("Recovering from quorum loss", "replog recover", ""),
-        ("Recovering from quorum loss", "tools-2 -- replog reset", "1"),
-        ("Restoring a backup", "nothing", "01234"),
-        ("Restoring a backup", "backup restore", ""),
-        ("Restoring a backup", "settings.toml;", "0"),  # after the dry run: the others keep the cluster
-        ("Restoring a backup", "tools-2 -- replog reset", "01"),
+        ("Recovering under Kubernetes", "nothing", "1234"),
+        ("Recovering under Kubernetes", "replog recover", ""),
+        ("Recovering under Kubernetes", "tools-2 -- replog reset", "1"),
+        ("Restoring under Kubernetes", "nothing", "01234"),
+        ("Restoring under Kubernetes", "backup restore", ""),
+        ("Restoring under Kubernetes", "settings.toml;", "0"),  # after the dry run: the others keep the cluster
+        ("Restoring under Kubernetes", "tools-2 -- replog reset", "01"),
     ],
 )
 def test_a_disaster_procedure_covers_every_node_and_stops_at_an_error(heading, failing, emptied):
-    block = commands("kubernetes", heading)
+    block = commands(DEPLOYMENT_REFERENCE, heading)
     environment = {**os.environ, "FAILING": failing}
 
     done = subprocess.run(["sh", "-c", FAKE_TOOLS + block], env=environment, capture_output=True, text=True, timeout=60)
@@ -166,7 +166,9 @@ def test_a_disaster_procedure_covers_every_node_and_stops_at_an_error(heading, f
     "survivor", ["1", "replog-1", "replog-tools-1", "pod/replog-tools-1", "pods/replog-tools-1", ""]
 )
 def test_a_recovery_never_resets_its_survivor(survivor):
-    block = re.sub(r"survivor=\S+", f"survivor={survivor}", commands("kubernetes", "Recovering from quorum loss"))
+    block = re.sub(
+        r"survivor=\S+", f"survivor={survivor}", commands(DEPLOYMENT_REFERENCE, "Recovering under Kubernetes")
+    )
 
     done = subprocess.run(
         ["sh", "-c", f"FAILING=nothing\n{FAKE_TOOLS}{block}"], capture_output=True, text=True, timeout=60
@@ -175,9 +177,9 @@ def test_a_recovery_never_resets_its_survivor(survivor):
     assert "".join(re.findall(r"tools-(\d) -- replog reset", done.stdout)) == ("0234" if survivor == "1" else "")
 
 
-@pytest.mark.parametrize("heading", ["Recovering from quorum loss", "Restoring a backup"])
+@pytest.mark.parametrize("heading", ["Recovering under Kubernetes", "Restoring under Kubernetes"])
 def test_a_disaster_procedure_selects_one_cluster_of_a_release(heading):
-    script = f"FAILING=nothing\n{FAKE_TOOLS}{commands('kubernetes', heading)}"
+    script = f"FAILING=nothing\n{FAKE_TOOLS}{commands(DEPLOYMENT_REFERENCE, heading)}"
 
     trace = subprocess.run(["sh", "-xc", script], capture_output=True, text=True, timeout=60).stderr
 

@@ -26,6 +26,7 @@ from replog.rpc.etcd import api_pb2 as pb
 from replog.server.config_file import load, render
 from replog.server.local import LocalCluster
 from replog.sqlite import SQLService, dbapi, protocol
+from tests.containers.guide import commands
 from tests.integration.backup.support import real_node, shipped
 from tests.integration.restore.clusters import configure, contents, replog, restore_all, running
 
@@ -402,14 +403,17 @@ async def test_the_guide_undoes_a_deletion_from_a_continuous_backup(tmp_path):
             while "put later" not in (await asyncio.to_thread(replog, "backup", "log", store_path)).out:
                 await asyncio.sleep(0.2)
     section = GUIDE.read_text().partition("### Undoing an accidental deletion")[2].partition("\n## ")[0]
-    find, preview, rehearse, trial, restore = re.findall(r"(?m)^\$ replog ((?:backup|up) .*)$", section)
+    find, preview, rehearse = re.findall(r"(?m)^\$ replog ((?:backup|up) .*)$", section)
+    trial, restore = (commands("backup", "Restoring", {"\\\n": ""}, each).split("\nreplog ")[1] for each in (1, 2))
 
     def arguments(line, index=0):
         line = re.sub(r"--to-index \d+", f"--to-index {index}", line)
-        return shlex.split(line.replace("/backups/orders", str(store_path)))
+        return shlex.split(line.replace("/mnt/backups/orders", str(store_path)))
 
     index = int(replog(*arguments(find)).out.split()[0]) - 1
-    assert f"point: index {index}" in replog(*arguments(preview, index)).out
+    plan = replog(*arguments(preview, index)).out
+    assert f"point: index {index}" in plan
+    name = re.search(r"source: backup \S+/(\S+)", plan)[1]
 
     command = (sys.executable, "-m", "replog_program", *arguments(rehearse, index))
     up = await asyncio.create_subprocess_exec(*command, cwd=tmp_path, stdout=asyncio.subprocess.PIPE)
@@ -417,7 +421,7 @@ async def test_the_guide_undoes_a_deletion_from_a_continuous_backup(tmp_path):
         async with asyncio.timeout(120):
             while b"ctrl-c" not in (line := await up.stdout.readline()).lower():
                 assert line
-        local = LocalCluster.open(str(tmp_path / "rehearsal"))
+        local = LocalCluster.open(str(tmp_path / "before"))
         async with KeyValueClient(local.client()) as client:
             assert await client.get_value(b"orders/1") == b"order"
     finally:
@@ -434,8 +438,9 @@ async def test_the_guide_undoes_a_deletion_from_a_continuous_backup(tmp_path):
     voters = ",".join(f"{name}={address}" for name, address in members.items())
     for step in (trial, restore):
         line = re.sub(r"--initial-members \S+", f"--initial-members {voters}", step)
+        line = re.sub(r"--backup \S+", f"--backup {name}", line)
         for config in configs:
-            done = replog(*arguments(line.replace("/etc/replog/node.toml", str(config)), index))
+            done = replog(*arguments(line.replace("replog.toml", str(config)), index))
             assert done.code == 0, done.err
     async with running(configs) as (_, store):
         assert await keys_of(store) == ORDERS
