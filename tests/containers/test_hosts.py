@@ -58,9 +58,14 @@ class Operator:
         return self.shell(script, exit_code=1)
 
     def interrupt(self, script, at):
-        """Kill a command, with everything that it has started, once it prints `at`."""
+        """Kill a command, with everything that it has started, once it prints `at`.
+
+        Until then it excludes other commands.
+        """
         with self.start(script, stdin=subprocess.DEVNULL, start_new_session=True) as process:
             assert any(at in line for line in process.stdout), f"{script} has not printed {at}"
+            os.killpg(process.pid, signal.SIGSTOP)
+            assert re.search("another command .* on operator, since ", self.refusal("replog compose certificates"))
             os.killpg(process.pid, signal.SIGKILL)
         wait_for(lambda: not any("-operation" in self.containers(name) for name in self.machines.running))
 
@@ -264,6 +269,7 @@ def test_from_one_host_to_five_and_through_a_recovery(operators, machines):
     machines.power_off("gamma")
     wait_for(lambda: operator.shell("replog status --timeout 2", exit_code=1))
     machines.add("alpha")
+    assert "replog compose recover" in operator.refusal("replog compose replace beta delta")  # it has the last copy
     operator.shell("replog compose recover; replog compose recover node2 --yes")
     operator.shell("replog compose replace node3 delta; replog compose up")
     assert (operator.voters(), operator.visit("home")) == (at("alpha", "beta", "delta"), 5)

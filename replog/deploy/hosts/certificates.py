@@ -76,6 +76,12 @@ class Certificates:
             if not (self._authority / AUTHORITY_FILE).exists():
                 Authority.create(str(self._authority))
         elif not self.has_authority() and len(self._present()) == len(self._held):
+            if (self._authority / KEY_FILE).exists():
+                self._host.say(
+                    f"warning: {LINK}/certificates/authority is not the cluster's CA, so the nodes refuse its"
+                    " certificates. Replace that directory with the one of the clone that has the CA.",
+                    stderr=True,
+                )
             self._warn_of_expiry(each.not_valid_after_utc for each in self._present())
             return
         else:

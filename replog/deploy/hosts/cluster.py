@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import json
+import os
+import socket
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
+from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
 from typing import Final
@@ -21,10 +24,18 @@ from replog.deploy.hosts.inventory import COMPOSE_FILE, FILE, Inventory, Machine
 from replog.deploy.hosts.ssh import Connections
 from replog.deploy.hosts.station import Station
 from replog.deploy.page_proxy import PageProxy
+from replog.text.escaping import escape
 
 MOVING: Final = "moving"
 """A file beside each node's certificates while `replog compose move` has not copied all data."""
 _LEADER_SECONDS_MAX: Final = 45.0
+_HOLDER: Final = "replog.holder"
+"""The label of the lock's container that tells other operators whom they wait for."""
+
+
+def _this_command() -> str:
+    user = os.environ.get("USER") or os.environ.get("USERNAME") or "a user"
+    return f"{user} on {socket.gethostname()}, since {datetime.now(UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
 class SeveralHosts(Cluster):
@@ -140,16 +151,18 @@ class SeveralHosts(Cluster):
             return
         name = f"{station.project}-operation"
         program = ("--entrypoint=sh", station.image, "-c", "echo held; cat")
+        options = ("--network=none", f"--name={name}", f"--label={_HOLDER}={_this_command()}")
         try:
-            self._held.enter_context(
-                station.engine.stream(*BRIEFLY, "--network=none", f"--name={name}", *program).held()
-            )
+            self._held.enter_context(station.engine.stream(*BRIEFLY, *options, *program).held())
         except Failure as failure:
             if "already in use" not in str(failure):
                 raise
+            holder = station.engine.docker(
+                "ps", "--all", f"--filter=name={name}", f'--format={{{{.Label "{_HOLDER}"}}}}'
+            )
             raise Failure(
-                "another command is changing this cluster. If that is not so, run:"
-                f" docker --host ssh://{station.machine.ssh} rm --force {name}"
+                f"another command is changing this cluster: {escape(holder) or 'it has just ended'}. If that is not so,"
+                f" run: docker --host ssh://{station.machine.ssh} rm --force {name}"
             ) from None
         self._is_locked = True
 

@@ -203,13 +203,14 @@ def test_each_node_gets_only_its_own_key_and_keeps_it(volumes):
     assert (found.identity.name, "10.0.0.1" in found.hosts, found.problems) == ("node1", True, ())
 
 
-def test_a_clone_without_the_authority_changes_no_certificate(volumes, monkeypatch):
+def test_a_clone_without_the_authority_changes_no_certificate(volumes, monkeypatch, capfd):
     before = contents(volumes)
     become_a_teammate(monkeypatch, with_authority=False)
     Authority.create(str(LISTED.kept / "certificates/authority"))  # a CA that the cluster does not know
 
     certificates(volumes).update()
     assert contents(volumes) == before
+    assert "is not the cluster's CA" in capfd.readouterr().err
     (volumes["node3"].directory / "tls.crt").unlink()
     with pytest.raises(Failure, match="--new-ca"):
         certificates(volumes).update()
