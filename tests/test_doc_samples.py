@@ -31,7 +31,7 @@ from tests.test_documentation import PAGES
 
 pytestmark = pytest.mark.long
 
-SAMPLE_MODULES = {"flags", "tickets"}
+SAMPLE_MODULES = {"flags", "shop", "stock", "tickets"}
 """Modules that a page tells the reader to create."""
 
 
@@ -236,9 +236,11 @@ def test_a_fragment_runs_on_a_node(source, guide, caplog):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("node_class", ["blocking.Node", "ThreadedNode"])
-def test_a_fragment_runs_its_node_in_a_thread(node_class, guide, tmp_path):
-    source = sample("docs/embedding.md", f"replog.{node_class}(")
+@pytest.mark.parametrize(
+    ("page", "node_class"), [("docs/embedding.md", "blocking.Node"), ("docs/reference/objects.md", "ThreadedNode")]
+)
+def test_a_fragment_runs_its_node_in_a_thread(page, node_class, guide, tmp_path):
+    source = sample(page, f"replog.{node_class}(")
     guide.update(
         cluster=replog.ClusterConfig(initial_members={"n1": "127.0.0.1:7000"}),
         config=replog.NodeConfig(node_id="n1", data_dir=tmp_path / "data"),
@@ -252,7 +254,7 @@ def test_a_fragment_runs_its_node_in_a_thread(node_class, guide, tmp_path):
 
 
 def test_the_sessions_of_the_guide_expire(guide):
-    exec(sample("docs/embedding.md", "class Sessions"), guide)
+    exec(sample("docs/reference/objects.md", "class Sessions"), guide)
     sessions = guide["Sessions"]()
 
     sessions.open("ann", 5)

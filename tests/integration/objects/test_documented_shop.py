@@ -14,7 +14,7 @@ pytestmark = pytest.mark.long
 
 @virtual_time
 async def test_each_order_has_one_mail(tmp_path, monkeypatch):
-    (tmp_path / "guide_shop.py").write_text(f"import replog\n{sample('docs/embedding.md', 'self.mails.put')}")
+    (tmp_path / "guide_shop.py").write_text(sample("docs/embedding.md", "self.mails.put"))
     monkeypatch.syspath_prepend(tmp_path)
     objects = import_module("guide_shop").objects
     shop, _ = objects()

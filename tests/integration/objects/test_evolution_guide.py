@@ -1,4 +1,4 @@
-"""The samples of `docs/evolution.md` upgrade the data of the classes that they replace."""
+"""The samples of `docs/deploying-code.md` and its reference take over an earlier class's data."""
 
 import sys
 from dataclasses import dataclass
@@ -63,7 +63,8 @@ class Shop(replog.Replicated):
 )
 def test_a_sample_takes_over_the_old_state(words, old, call, state, tmp_path, monkeypatch):
     source = tmp_path / "guide.py"
-    source.write_text(f"import replog\n{sample('docs/evolution.md', words)}")
+    page = "docs/reference/code-changes.md" if words == "keep_history" else "docs/deploying-code.md"
+    source.write_text(f"import replog\n{sample(page, words)}")
     guide = ModuleType("guide_of_test")
     monkeypatch.setitem(sys.modules, guide.__name__, guide)
     exec(compile(source.read_text(), source, "exec"), vars(guide))
