@@ -74,7 +74,13 @@ COMPLETED = [
 ]
 """Commands that the manual names, or gives only the syntax of."""
 KEY = ROOT / "tests/data/compat/backup-1-age/key.txt"
-APP = "import replog\nclass Shop(replog.Replicated):\n    @replog.command\n    def add(self, item: str, count: int) -> None: ...\n"
+APP = """import replog
+class Shop(replog.Replicated):
+    @replog.command
+    def add(self, page: str) -> None: ...
+    @replog.command
+    def order(self, item: str) -> None: ...
+"""
 
 
 def subcommand(line):
@@ -293,7 +299,7 @@ def test_commands_for_other_state_machines(name, run, tmp_path, monkeypatch):
         monkeypatch.setattr(sys, "stdin", stdin)
         for line in advised()[name]:
             if "--kill" not in line:
-                run(line)
+                run(line, {"Visits": "Shop"})
                 continue
             with closing(dbapi.connect(json.loads(run("status --json"))["nodes"][0]["address"])) as forgotten:
                 forgotten.execute("CREATE TABLE uncommitted (x)")
