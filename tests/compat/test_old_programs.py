@@ -96,7 +96,7 @@ async def test_the_readme_program(tree, passed, tmp_path, monkeypatch):
 
 
 async def check_readme_program(program, tree, tmp_path, monkeypatch):
-    if "Visits" in program:
+    if "Visits" in program or "class Total" in program:
         (node,) = plan_nodes(str(tmp_path), 1, 0)
         program = program.replace("127.0.0.1:7000", node.address)  # the fixed port may be in use
         assert [run(tree, tmp_path, "-c", program) for _ in range(2)] == ["1\n", "2\n"]
