@@ -14,6 +14,7 @@ import subprocess
 import sys
 import time
 import tomllib
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -23,6 +24,7 @@ from replog.server.config_file import render
 from replog.server.local_files import free_ports
 from tests import ROOT
 from tests.containers.guide import commands
+from tests.integration.restore.clusters import replog
 
 pytestmark = [pytest.mark.long, pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -112,6 +114,10 @@ class Site:
     def follow(self, page, heading, replacements=None, position=0, on="workstation"):
         return self.shell(commands(page, heading, replacements, position), on)
 
+    def follow_on_all(self, *sample):
+        with ThreadPoolExecutor() as threads:
+            return list(threads.map(lambda node: self.follow(*sample, on=node), THREE))
+
     def configure(self, node, *blocks, founding=True):
         """Install the guide's file with further TOML blocks, and the node's certificates."""
         sections = {}
@@ -159,14 +165,21 @@ class Site:
         for node in nodes:
             self.follow("operations", "Restarting a node", {"10.0.0.1:7000": self.addresses[node]})
 
+    def ask(self, *arguments):
+        """Run a command that is no sample in this process, which saves the start of another."""
+        endpoints, certificates = self.operator["REPLOG_ENDPOINTS"], self.operator["REPLOG_CERTIFICATES"]
+        done = replog(*arguments, "--endpoints", endpoints, "--certificates", certificates, "--timeout", 60)
+        assert done.code == 0, done.err
+        return done.out
+
     def wait_for_voters(self, *nodes):
         wait_for(
-            lambda: json.loads(self.shell("replog member list --json")),
+            lambda: json.loads(self.ask("member", "list", "--json")),
             lambda members: set(members["voters"]) == set(nodes),
         )
 
     def add_order(self):
-        return int(self.shell("replog objects call Orders.add --timeout 60"))
+        return int(self.ask("objects", "call", "Orders.add"))
 
 
 @pytest.fixture(scope="module")
@@ -267,11 +280,9 @@ def test_a_cluster_is_backed_up_recovered_and_restored(site):
     point = {
         "--backup orders-20260301T020000Z-9f41c2 --to-index 48211": re.search(r"--backup \S+ --to-index \d+", plan)[0]
     }
-    for node in THREE:
-        assert "check:" in site.follow("backup", "Restoring", point, position=1, on=node)
+    assert all("check:" in output for output in site.follow_on_all("backup", "Restoring", point, 1))
     site.stop(*THREE)
-    for node in THREE:
-        site.follow("backup", "Restoring", point, position=2, on=node)
+    site.follow_on_all("backup", "Restoring", point, 2)
     site.start(*THREE)
     site.wait_ready(*THREE)
 
