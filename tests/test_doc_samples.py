@@ -1,6 +1,6 @@
 """The code samples of the documentation are valid, and those of the guides run.
 
-Other tests run the samples of testing.md (`tests/unit/testing`), the retry loop of sql.md, and the
+Other tests run the test clusters of reference/testing.md, the retry loop of sql.md, and the
 first sample of embedding.md.
 """
 

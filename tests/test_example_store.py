@@ -1,4 +1,4 @@
-"""The store of the tutorial passes its own tests, and is what the page shows."""
+"""The example store passes its own tests, and is what the manual shows."""
 
 import re
 import subprocess
@@ -22,8 +22,10 @@ def test_its_own_tests_pass():
     assert "3 passed" in done.stdout, done.stdout
 
 
-def test_the_page_quotes_it():
-    quoted = samples("docs/own-store.md", "py")
+def test_the_manual_quotes_it():
+    fragments = samples("docs/state-machines.md", "py") + samples("docs/reference/state-machines.md", "py")
+    of_other_classes = ("def long_poll_condition", "def start_query", "def state_files")
+    quoted = [each for each in fragments if not each.startswith(of_other_classes)]
 
     assert quoted
     assert [each for each in quoted if " ".join(each.split()) not in " ".join(SOURCE.split())] == []

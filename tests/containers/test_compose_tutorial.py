@@ -196,13 +196,15 @@ def test_from_a_class_to_a_restore(clones):
 def test_the_store_of_its_own_tutorial(clones):
     clone = clones[0]
     shutil.copytree(ROOT / "examples/lmdb_store", clone.directory, dirs_exist_ok=True)
-    write, start = commands("own-store", "Deploy it").strip().splitlines()
+    write, start = commands("state-machines", "Deploy the example").strip().splitlines()
 
     clone.shell(write)
     clone.prepare()
     clone.shell(start)
 
-    assert '{"value": "ann", "revision": 1}' in clone.shell(commands("own-store", "Deploy it", position=1))
+    assert '{"value": "ann", "revision": 1}' in clone.shell(
+        commands("state-machines", "Deploy the example", position=1)
+    )
 
 
 def test_an_application_reaches_two_services(clones):

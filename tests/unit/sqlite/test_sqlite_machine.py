@@ -328,7 +328,7 @@ def test_rows_that_commands_have_written_never_fail_a_snapshot(machine, script):
 
 
 def test_the_sample_of_the_guide_works(tmp_path):
-    exec(sample("docs/state-on-disk.md", "class Notes"), names := {})
+    exec(sample("docs/state-machines.md", "class Notes"), names := {})
     with closing(names["Notes"]()) as notes:
         notes.open(str(tmp_path))
         assert [run(notes, text) for text in ("milk", "tea")] == [b"1", b"2"]

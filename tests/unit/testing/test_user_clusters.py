@@ -264,7 +264,7 @@ def test_a_replicated_class_that_depends_on_the_order_of_a_set_is_found_and_the_
 
 def test_the_tests_of_the_page_pass_as_they_stand_there(tmp_path: Path) -> None:
     docs = ROOT / "docs"
-    for page, names in (("embedding.md", ["flags.py"]), ("testing.md", ["test_flags.py", "test_lock.py"])):
+    for page, names in (("embedding.md", ["flags.py"]), ("reference/testing.md", ["test_flags.py", "test_lock.py"])):
         blocks = re.findall(r"```python\n(.*?)```", (docs / page).read_text(encoding="utf-8"), re.DOTALL)
         for name, block in zip(names, blocks, strict=False):
             (tmp_path / name).write_text(block)
