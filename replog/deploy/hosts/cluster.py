@@ -126,6 +126,7 @@ class SeveralHosts(Cluster):
         for problem in self.problems.values() if self.stations else ():
             self.warn(f"warning: {problem}")
         checks.check_backup_location(self.host)
+        self.host.say("Checking the nodes.", stderr=True)
         self.lock()
         if not ends_move and self.is_moving():
             raise Failure(
@@ -242,6 +243,7 @@ class SeveralHosts(Cluster):
             inventory.write(self.inventory)
             self.host.say(f"{FILE} has changed; commit it.")
         for_each([self.stations[node] for node in lacking], Station.create_volumes)
+        self.host.say("Checking the certificates.", stderr=True)
         self.certificates().update(is_new_cluster=is_new)
 
     def nodes_with_data(self) -> list[str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -16,6 +17,14 @@ _Key = TypeVar("_Key")
 _Value = TypeVar("_Value")
 BRIEFLY: Final = ("run", "--rm", "--interactive", "--pull=never", "--log-driver=none", "--no-healthcheck")
 """Runs a container for one job. Its output can hold keys, so the daemon must not log it."""
+
+
+def _failure(place: str, errors: bytes) -> Failure:
+    """Docker wraps an error of ssh, which exits with 255, in a made-up URL and unrelated advice."""
+    said = errors.decode(errors="replace").strip()
+    if lost := re.search(r"exit status 255.*stderr=([^\r\n]*)", said):
+        said = f"the connection is lost: {lost[1]}".removesuffix(": ")
+    return Failure(f"{place}: {said}")
 
 
 class Engine:
@@ -46,7 +55,7 @@ class Engine:
         except FileNotFoundError:
             raise Failure("docker is not installed on this machine") from None
         if done.returncode:
-            raise Failure(f"{self.name}: {done.stderr.decode(errors='replace').strip()}")
+            raise _failure(self.name, done.stderr)
         return done.stdout
 
     def attempt(self, *arguments: str) -> None:
@@ -90,7 +99,7 @@ class Stream:
                 process.wait()
             if process.returncode:
                 errors.seek(0)
-                raise Failure(f"{self._place}: {errors.read().decode(errors='replace').strip()}")
+                raise _failure(self._place, errors.read())
 
     @contextmanager
     def reading(self) -> Iterator[IO[bytes]]:

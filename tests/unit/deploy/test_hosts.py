@@ -139,6 +139,21 @@ def test_a_transfer_fails_if_either_end_does(source, target):
         Stream("here", ("sh", "-c", source)).pipe_to(Stream("there", ("sh", "-c", target)))
 
 
+def test_a_lost_host_is_reported_in_the_words_of_ssh():
+    said = (
+        'docker: error during connect: Head "http://docker.example.com/_ping": command [ssh -- gamma docker system'
+        " dial-stdio] has exited with exit status 255, make sure the URL is valid: stderr=ssh: connect to host gamma"
+        " port 22: Connection timed out\r\n\n\nRun 'docker run --help' for more information"
+    )
+
+    with pytest.raises(Failure) as raised, Stream("gamma", ("sh", "-c", 'echo "$0" >&2; exit 125', said)).held():
+        pass
+
+    assert (
+        str(raised.value) == "gamma: the connection is lost: ssh: connect to host gamma port 22: Connection timed out"
+    )
+
+
 def test_a_held_program_ends_with_the_block_and_keeps_its_error():
     program = Stream("here", (sys.executable, "-c", "print('held', flush=True); input()"))
 
