@@ -1,4 +1,4 @@
-# A three-node cluster with one volume per node. docs/deployment.md is the guide. Settings go in .env, where
+# A three-node cluster with one volume per node. cluster/README.md is the guide. Settings go in .env, where
 # REPLOG_APP selects what the nodes host: kv (the default), sql, events, or module:Class from the directory `app`.
 #
 #     cluster/compose.sh setup                               (once, or all checkouts of one name share their volumes)

@@ -1,5 +1,5 @@
 #!/bin/sh
-# `replog compose` for a checkout that is not installed. docs/deployment.md is the guide, and --help lists the commands.
+# `replog compose` for a checkout that is not installed. cluster/README.md is the guide, and --help lists the commands.
 # Run it where you run Compose. It follows .env, override files and the COMPOSE_* variables.
 set -eu
 

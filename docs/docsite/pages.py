@@ -11,8 +11,9 @@ ROOT_PAGES: Final = {
     "CHANGELOG.md": "changelog.md",
     "CONTRIBUTING.md": "contributing.md",
     "SECURITY.md": "security-policy.md",
+    "cluster/README.md": "checkout.md",
 }
-"""Files of the repository root that the site includes, and their paths there."""
+"""Files outside of `docs/` that the site includes, and their paths there."""
 MOVED: Final = "<!-- moved -->"
 """This marks a page that only forwards the links of earlier releases."""
 

@@ -119,7 +119,7 @@ def setup(cluster: OneHost, name: str) -> None:
     host.say(f"This checkout's project is {name}. Keep .env, which records that.")
     if not cluster.is_generated and not env_file.setting(host, "REPLOG_BACKUP_VOLUME"):
         cluster.warn(
-            "warning: `down --volumes` deletes this cluster's /backups; docs/deployment.md shows how to move them"
+            "warning: `down --volumes` deletes this cluster's /backups; cluster/README.md shows how to move them"
         )
 
 

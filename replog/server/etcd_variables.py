@@ -39,7 +39,7 @@ _ADVICE: Final = {
     **{pattern: f"replog's setting is {name} (REPLOG_{name.upper()})" for pattern, name in SETTINGS.items()},
     "CONFIG_FILE": "pass a TOML file with --config",
     "FORCE_NEW_CLUSTER": "use `replog recover DATA_DIR`",
-    "AUTO_COMPACTION_.*": 'see "Compaction and history retention" in docs/etcd.md',
+    "AUTO_COMPACTION_.*": 'see "Compaction and history retention" in docs/key-value.md',
 }
 _OF_SERVICE: Final = re.compile(r"_SERVICE_HOST$|_PORT(_|$)")
 """Kubernetes sets these for each Service whose name begins with etcd."""

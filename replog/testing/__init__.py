@@ -7,7 +7,7 @@
 - `shell` runs asyncio programs, including whole nodes, on a deterministic virtual event loop.
 - `simulator` runs seeded fault-injection tests of a cluster.
 
-See ``docs/testing.md``, and ``python -m replog.testing --help`` for the command line.
+See ``docs/state-machines.md``, and ``python -m replog.testing --help`` for the command line.
 """
 
 from typing import TYPE_CHECKING

@@ -1,4 +1,4 @@
-# docs/kubernetes.md is the guide.
+# docs/deployment.md is the guide.
 
 image:
   # Required. Build it from cluster/Dockerfile, and push it to your registry.
