@@ -340,8 +340,9 @@ def lock(
     """Acquire the lock NAME, run the program that follows, and release the lock.
 
     Options must precede NAME. The program gets a fencing token in REPLOG_LOCK_TOKEN, which
-    increases with each holder. If the lock is lost, the program receives SIGTERM, then SIGKILL
-    after 5% of --ttl. SIGTERM and SIGHUP are forwarded to it. Exits with the program's exit code.
+    increases with each holder. If the lock is lost, the program and its children receive SIGTERM,
+    then SIGKILL after 5% of --ttl. SIGTERM and SIGHUP are forwarded to the program. Exits with the
+    program's exit code.
     """
     command = context.args[1:] if context.args[:1] == ["--"] else context.args
     if not command:
@@ -376,14 +377,38 @@ async def _run_program(command: Texts, held: KeyValueLock) -> int:
     try:
         return await process.wait()
     except asyncio.CancelledError:
-        send(signal.SIGTERM)
-        # After Ctrl-C there is no deadline, but losing the lock cancels this wait too.
-        with suppress(TimeoutError):
-            await asyncio.wait_for(process.wait(), held.ttl * _GRACE_SHARE if held.is_lost else None)
+        if not held.is_lost:  # after Ctrl-C there is no deadline, but losing the lock cancels this wait too
+            send(signal.SIGTERM)
+            await process.wait()
         raise
     finally:
+        if held.is_lost and process.returncode is None:
+            await _end_with_descendants(process.pid, held.ttl * _GRACE_SHARE)
         send(platform.KILL)
         await process.wait()
+
+
+async def _end_with_descendants(pid: int, grace_seconds: float) -> None:
+    """A script's present command would otherwise continue beside the lock's next holder.
+
+    A process group of its own would cost the program its terminal.
+    """
+    running = {pid}
+
+    def signal_all(number: int) -> None:
+        running.update([child for each in running for child in platform.descendants(each)])
+        for each in running:
+            with suppress(OSError):  # it has ended, or belongs to another user
+                os.kill(each, number)
+
+    signal_all(signal.SIGTERM)
+    try:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(grace_seconds):
+                while running := {*filter(platform.process_exists, running)}:  # noqa: ASYNC110 - they are no children
+                    await asyncio.sleep(0.01)
+    finally:
+        signal_all(platform.KILL)
 
 
 # -- leases --------------------------------------------------------------------------------------

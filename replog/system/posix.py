@@ -10,6 +10,7 @@ a hint is skipped. Any other error is raised: a failed fsync is never retried.
 from __future__ import annotations
 
 import errno
+import glob
 import os
 import select
 import signal
@@ -289,6 +290,19 @@ def process_exists(pid: int) -> bool:
     except OSError:
         return True  # another user's
     return True
+
+
+def descendants(pid: int) -> list[int]:
+    """Return the children of a process, and all of theirs. Without `/proc`, there are none."""
+    children: dict[int, list[int]] = {}
+    for path in glob.glob("/proc/[0-9]*/stat"):
+        with suppress(OSError, IndexError), open(path, "rb") as file:  # the process may have ended
+            parent = file.read().rpartition(b")")[2].split()[1]  # its name can contain anything
+            children.setdefault(int(parent), []).append(int(path.split("/")[2]))
+    found = children.pop(pid, [])
+    for each in found:
+        found += children.pop(each, [])
+    return found
 
 
 def ask_to_stop(process: Popen[bytes]) -> None:

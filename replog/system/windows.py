@@ -360,6 +360,10 @@ def process_exists(pid: int) -> bool:
         return bool(_kernel.WaitForSingleObject(handle, 0) == _WAIT_TIMEOUT)
 
 
+def descendants(_pid: int) -> list[int]:
+    return []
+
+
 def ask_to_stop(process: subprocess.Popen[bytes]) -> None:
     """`terminate` would kill it, so this closes its standard input."""
     assert process.stdin is not None

@@ -19,10 +19,10 @@ pytestmark = [pytest.mark.long, pytest.mark.slow]
 
 
 @asynccontextmanager
-async def holding(trap: str, ttl: int) -> AsyncIterator[tuple[Process, EtcdApi]]:
+async def holding(trap: str, ttl: int, rest: str = "echo; read line") -> AsyncIterator[tuple[Process, EtcdApi]]:
     async with etcd_nodes() as (cluster, caller):
         command = ["kv", "lock", "--endpoints", f"127.0.0.1:{cluster.ports[0]}", "--ttl", str(ttl), "l"]
-        command += ["sh", "-c", f"trap {trap}; echo; read line"]
+        command += ["sh", "-c", f"trap {trap}; {rest}"]
         process = await asyncio.create_subprocess_exec(
             sys.executable, "-m", "replog_program", *command, stdin=PIPE, stdout=PIPE
         )
@@ -49,6 +49,16 @@ async def test_a_program_that_will_not_end_is_killed_when_the_lock_is_lost(is_in
     async with holding("'' TERM", ttl=2) as (process, api):
         if is_interrupted:
             process.send_signal(signal.SIGINT)
+        (lease,) = api.store.leases.by_id
+        await api.execute(Revoke(lease))
+
+    assert process.returncode
+
+
+@pytest.mark.parametrize("child_trap", ["'' TERM", "'exit 0' TERM"])
+async def test_the_children_of_a_script_end_when_the_lock_is_lost(child_trap: str) -> None:
+    """`holding` fails while any of them has the output open."""
+    async with holding("- TERM", ttl=2, rest=f"(trap {child_trap}; echo; cat; true); true") as (process, api):
         (lease,) = api.store.leases.by_id
         await api.execute(Revoke(lease))
 
