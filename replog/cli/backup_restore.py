@@ -173,6 +173,11 @@ def restore(
         check_target(target.cluster, target.node, OS_FILE_SYSTEM, force=force or dry_run)
     plan = plan_of(source, point, keys, skip_hash_check=skip_hash_check)
     lines = plan.describe().splitlines()
+    if keep_revisions and plan.later_entries:
+        print_warning(
+            "the backup has entries after this point. If any is a write, --keep-revisions gives out its revisions and"
+            " fencing tokens a second time, and clients do not notice; omit the option"
+        )
     if target is not None:
         cluster, node = target.cluster, target.node
         if config is not None and _lacks_machine(plan, target.process.app):

@@ -153,6 +153,16 @@ def test_a_dry_run_shows_the_point_and_changes_nothing(old, tmp_path):
     assert not (tmp_path / "new" / "x").exists()
 
 
+def test_keeping_revisions_warns_if_the_backup_has_later_entries(old, tmp_path):
+    (config,) = configure(tmp_path / "new", "x")
+    restore = ("backup", "restore", old / "b.rbk", "--config", config, "--keep-revisions", "--dry-run")
+
+    earlier, latest = replog(*restore, "--to-index", mistake_in(old / "b.rbk")["index"] - 1), replog(*restore)
+
+    assert (earlier.code, latest.code) == (0, 0)
+    assert ("--keep-revisions" in earlier.err, "--keep-revisions" in latest.err) == (True, False)
+
+
 @pytest.mark.parametrize(
     ("options", "message"),
     [
