@@ -87,6 +87,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         self.check_name()
         with suppress(sqlite3.Error):  # a reader may run `migrate --check`, and a write tries again
             self.connection.claim_name()
+            self.connection.warn_if_unprotected()
         pre_migrate.connect(_check_migration_plan)
 
     def check_name(self) -> None:

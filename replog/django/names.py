@@ -11,6 +11,7 @@ staging, so only an operator can record one. Until then, every name may write, b
 # ruff: noqa: S608 - the name of the table is a constant
 from __future__ import annotations
 
+import warnings
 from pathlib import PureWindowsPath
 
 from django.core.exceptions import ImproperlyConfigured
@@ -45,15 +46,34 @@ def has_tables(connection: Connection) -> bool:
     return any(name not in OWN_TABLES for (name,) in tables)
 
 
+def _is_unprotected(connection: Connection, name: str) -> bool:
+    """Return whether the database has data, which settings with any name can change."""
+    return bool(name) and not check(connection, name) and has_tables(connection)
+
+
+def _recording_statement(name: str) -> str:
+    literal = name.replace("'", "''")
+    return f"CREATE TABLE {NAMES_TABLE} AS SELECT '{literal}' AS name"
+
+
+def warn_if_unprotected(connection: Connection, name: str) -> None:
+    if _is_unprotected(connection, name):
+        warnings.warn(
+            "the cluster has only one database, and no NAME is recorded for it, so settings with any other NAME, such"
+            f" as those for staging, change the same rows. If the data belongs to {name!r}, run this with"
+            f" `replog sql`: {_recording_statement(name)}",
+            RuntimeWarning,
+            stacklevel=1,
+        )
+
+
 def check_reset(connection: Connection, name: str) -> None:
     """Raise unless the data is known to belong to this name."""
-    if name and not check(connection, name) and has_tables(connection):
-        literal = name.replace("'", "''")
+    if _is_unprotected(connection, name):
         raise ImproperlyConfigured(
             f"NAME is {name!r} in DATABASES, but the cluster has only one database, whose data may belong to another"
             " name. If this is the data that you want to delete, and no other name needs to write to it,"
-            " first run this with `replog sql`:"
-            f" CREATE TABLE {NAMES_TABLE} AS SELECT '{literal}' AS name"
+            f" first run this with `replog sql`: {_recording_statement(name)}"
         )
 
 

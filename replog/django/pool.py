@@ -53,6 +53,10 @@ class _PooledConnection(Connection):
         if not self._is_for_tests:
             names.check_reset(self, self._name)
 
+    def warn_if_unprotected(self) -> None:
+        if not self._is_for_tests:
+            names.warn_if_unprotected(self, self._name)
+
     def claim_name(self) -> None:
         if self._name in self._accepted or (self._transaction and self._transaction is self._recorded_in):
             return

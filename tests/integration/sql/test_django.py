@@ -164,6 +164,16 @@ def test_migrating_an_upgraded_database_to_zero_needs_a_recorded_name(manage, au
     assert column(auto, "SELECT name FROM django_migrations") == []
 
 
+@pytest.mark.long
+def test_migrate_warns_until_an_upgraded_database_has_a_name(manage, auto):
+    warning = manage("migrate", NAME="shop")
+    assert "no NAME is recorded" in warning
+
+    auto.execute(re.findall(r"CREATE TABLE .* AS name", warning)[-1])
+
+    assert "no NAME is recorded" not in manage("migrate", NAME="shop")
+
+
 @pytest.fixture
 def named(node):
     yield lambda name: closing(pool.connect(name=name, cluster=node.bound_address, tls=""))
