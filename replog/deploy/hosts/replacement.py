@@ -22,7 +22,7 @@ def replace_host(cluster: SeveralHosts, old: str, new: Machine) -> None:
         raise Failure(f"{new.ssh} already runs {resumed}, and each node needs a machine of its own")
     cluster.claim()
     if is_locked(cluster):
-        raise Failure(f"a restore or recovery is unfinished; `{cluster.program} up` says how to finish it")
+        raise Failure(f"a restore or recovery is unfinished; run `{cluster.program} up` first")
     if (contact := cluster.wait_for_contact()) is None:
         raise Failure(no_leader(cluster, cluster.nodes_with_data()))
     members = cluster.members(contact)
