@@ -413,6 +413,7 @@ class Store:
         for key, _ in deletions:
             self.view.deletion_filter.add(key)
         self._write(self._freeze_buffers(), 0, None)
+        self.drop_flushed_buffers()  # their erased records are zeros, which no reader of buffers expects
 
 
 def _copy_durably(source: str, target: str) -> None:

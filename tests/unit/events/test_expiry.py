@@ -1,9 +1,11 @@
 """A shared consumer of several streams counts what retention takes from it, and continues."""
 
 import asyncio
+import io
 from random import Random
 
 import pytest
+from msgspec.msgpack import Decoder
 
 from replog.errors import RecordsRemoved
 from replog.events import protocol
@@ -22,6 +24,32 @@ def warning(cluster):
 
 def counted_by(driver):
     return sum(driver.ask(protocol.ListConsumers())[0][7:8])
+
+
+def join(driver, name="c", *, stream=None, prefix="", is_shared=True):
+    driver.apply(protocol.Join(name, 1, 1000, stream, None, prefix, is_shared))
+    return protocol.Source(name, stream, prefix)
+
+
+def take(driver, source, ticket):
+    """Return the number of the record that a worker gets, or None."""
+    offer = driver.ask(protocol.GetOffer(source), Decoder(protocol.Offer | bool))
+    taken = driver.apply(protocol.Assign(source, 1, ticket, 1000, None if isinstance(offer, bool) else offer))
+    return taken[0] if isinstance(taken, list) else None
+
+
+def commit_of(driver, number, name="c"):
+    """The record's position must equal its number."""
+    return protocol.Commit(name, 1, number, driver.service._head.anchor_at(number))
+
+
+def commit(driver, number):
+    driver.apply(protocol.Append([], {}, commit_of(driver, number)))
+
+
+def restore(target, origin):
+    origin.service.snapshot().write(snapshot := io.BytesIO())
+    target.service.restore(io.BytesIO(snapshot.getvalue()))
 
 
 @pytest.mark.parametrize("kept", [[], [b"kept"]])
@@ -153,3 +181,21 @@ def test_a_log_at_its_limit_does_not_search_its_index_for_each_append(make_drive
 
     assert len(searches) == 1
     assert counted_by(driver) > 90
+
+
+def test_a_node_that_has_just_restored_erased_records_applies_a_removal(make_driver):
+    driver, restored = make_driver(version=15), make_driver(version=15)
+    source = join(driver, prefix="in")
+    driver.append(*((f"in{each}", b"") for each in range(5)))
+    for ticket in range(1, 6):
+        commit(driver, take(driver, source, ticket))
+    driver.append(("private", b"secret"))
+    for command in (protocol.DeleteStream("private", None, None), protocol.Erase(), protocol.SetRetention(5000, None)):
+        driver.apply(command)
+    restore(restored, driver)
+
+    for each in (driver, restored):
+        each.advance(10_000)
+
+    assert restored.ask(protocol.GetInfo())[0] == 7
+    assert restored.service.state_digest() == driver.service.state_digest()
