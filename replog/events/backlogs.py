@@ -5,9 +5,9 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from heapq import nsmallest
-from itertools import islice
+from itertools import filterfalse, islice, takewhile
 from typing import NamedTuple
 
 from replog.events.ledger import Ledger
@@ -78,11 +78,21 @@ class Backlogs:
                 return count + end - known.end
         return end - start
 
-    def stream_deleted(self, stream: str) -> None:
-        self._known = {name: each for name, each in self._known.items() if not stream.startswith(each.prefix)}
-        for name, each in self._ahead.items():
+    def stream_deleted(self, stream: str, before: int) -> None:
+        """Remove the stream's positions, which the index has until the deletion is flushed.
+
+        A new search would instead pass every stream of the prefix, after each deletion.
+        """
+        self._known = {
+            name: each for name, each in self._known.items() if each.is_complete or not stream.startswith(each.prefix)
+        }
+        for each in (*self._known.values(), *self._ahead.values()):
             if each.positions and stream.startswith(each.prefix):
-                self._ahead[name] = _Backlog(each.prefix, each.start, each.positions[0], [])
+                start, end = max(each.positions[0], self._ledger.head.oldest.position), min(each.end, before)
+                found = (position for _, position in self._ledger.store.view.positions(stream, 1, start))
+                if deleted := set(takewhile(end.__gt__, found)):
+                    part = slice(bisect_left(each.positions, min(deleted)), bisect_right(each.positions, max(deleted)))
+                    each.positions[part] = filterfalse(deleted.__contains__, each.positions[part])
 
     def forget(self, name: str) -> None:
         self._known.pop(name, None)

@@ -151,7 +151,7 @@ class Holds:
         if stream in self._deleted:
             self._deleted[stream] = deletion.version
         self.pools.stream_deleted(stream, deletion)
-        self._backlogs.stream_deleted(stream)
+        self._backlogs.stream_deleted(stream, deletion.before)
 
     def void(self) -> None:
         """Let no present holder commit. Others still wait until its hold would have expired."""

@@ -38,6 +38,7 @@ _RUNS_AT_ONCE: Final = 16
 _ROWS_AT_ONCE: Final = 1024
 BUSY_SECONDS = 5.0
 _KEYS_AT_ONCE: Final = 64
+_REACHES_CACHED_MAX: Final = 65_536
 _VACUUM_IN_MEMORY_BYTES: Final = 64 << 20
 _DELETION: Final = struct.Struct("<5Q")
 _OF_PREFIX: Final = "bucket = ? AND stream >= ? AND stream < CAST(? AS TEXT)"
@@ -76,6 +77,7 @@ class Index:
     def __init__(self, path: str) -> None:
         self.path = path
         self._is_extended = False
+        self._reaches: dict[tuple[str, int], int] = {}
         with translated(path):
             self._db = sqlite3.connect(
                 path, timeout=BUSY_SECONDS, isolation_level=None, check_same_thread=False, cached_statements=32
@@ -222,10 +224,23 @@ class Index:
 
     def runs_between(self, prefix: str, start: int, end: int, stored_end: int) -> Iterator[tuple[str, list[int]]]:
         """The stream and the positions of each run of `prefix` that overlaps `start` to `end`."""
-        sql = f"SELECT positions, stream FROM runs WHERE {_OF_PREFIX} AND last_position >= ? AND {_FIRST_IN_HEX} < ?"  # noqa: S608 - literals
-        for bucket in range(start // BUCKET_RECORDS, stored_end // BUCKET_RECORDS + 1):
-            for row in self._many_rows(sql, bucket, prefix, prefix.encode() + b"\xff", start, f"{end:012X}"):
+        # Computing a first position is slow, and only a run of several records needs it.
+        sql = f"""SELECT positions, stream FROM runs WHERE {_OF_PREFIX} AND last_position >= ?
+            AND (last_position < ? OR (length(positions) > 8 AND {_FIRST_IN_HEX} < ?))"""  # noqa: S608 - literals
+        open_bucket = stored_end // BUCKET_RECORDS
+        for bucket in range(start // BUCKET_RECORDS, open_bucket + 1):
+            if end <= bucket * BUCKET_RECORDS and bucket < open_bucket and end <= self._reach(prefix, bucket):
+                continue
+            for row in self._many_rows(sql, bucket, prefix, prefix.encode() + b"\xff", start, end, f"{end:012X}"):
                 yield row[1], _unpacked([row])
+
+    def _reach(self, prefix: str, bucket: int) -> int:
+        """Return a position before which no run of `prefix` begins in this complete bucket."""
+        if (key := (prefix, bucket)) not in self._reaches:
+            if len(self._reaches) >= _REACHES_CACHED_MAX:
+                self._reaches.clear()
+            self._reaches[key] = min(self.prefix_overhang(prefix, bucket), default=bucket * BUCKET_RECORDS)
+        return self._reaches[key]
 
     # -- writing --
 

@@ -9,8 +9,10 @@ from msgspec.msgpack import Decoder
 
 from replog.errors import RecordsRemoved
 from replog.events import protocol
+from replog.events.index import Index
 from replog.events.view import View
 from tests.unit.events.test_client import event_log, virtual
+from tests.unit.events.test_costs import count_calls
 from tests.unit.events.test_workers import FILLER, consume, worker
 
 
@@ -199,3 +201,52 @@ def test_a_node_that_has_just_restored_erased_records_applies_a_removal(make_dri
 
     assert restored.ask(protocol.GetInfo())[0] == 7
     assert restored.service.state_digest() == driver.service.state_digest()
+
+
+def test_a_deletion_does_not_repeat_the_search_of_the_index(make_driver, monkeypatch):
+    driver = make_driver(version=15)
+    join(driver, prefix="in")
+    driver.append(*((f"in{each}", bytes(5000)) for each in range(1, 101)))
+    driver.checkpoint()()
+    driver.service.needs_checkpoint()
+    driver.apply(protocol.SetRetention(None, 500_000))
+    searches = count_calls(monkeypatch, View, "prefix_positions")
+
+    for number in range(11, 31):
+        driver.apply(protocol.DeleteStream(f"in{2 * number}", None, None))
+        driver.apply(protocol.DeleteStream(f"in-never-written{number}", None, None))
+        driver.append(("other", bytes(5000)), ("other", bytes(5000)))
+
+    assert not searches
+    expired = range(1, driver.ask(protocol.GetInfo())[0])
+    assert counted_by(driver) == len(set(expired) - set(range(22, 61, 2))) < len(expired)
+
+
+def test_a_search_skips_the_later_buckets_that_do_not_reach_back(make_driver, monkeypatch):
+    driver = make_driver(version=15)
+    for batch in range(10):  # each flush spans three buckets
+        driver.append(("in", b""), *((f"in{batch}-{each}", b"") for each in range(190)), ("in", b""))
+        driver.checkpoint()()
+    driver.service.needs_checkpoint()
+    view = driver.service._store.view
+    assert sorted(view.prefix_positions("in", 1, 10)) == list(range(1, 10))
+    scans, lookups = count_calls(monkeypatch, Index, "_many_rows"), count_calls(monkeypatch, Index, "_rows")
+
+    assert sorted(view.prefix_positions("in", 1, 20)) == list(range(1, 20))
+
+    assert len(scans) + len(lookups) == 3  # its own bucket, that of the run of "in", and the open one
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_a_consumer_that_is_recreated_with_another_prefix_has_only_the_new_records(is_shared, make_driver):
+    driver = make_driver(version=15)
+    join(driver, prefix="old")
+    driver.append(*[("old", bytes(5000))] * 8, ("new", bytes(5000)), ("other", bytes(5000)))
+    driver.apply(protocol.SetRetention(None, 45_000))
+    assert counted_by(driver) == 2
+    driver.apply(protocol.DeleteConsumer("c"))
+    join(driver, prefix="new", is_shared=is_shared)
+
+    driver.apply(protocol.SetRetention(None, 6000))
+
+    assert (counted_by(driver), driver.ask(protocol.ListConsumers())[0][2]) == ((1, 9) if is_shared else (0, 8))
