@@ -15,6 +15,7 @@ from replog.events.head import ConsumerState
 from replog.events.ledger import Ledger
 from replog.events.pools import Loss, Pools
 from replog.events.protocol import Refusal
+from replog.events.removals import Removals
 from replog.events.streams import Deletion
 from replog.events.values import ConsumerInfo
 
@@ -29,7 +30,8 @@ class Holds:
         self._ledger, self._head = ledger, ledger.head
         self._consumers = ledger.head.consumers
         self._backlogs = Backlogs(ledger)
-        self.pools = Pools(ledger, self._backlogs)
+        self.removals = Removals(ledger, self._backlogs)
+        self.pools = Pools(ledger, self.removals)
         self._next_expiry = self._first_expiry()
         """No holder of a whole consumer loses it before this cluster time."""
         self._deleted = {each: ledger.store.view.deletion(each).version for each in self._head.consumed_streams()}
@@ -48,10 +50,12 @@ class Holds:
         name, consumer = claim.consumer, self._consumers.get(claim.consumer)
         prefix, is_shared = (claim.prefix, claim.is_shared) if isinstance(claim, protocol.Join) else ("", False)
         created = f"with which consumer {name!r} was created"
+        self.removals.touch(name)
         if consumer is None:
             consumer = self._consumers[name] = ConsumerState(
                 claim.stream, self._ledger.start(claim.stream, claim.start) - 1
             )
+            self.removals.touch(name)
             if prefix:
                 self._ledger.extension().prefixes[name] = prefix
             if claim.stream is not None:
@@ -76,26 +80,12 @@ class Holds:
                 return self._backlogs.first(name, consumer.committed + 1, self._head.last_position + 1)
         return consumer.committed + 1
 
-    def before_removal(self, end: int) -> None:
-        """Move the consumers of several streams over the records before `end`, which now expire.
-
-        A shared consumer passes all of them, and counts its own. One with a single holder passes
-        only other streams, so it is behind the oldest record only if it has lost one of its own.
-        """
-        oldest = self._head.oldest.position
-        for name, consumer in self._consumers.items():
-            start = consumer.committed + 1
-            if name in self.pools.by_name:
-                if consumer.stream is None:
-                    self.pools.pass_unseen(name, end)
-            elif self._head.prefix_of(name) and oldest <= start < end and not consumer.follows_oldest:
-                consumer.progress = self._backlogs.first(name, start, end) - 1
-
     def _next_unseen(self, name: str) -> int:
         pool = self.pools.by_name.get(name)
         return self._consumers[name].committed + 1 if pool is None else pool.state.next_number
 
     def check_commit(self, commit: protocol.Commit, *, has_output: bool) -> None:
+        self.removals.touch(commit.consumer)
         if (pool := self.pools.by_name.get(commit.consumer)) is None:
             is_repeat = commit.number <= self._held(commit.consumer, commit.holder).committed and has_output
         elif (key := pool.lane_at(commit.number)) is None or pool.lanes[key].holder == commit.holder:
@@ -118,6 +108,7 @@ class Holds:
         """A holder loses the consumer, but may be at work until its hold would have expired."""
         if (consumer := self._consumers.get(reset.consumer)) is None:
             return False
+        self.removals.touch(reset.consumer)
         start = self._ledger.start(consumer.stream, reset.start)
         # In a log that is at its limit, the oldest record is gone before the next holder arrives.
         consumer.progress = -start if reset.start is None and may_follow_oldest else start - 1
@@ -131,6 +122,7 @@ class Holds:
         """As a reset to the oldest record, for a consumer or a lane that is behind that."""
         if (consumer := self._consumers.get(name)) is None:
             return False
+        self.removals.touch(name)
         oldest = self._ledger.start(consumer.stream)
         if name in self.pools.by_name:
             self.pools.accept_loss(name, oldest)
@@ -141,6 +133,7 @@ class Holds:
     def delete(self, name: str) -> bool:
         self.pools.delete(name)
         self._backlogs.forget(name)
+        self.removals.forget(name)
         if self._head.extension is not None:
             self._head.extension.prefixes.pop(name, None)
         consumer = self._consumers.pop(name, None)
@@ -172,6 +165,7 @@ class Holds:
 
     def survey(self) -> dict[str, Loss]:
         """Update the lags of prefixes, and return what each shared consumer has lost."""
+        self.removals.catch_up()
         for name in self._head.extension.prefixes if self._head.extension is not None else ():
             self._backlogs.refresh(name, max(self._next_unseen(name), self._head.oldest.position))
         return {
@@ -189,8 +183,10 @@ class Holds:
                 committed, seen = pool.first_unfinished - 1, pool.state.next_number - 1
                 waiting, is_held = pool.waiting, pool.is_held
                 setbacks = losses[name].records if name in losses else 0, pool.setbacks.letter_count
+            oldest = self._head.oldest.position
+            if name in self.removals.carried:  # this thread may not catch up
+                committed, seen = committed if waiting else oldest - 1, oldest - 1
             if prefix := self._head.prefix_of(name):
-                oldest = self._head.oldest.position
                 has_lost = seen + 1 < oldest and not each.follows_oldest
                 unseen = self._backlogs.count(name, max(seen + 1, oldest)) + has_lost
             elif each.stream is None:

@@ -56,6 +56,8 @@ class Ledger:
         self._prefixes = PrefixFinder()
         self.before_removal: Callable[[int], None] = lambda _: None
         """The ledger calls this with the position up to which retention will remove records."""
+        self.after_append: Callable[[Sequence[tuple[str, int, bytes]]], None] = lambda _: None
+        """The ledger calls this with what it has added to the `Store`, before any removal."""
 
     def extension(self) -> Extension:
         """Return the state of cluster version 14, which its first use creates."""
@@ -177,6 +179,7 @@ class Ledger:
             checksum = crc32(encoded, checksum)
         store.add(added)
         head.last_position, head.end_offset, head.checksum, head.time_ms = position, offset, checksum, time_ms
+        self.after_append(added)
         self._remove_excess()
 
     def _add_ids(self, ids: dict[bytes, tuple[int, int]]) -> None:

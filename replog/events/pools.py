@@ -15,20 +15,19 @@ from msgspec.structs import asdict, replace
 
 from replog.errors import LeaseLost
 from replog.events import protocol
-from replog.events.backlogs import Backlogs
+from replog.events.agenda import Agenda
 from replog.events.head import ConsumerState
 from replog.events.ledger import Ledger
 from replog.events.pages import RECORD
 from replog.events.pool import Lane, Pool, PoolState
 from replog.events.protocol import CONSUMER_HEADER, DEAD_LETTERS_HEADER, Refusal
+from replog.events.removals import Removals
 from replog.events.setbacks import Endings, Letter, Setbacks
 from replog.events.streams import NO_DELETION, Deletion, key_of
 
 OFFER_RECORDS: Final = 128
 LETTERS_AT_ONCE = 4096
 """One command redelivers this many dead letters. The number is part of the format."""
-EXACT_LOSSES_MAX = 10_000
-"""Further losses are not looked up in the index, which bounds the work. The format fixes it."""
 _OFFER_PAGES_MAX: Final = 8
 _NO_ENDINGS: Final = Endings()
 
@@ -43,15 +42,16 @@ class Loss(NamedTuple):
 class Pools:
     """The shared consumers of one `Ledger`. `is_15` selects the rules of cluster version 15."""
 
-    def __init__(self, ledger: Ledger, backlogs: Backlogs) -> None:
-        self._backlogs = backlogs
+    def __init__(self, ledger: Ledger, removals: Removals) -> None:
+        self._removals = removals
         self._ledger, self._head, self._consumers = ledger, ledger.head, ledger.head.consumers
         self.by_name: dict[str, Pool] = {}
         self.deadlines: dict[str, int] = {}
         """The next deadline of each pool that has one."""
         self.changed: set[str] = set()
         """The pools that have changed since `replog.events.waiters` has last looked."""
-        self._pruned_before = 0
+        self._letters = Agenda()
+        """The pools by the position of their oldest dead letter."""
         for name, state in ledger.head.extension.pools.items() if ledger.head.extension is not None else ():
             self._adopt(name, state)
 
@@ -59,6 +59,7 @@ class Pools:
         extension = self._ledger.extension()
         extension.pools[name] = state
         self.by_name[name] = Pool(state, extension.setbacks.setdefault(name, Setbacks()))
+        self._watch_letters(name)
         self._note_change(name)
 
     def _note_change(self, name: str) -> None:
@@ -123,27 +124,6 @@ class Pools:
                 self._note_change(name)
 
     # -- retention --------------------------------------------------------------------------------
-
-    def pass_unseen(self, name: str, end: int) -> None:
-        """Move a consumer of several streams to at least `end`, and count the records it misses."""
-        pool = self.by_name[name]
-        if (start := pool.state.next_number) >= end:
-            return
-        # Records that expired before version 15, or before the consumer was shared, have no index.
-        retained = max(start, self._head.oldest.position)
-        pool.setbacks.expired += retained - start
-        pool.setbacks.expired += self._count_own(name, retained, end, EXACT_LOSSES_MAX - pool.setbacks.expired)
-        pool.state.next_number = end
-
-    def _count_own(self, name: str, start: int, end: int, exact_max: int) -> int:
-        """Count a consumer's records in a range. After `exact_max` of them, all positions count.
-
-        Nodes batch appends differently, so the sum must not depend on how a range is divided.
-        """
-        if exact_max <= 0 or not self._head.prefix_of(name):
-            return end - start
-        own = self._backlogs.earliest(name, start, end, exact_max)
-        return len(own) + (end - own[-1] - 1 if len(own) == exact_max else 0)
 
     def loss(self, name: str, deleted: int) -> Loss:
         """Count all lost records. `deleted` is the last deleted version of a single stream."""
@@ -219,6 +199,7 @@ class Pools:
 
     def take(self, take: protocol.Take, time: int, *, is_15: bool) -> protocol.Delivery | int | None:
         (consumer, pool), head = self._shared(take.source), self._head
+        self._removals.touch(take.source.consumer)
         try:
             if is_15:
                 self._pass_expired(take, consumer, pool)
@@ -264,7 +245,7 @@ class Pools:
             return
         oldest, uses_letters = self._ledger.start(consumer.stream), isinstance(take, protocol.Assign)
         if consumer.stream is None:
-            self.pass_unseen(take.source.consumer, oldest)
+            self._removals.pass_unseen(take.source.consumer, oldest)
         elif _resumes(consumer, pool):
             pool.state.next_number = max(pool.state.next_number, oldest)
         elif pool.state.next_number < oldest:
@@ -321,6 +302,7 @@ class Pools:
             ):
                 position = self._head.last_position + 1
                 pool.setbacks.add_letter(Letter(position, commit.number, commit.anchor.position, key_of(stream), key))
+                self._watch_letters(commit.consumer)
                 if stream != protocol.dead_letters_of(commit.consumer, headers.get(protocol.STREAM_HEADER, "")):
                     self._ledger.extension().letter_streams[stream] = position
 
@@ -345,13 +327,17 @@ class Pools:
 
     def drop_expired_letters(self) -> None:
         """Count an expired letter as a lost record. Only `advance` may, as for the horizon."""
-        if (oldest := self._head.oldest.position) != self._pruned_before:
-            self._pruned_before = oldest
-            for pool in self.by_name.values():
-                if pool.setbacks.letters:
-                    count = pool.setbacks.count_before(oldest)
-                    pool.setbacks.drop_first_letters(count)
-                    pool.setbacks.expired += count
+        for name in self._letters.pop_before(oldest := self._head.oldest.position):
+            if (pool := self.by_name.get(name)) is not None:
+                self._removals.touch(name)
+                count = pool.setbacks.count_before(oldest)
+                pool.setbacks.drop_first_letters(count)
+                pool.setbacks.expired += count
+                self._watch_letters(name)
+
+    def _watch_letters(self, name: str) -> None:
+        if (setbacks := self.by_name[name].setbacks).letters:
+            self._letters.add(name, setbacks.first_letters(1)[0].position)
 
 
 def _resumes(consumer: ConsumerState, pool: Pool) -> bool:

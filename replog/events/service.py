@@ -288,7 +288,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
 
     def state_digest(self) -> bytes:
         """The head has a running checksum of the records, so this reads none of them."""
-        return blake2b(self._head.encode(), digest_size=16).digest()
+        return blake2b(self._current_head().encode(), digest_size=16).digest()
 
     def state_metrics(self) -> Iterator[Metric]:
         """The extent of the log, and the lag and the failed records of each consumer."""
@@ -325,7 +325,13 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
 
     def _before_removal(self, end: int) -> None:
         if self._cluster_version >= _VERSION_15:
-            self._holds.before_removal(end)
+            self._holds.removals.before_removal(end)
+
+    def _current_head(self) -> Head:
+        """Return the head in the form that is equal on all nodes. See `replog.events.removals`."""
+        if self._is_loaded:
+            self._holds.removals.catch_up()
+        return self._head
 
     def _replog_letter_streams(self) -> list[str]:
         """The dead-letter streams of the workers' choice that still have letters."""
@@ -358,6 +364,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
         self._ledger = Ledger(head, self._store)
         self._ledger.before_removal = self._before_removal
         self._holds, self._is_loaded = Holds(self._ledger), True
+        self._ledger.after_append = self._holds.removals.after_append
         self._waiters.state = self._ledger, self._holds.pools
 
     def needs_checkpoint(self) -> bool:
@@ -375,7 +382,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
 
     def checkpoint(self, checkpoint: Checkpoint) -> Callable[[], None]:
         """Freeze the buffer and the head, and return the function that stores them."""
-        return self._store.checkpoint(self._head, checkpoint)
+        return self._store.checkpoint(self._current_head(), checkpoint)
 
     def checkpoint_space_needed(self) -> int:
         """The buffers with their index, a snapshot of the records, and the index of a repair."""
@@ -385,7 +392,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
 
     def snapshot(self) -> SnapshotWriter:
         """A view of all retained records, which stands alone."""
-        return snapshot.Snapshot(self._head, self._store)
+        return snapshot.Snapshot(self._current_head(), self._store)
 
     def restore(self, source: BinaryIO) -> None:
         """Replace the files with the contents of a snapshot."""
@@ -397,7 +404,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
 
     def snapshot_without_files(self) -> SnapshotWriter:
         """The head, and the part of the index that does not follow from the records."""
-        return snapshot.Snapshot(self._head, self._store, has_records=False)
+        return snapshot.Snapshot(self._current_head(), self._store, has_records=False)
 
     def restore_with_files(self, source: BinaryIO, files: Sequence[StateFile]) -> None:
         """Take the segments as they are, and build their index."""

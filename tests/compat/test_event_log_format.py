@@ -12,7 +12,7 @@ from contextlib import closing, nullcontext
 import pytest
 
 from replog.errors import RecordsRemoved
-from replog.events import EventLogService, Record, head, ids, index, ledger, pool, pools, protocol
+from replog.events import EventLogService, Record, head, ids, index, ledger, pool, pools, protocol, removals
 from replog.types import Entry, EntryKind
 from tests import ROOT
 from tests.unit.events.support import Checkpoint, Driver
@@ -75,7 +75,7 @@ def test_a_cursor_keeps_its_text():
 def test_the_numbers_that_shape_the_state_and_the_index_stay():
     assert (head.BLOCK_BYTES, head.BLOCK_MS, index.BUCKET_RECORDS) == (4096, 1000, 524_288)
     assert (ids.WINDOW, ledger.STREAMS_PER_MARK, pool.WAITING_MAX) == (1_000_000, 1000, 65_536)
-    assert (pool.STOPS_MAX, pools.LETTERS_AT_ONCE, pools.EXACT_LOSSES_MAX) == (20, 4096, 10_000)
+    assert (pool.STOPS_MAX, pools.LETTERS_AT_ONCE, removals.EXACT_LOSSES_MAX) == (20, 4096, 10_000)
 
 
 def test_the_commands_that_the_fixture_lacks_keep_their_bytes():

@@ -10,6 +10,7 @@ from replog.errors import LeaseLost, RecordsRemoved
 from replog.events import EventLog, EventLogService
 from replog.events.backlogs import Backlogs
 from replog.events.pools import Pools
+from replog.events.removals import Removals
 from replog.testing.shell import VirtualCluster, run
 from tests.unit.events.support import shrink
 
@@ -136,11 +137,11 @@ def a_stopped_consumer_passes_its_own_records(monkeypatch):
 
 
 def a_pool_passes_its_own_records_without_counting_them(monkeypatch):
-    monkeypatch.setattr(Pools, "_count_own", lambda *_: 0)
+    monkeypatch.setattr(Removals, "_count_own", lambda *_: 0)
 
 
 def a_pool_counts_other_streams(monkeypatch):
-    monkeypatch.setattr(Pools, "_count_own", lambda _self, _name, start, end, _exact_max: end - start)
+    monkeypatch.setattr(Removals, "_count_own", lambda _self, _name, start, end: end - start)
 
 
 def a_queued_record_counts_only_when_a_worker_is_back(monkeypatch):
@@ -148,14 +149,14 @@ def a_queued_record_counts_only_when_a_worker_is_back(monkeypatch):
 
 
 def a_pool_passes_a_retained_record(monkeypatch):
-    pass_unseen = Pools.pass_unseen
+    pass_unseen = Removals.pass_unseen
 
     def passing_one_more(self, name, end):
-        if (state := self.by_name[name].state).next_number < end:
+        if (state := self._pool(name)).next_number < end:
             pass_unseen(self, name, end)
             state.next_number += 1
 
-    monkeypatch.setattr(Pools, "pass_unseen", passing_one_more)
+    monkeypatch.setattr(Removals, "pass_unseen", passing_one_more)
 
 
 @pytest.mark.parametrize(

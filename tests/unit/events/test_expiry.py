@@ -2,12 +2,13 @@
 
 import asyncio
 import io
+import sys
 from random import Random
 
 import pytest
 from msgspec.msgpack import Decoder
 
-from replog.errors import RecordsRemoved
+from replog.errors import RecordsRemoved, ReplogError
 from replog.events import protocol
 from replog.events.index import Index
 from replog.events.view import View
@@ -150,7 +151,7 @@ def test_a_loss_from_before_cluster_version_15_counts_every_position(prefix, mak
 @pytest.mark.parametrize("seed", range(4))
 def test_the_count_does_not_depend_on_batches_flushes_or_caches(seed, exact_max, make_driver, monkeypatch):
     monkeypatch.setattr("replog.events.backlogs.COUNTED_MAX", 7)
-    monkeypatch.setattr("replog.events.pools.EXACT_LOSSES_MAX", exact_max)
+    monkeypatch.setattr("replog.events.removals.EXACT_LOSSES_MAX", exact_max)
     random = Random(seed)
     streams = [f"{random.choice(['in', 'other'])}{random.randrange(5)}" for _ in range(400)]
     for size, restarts in ((20, 0), (1, 0), (5, 0.3)):
@@ -250,3 +251,104 @@ def test_a_consumer_that_is_recreated_with_another_prefix_has_only_the_new_recor
     driver.apply(protocol.SetRetention(None, 6000))
 
     assert (counted_by(driver), driver.ask(protocol.ListConsumers())[0][2]) == ((1, 9) if is_shared else (0, 8))
+
+
+def lines_run(action):
+    """Measure work in a way that does not depend on the machine."""
+    events, earlier = [], sys.gettrace()
+    sys.settrace(trace := lambda *_: events.append(None) or trace)
+    try:
+        action()
+    finally:
+        sys.settrace(earlier)
+    return len(events)
+
+
+@pytest.mark.parametrize("kind", ["stream", "prefix", "prefix with one holder", "whole log"])
+def test_a_removal_costs_nothing_for_a_stopped_consumer(kind, make_driver):
+    def turn_over(driver):
+        for _ in range(20):
+            driver.append(("other", bytes(5000)))
+            driver.advance(1)
+
+    costs = []
+    for count in (3, 30):
+        driver = make_driver(version=15)
+        for name in (f"c{each:02}" for each in range(count)):
+            source = {"stream": name} if kind == "stream" else {} if kind == "whole log" else {"prefix": name}
+            join(driver, name, is_shared=kind != "prefix with one holder", **source)
+        driver.apply(protocol.SetRetention(None, 30_000))
+        turn_over(driver)
+        costs.append(lines_run(lambda driver=driver: turn_over(driver)))
+
+    assert costs[0] == costs[1]
+
+
+def give_up(driver, number, stream, name="c"):
+    target = protocol.dead_letters_of(name, stream)
+    headers = {protocol.CONSUMER_HEADER: name, protocol.DEAD_LETTERS_HEADER: target, protocol.STREAM_HEADER: stream}
+    return driver.apply(protocol.AppendFull([(target, b"", None, headers)], {}, commit_of(driver, number, name)))
+
+
+def random_step(random):
+    """Return a function that does the same to each driver, and returns what a client would see."""
+    name, ticket, back = random.choice("cde"), random.randrange(1, 1000), random.randrange(4)
+    prefix, is_shared = random.choice(["a", "b", "a1", "rare", ""]), random.random() < 0.6
+    streams = random.choices(["a0", "a1", "b0", "rare", "other"], [3, 3, 3, 1, 25], k=random.randint(1, 5))
+    records, stream = [(each, bytes(random.choice([50, 3000]))) for each in streams], streams[0]
+
+    def work(driver):
+        number = take(driver, protocol.Source(name, None, driver.service._head.prefix_of(name)), ticket)
+        return number and back and give_up(driver, number, "any", name)
+
+    def commit_alone(driver):
+        position = max(1, driver.service._head.oldest.position - back)
+        return driver.apply(protocol.Append(records[:1], {}, commit_of(driver, position, name)))
+
+    def truncate(driver):
+        return driver.apply(protocol.DeleteStream(stream, max(1, driver.ask(protocol.GetVersion(stream)) - back), None))
+
+    weights = {
+        lambda driver: driver.append(*records): 40,
+        lambda driver: driver.apply(protocol.Join(name, 1, 1000, None, None, prefix, is_shared)): 8,
+        lambda driver: driver.apply(protocol.DeleteConsumer(name)): 1,
+        lambda driver: driver.apply(protocol.ResetConsumer(name, None)): 1,
+        lambda driver: driver.apply(protocol.AcceptLoss(name)): 3,
+        lambda driver: driver.apply(protocol.SettleLetters(name, 10**6, True)): 1,
+        lambda driver: driver.apply(protocol.DeleteStream(stream, None, None)): 3,
+        lambda driver: driver.advance(back * 300): 8,
+        lambda driver: driver.ask(protocol.ListConsumers()): 1,
+        lambda driver: driver.service.state_digest(): 1,
+        lambda driver: [(each.committed, each.is_held) for each in driver.service._holds.describe({})]: 3,
+        work: 8,
+        commit_alone: 3,
+        truncate: 3,
+    }
+    return random.choices(list(weights), list(weights.values()))[0]
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_a_node_that_visits_few_consumers_agrees_with_one_that_has_no_caches(seed, make_driver, monkeypatch):
+    def outcome(step, driver):
+        try:
+            return step(driver)
+        except ReplogError as error:
+            return repr(error)
+
+    monkeypatch.setattr("replog.events.backlogs.COUNTED_MAX", 5)
+    monkeypatch.setattr("replog.events.removals.EXACT_LOSSES_MAX", 6)
+    random, cached, uncached = Random(seed), make_driver(version=15), make_driver(version=15)
+    for each in (cached, uncached):
+        each.append(("other", b""))
+        each.apply(protocol.SetRetention(20_000, 25_000))
+    for number in range(1, 601):
+        step = random_step(random)
+        assert outcome(step, cached) == outcome(step, uncached)
+        uncached.service._adopt(uncached.service._current_head())
+        if number % 70 == 0:
+            cached.checkpoint()()
+            cached.restart() if number % 210 == 0 else cached.service.needs_checkpoint()
+        elif number == 500:
+            restore(cached, cached)
+
+    assert cached.service.state_digest() == uncached.service.state_digest()
