@@ -140,11 +140,23 @@ class Holds:
         self._deleted = {each: self._deleted[each] for each in self._head.consumed_streams()}
         return consumer is not None
 
-    def stream_deleted(self, stream: str, deletion: Deletion) -> None:
-        if stream in self._deleted:
-            self._deleted[stream] = deletion.version
-        self.pools.stream_deleted(stream, deletion)
-        self._backlogs.stream_deleted(stream, deletion.before)
+    def delete_stream(self, command: protocol.DeleteStream, *, is_15: bool) -> bool:
+        """Delete records, and take them from the consumers. A loss stays counted."""
+        stream, pools = command.stream, self.pools
+        losses = pools.losses_in(stream, self._deleted.get(stream, 0)) if is_15 else {}
+        deletion = self._ledger.delete(stream, command.before_version, command.expected_version)
+        if deletion is not None:
+            if stream in self._deleted:
+                self._deleted[stream] = deletion.version
+            pools.stream_deleted(stream, deletion, is_15=is_15)
+            self._backlogs.stream_deleted(stream, deletion.before)
+        elif command.before_version is None and is_15:
+            # A forgotten stream has nothing to hide, but a dead letter could bring a record back.
+            newest = self._ledger.newest(stream)
+            pools.stream_deleted(stream, Deletion(self._head.last_position + 1, newest, newest), is_15=is_15)
+        if any(losses.values()):
+            pools.keep_losses(losses, pools.losses_in(stream, self._deleted.get(stream, 0)))
+        return deletion is not None
 
     def void(self) -> None:
         """Let no present holder commit. Others still wait until its hold would have expired."""

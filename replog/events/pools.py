@@ -3,12 +3,13 @@
 A record that retention removes before it is finished is *lost*. It is counted until an operator
 accepts the loss, and the consumer continues, unless it has a single stream. A record that is not in
 a lane yet enters `Setbacks.expired` at its removal, after which the index no longer has its stream.
-One in a lane is its own evidence, and enters that count when a `Take` drops it.
+One in a lane is its own evidence, and enters that count when a `Take` or a deletion drops it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 from msgspec.structs import asdict, replace
@@ -99,20 +100,47 @@ class Pools:
             del extension.pools[name], extension.setbacks[name]
             self._note_change(name)
 
-    def stream_deleted(self, stream: str, deletion: Deletion) -> None:
-        """The stream may have records of a pool, or its dead letters."""
-        key = key_of(stream)
+    def losses_in(self, stream: str, deleted: int) -> dict[str, int]:
+        """Count, by pool, the stream's lost records that are not in `Setbacks.expired` yet."""
+        key, counts = key_of(stream), {}
+        for name, pool in self.by_name.items():
+            if self._consumers[name].stream == stream:
+                counts[name] = self.loss(name, deleted).records - pool.setbacks.expired
+            elif key in pool.lanes:
+                counts[name] = len(self._lost_in(pool, pool.lanes[key], self._head.oldest.position))
+        return counts
 
-        def is_deleted(letter: Letter) -> bool:
+    def keep_losses(self, earlier: Mapping[str, int], remaining: Mapping[str, int]) -> None:
+        """Count the lost records whose evidence a deletion has removed. See `losses_in`."""
+        for name, count in earlier.items():
+            self._add_losses(name, count - remaining.get(name, 0))
+
+    def _add_losses(self, name: str, count: int) -> None:
+        if count > 0:
+            self._removals.touch(name)
+            self.by_name[name].setbacks.expired += count
+
+    def stream_deleted(self, stream: str, deletion: Deletion, *, is_15: bool) -> None:
+        """The stream may have records of a pool, or its dead letters."""
+        key, oldest = key_of(stream), self._head.oldest.position
+        if is_15 and self.by_name and self._ledger.start(stream) > deletion.version + 1:
+            # The truncation ends among the expired records, and `before` is merely the first
+            # retained one. No position is known to be deleted, since the versions have expired too.
+            deletion = deletion._replace(before=0)
+
+        def is_deleted(first_kept: int, letter: Letter) -> bool:
             return (letter.key == key and letter.position < deletion.before) or (
-                letter.original_key == key and letter.original_position < deletion.before
+                letter.original_key == key and letter.number < first_kept
             )
 
         for name, pool in self.by_name.items():
-            pool.drop(key, _first_kept(self._consumers[name], deletion).__gt__)
-            pool.setbacks.drop_letters(is_deleted, key)
-            for letter in list(filter(is_deleted, pool.setbacks.redelivered.values())):
-                del pool.setbacks.redelivered[letter.number]
+            first_kept, setbacks = _first_kept(self._consumers[name], deletion), pool.setbacks
+            pool.drop(key, first_kept.__gt__)
+            expired_letters = setbacks.count_before(oldest)  # the next `advance` would count them
+            setbacks.drop_letters(is_gone := partial(is_deleted, first_kept), key)
+            self._add_losses(name, expired_letters - setbacks.count_before(oldest))
+            for letter in list(filter(is_gone, setbacks.redelivered.values())):
+                del setbacks.redelivered[letter.number]
             self._note_change(name)
         if deletion.version == deletion.newest:
             self._ledger.extension().letter_streams.pop(stream, None)
@@ -329,10 +357,9 @@ class Pools:
         """Count an expired letter as a lost record. Only `advance` may, as for the horizon."""
         for name in self._letters.pop_before(oldest := self._head.oldest.position):
             if (pool := self.by_name.get(name)) is not None:
-                self._removals.touch(name)
                 count = pool.setbacks.count_before(oldest)
                 pool.setbacks.drop_first_letters(count)
-                pool.setbacks.expired += count
+                self._add_losses(name, count)
                 self._watch_letters(name)
 
     def _watch_letters(self, name: str) -> None:

@@ -26,7 +26,6 @@ from replog.events.pools import Loss
 from replog.events.protocol import QUERIES, Refusal, encode, unpack
 from replog.events.segments import Place
 from replog.events.store import Store
-from replog.events.streams import Deletion
 from replog.events.values import ConsumerInfo, LogInfo
 from replog.events.waiters import Waiters
 from replog.service import HasServices, Service, ServiceContext
@@ -182,18 +181,12 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
 
     def _delete(self, command: protocol.DeleteStream) -> bool:
         """A whole stream takes its dead letters along, since they are copies of its records."""
-        deletion = self._ledger.delete(command.stream, command.before_version, command.expected_version)
-        if deletion is not None:
-            self._holds.stream_deleted(command.stream, deletion)
-        elif command.before_version is None and self._cluster_version >= _VERSION_15:
-            # A forgotten stream has nothing to hide, but a dead letter could bring a record back.
-            newest = self._ledger.newest(command.stream)
-            self._holds.pools.stream_deleted(command.stream, Deletion(self._head.last_position + 1, newest, newest))
+        is_deleted = self._holds.delete_stream(command, is_15=self._cluster_version >= _VERSION_15)
         if command.before_version is None:
             for name in self._ledger.extension().ever_shared:
                 if self._ledger.newest(copies := protocol.dead_letters_of(name, command.stream)):
                     self._delete(protocol.DeleteStream(copies, None, None))
-        return deletion is not None
+        return is_deleted
 
     def frees_space(self, command: bytes) -> bool:
         """While disks are full, retention can still be lowered, and consumers keep running."""

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 from msgspec.msgpack import Decoder
 
-from replog.errors import RecordsRemoved, ReplogError
+from replog.errors import AlreadyCommitted, RecordsRemoved, ReplogError
 from replog.events import protocol
 from replog.events.index import Index
 from replog.events.view import View
@@ -352,3 +352,86 @@ def test_a_node_that_visits_few_consumers_agrees_with_one_that_has_no_caches(see
             restore(cached, cached)
 
     assert cached.service.state_digest() == uncached.service.state_digest()
+
+
+SOURCES = [{"prefix": "in"}, {"stream": "in"}]
+
+
+def expire_all_but_the_newest_block(driver, *kept):
+    driver.append(*[("other", bytes(5000))] * 3, *kept)
+    driver.apply(protocol.SetRetention(None, 6000))
+
+
+@pytest.mark.parametrize("before_version", [2, 4, 5, 6, None])
+@pytest.mark.parametrize("queued", [0, 2, 3])
+@pytest.mark.parametrize("source", SOURCES)
+def test_a_deletion_keeps_a_reported_loss(source, queued, before_version, make_driver):
+    driver = make_driver(version=15)
+    source = join(driver, **source)
+    driver.append(*[("in", b"")] * (1 + queued))
+    commit(driver, take(driver, source, 1))
+    driver.append(*[("in", b"")] * (3 - queued), ("other", b""))
+    expire_all_but_the_newest_block(driver, ("in", b"retained"))
+    assert counted_by(driver) == 3
+
+    for _ in range(2):
+        driver.apply(protocol.DeleteStream("in", before_version, None))
+        assert counted_by(driver) == 3
+    if source.prefix or before_version not in (2, 4):
+        assert (take(driver, source, 2) is None, counted_by(driver)) == (before_version in (6, None), 3)
+
+
+@pytest.mark.parametrize("source", SOURCES)
+@pytest.mark.parametrize(("version", "before_version"), [(15, 2), (15, 3), (15, None), (14, 2)])
+def test_an_expired_record_in_work_can_be_committed_unless_it_is_deleted(version, before_version, source, make_driver):
+    driver = make_driver(version=version)
+    source = join(driver, **source)
+    driver.append(("in", b""), ("in", b"in work"))
+    driver.apply(protocol.Take(source, 1, 1, 1000, driver.ask(protocol.GetOffer(source))))
+    commit(driver, 1)
+    driver.apply(protocol.Take(source, 1, 2, 1000, None))
+    expire_all_but_the_newest_block(driver)
+
+    driver.apply(protocol.DeleteStream("in", before_version, None))
+
+    if before_version == 2 and (version == 15 or source.stream):
+        commit(driver, 2)
+    else:
+        with pytest.raises(AlreadyCommitted):
+            commit(driver, 2)
+    assert counted_by(driver) == 0
+
+
+@pytest.mark.parametrize("is_redelivered", [False, True])
+@pytest.mark.parametrize("before_version", [2, 3, None])
+@pytest.mark.parametrize("source", SOURCES)
+def test_the_letter_of_an_expired_record_stays_open_unless_that_is_deleted(
+    source, before_version, is_redelivered, make_driver
+):
+    driver = make_driver(version=15)
+    source = join(driver, **source)
+    driver.append(("in", b""), ("in", b"fails"))
+    commit(driver, take(driver, source, 1))
+    take(driver, source, 2)
+    expire_all_but_the_newest_block(driver)
+    give_up(driver, 2, "in")
+    if is_redelivered:
+        driver.apply(protocol.SettleLetters("c", 100, True))
+
+    driver.apply(protocol.DeleteStream("in", before_version, None))
+
+    driver.apply(protocol.SettleLetters("c", 100, True))
+    assert (take(driver, source, 3), counted_by(driver)) == (2 if before_version == 2 else None, 0)
+
+
+def test_a_letter_that_has_just_expired_is_counted_despite_a_deletion(make_driver):
+    driver = make_driver(version=15)
+    source = join(driver, prefix="in")
+    driver.append(("in", b"fails"))
+    give_up(driver, take(driver, source, 1), "in")
+    expire_all_but_the_newest_block(driver)
+
+    driver.apply(protocol.DeleteStream("in", None, None))
+    driver.advance(1)
+
+    assert counted_by(driver) == 1
