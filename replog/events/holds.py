@@ -35,7 +35,10 @@ class Holds:
         self._next_expiry = self._first_expiry()
         """No holder of a whole consumer loses it before this cluster time."""
         self._deleted = {each: ledger.store.view.deletion(each).version for each in self._head.consumed_streams()}
-        """For the lag: the last deleted version of each stream that has a consumer."""
+        """The last deleted version of each stream that has a consumer.
+
+        It is only for the lag, since it outlasts a forgotten deletion until the node restarts.
+        """
 
     @property
     def next_expiry(self) -> int | None:
@@ -126,7 +129,7 @@ class Holds:
         oldest = self._ledger.start(consumer.stream)
         if name in self.pools.by_name:
             self.pools.accept_loss(name, oldest)
-        elif max(consumer.committed, self._deleted.get(consumer.stream or "", 0)) + 1 < oldest:
+        elif max(consumer.committed, self._ledger.last_deleted(consumer.stream)) + 1 < oldest:
             self.reset(protocol.ResetConsumer(name, None), may_follow_oldest=True)
         return True
 
@@ -143,7 +146,7 @@ class Holds:
     def delete_stream(self, command: protocol.DeleteStream, *, is_15: bool) -> bool:
         """Delete records, and take them from the consumers. A loss stays counted."""
         stream, pools = command.stream, self.pools
-        losses = pools.losses_in(stream, self._deleted.get(stream, 0)) if is_15 else {}
+        losses = pools.losses_in(stream) if is_15 else {}
         deletion = self._ledger.delete(stream, command.before_version, command.expected_version)
         if deletion is not None:
             if stream in self._deleted:
@@ -155,7 +158,7 @@ class Holds:
             newest = self._ledger.newest(stream)
             pools.stream_deleted(stream, Deletion(self._head.last_position + 1, newest, newest), is_15=is_15)
         if any(losses.values()):
-            pools.keep_losses(losses, pools.losses_in(stream, self._deleted.get(stream, 0)))
+            pools.keep_losses(losses, pools.losses_in(stream))
         return deletion is not None
 
     def void(self) -> None:
@@ -180,10 +183,7 @@ class Holds:
         self.removals.catch_up()
         for name in self._head.extension.prefixes if self._head.extension is not None else ():
             self._backlogs.refresh(name, max(self._next_unseen(name), self._head.oldest.position))
-        return {
-            name: self.pools.loss(name, self._deleted.get(self._consumers[name].stream or "", 0))
-            for name in self.pools.by_name
-        }
+        return {name: self.pools.loss(name) for name in self.pools.by_name}
 
     def describe(self, losses: Mapping[str, Loss]) -> list[ConsumerInfo]:
         """Return each consumer's progress from memory, since metrics may run in any thread."""

@@ -83,6 +83,10 @@ class Ledger:
             version = self._bounded_versions()[stream] = self.store.view.version(stream)
         return version
 
+    def last_deleted(self, stream: str | None) -> int:
+        """Return the last deleted version of `stream`, or 0 without a stream."""
+        return 0 if stream is None else self.store.view.deletion(stream).version
+
     def _bounded_versions(self) -> dict[str, int]:
         if len(self.versions) >= _VERSIONS_CACHED_MAX + len(self.head.consumers):
             self._reset_versions()

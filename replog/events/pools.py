@@ -100,12 +100,12 @@ class Pools:
             del extension.pools[name], extension.setbacks[name]
             self._note_change(name)
 
-    def losses_in(self, stream: str, deleted: int) -> dict[str, int]:
+    def losses_in(self, stream: str) -> dict[str, int]:
         """Count, by pool, the stream's lost records that are not in `Setbacks.expired` yet."""
         key, counts = key_of(stream), {}
         for name, pool in self.by_name.items():
             if self._consumers[name].stream == stream:
-                counts[name] = self.loss(name, deleted).records - pool.setbacks.expired
+                counts[name] = self.loss(name).records - pool.setbacks.expired
             elif key in pool.lanes:
                 counts[name] = len(self._lost_in(pool, pool.lanes[key], self._head.oldest.position))
         return counts
@@ -153,12 +153,13 @@ class Pools:
 
     # -- retention --------------------------------------------------------------------------------
 
-    def loss(self, name: str, deleted: int) -> Loss:
-        """Count all lost records. `deleted` is the last deleted version of a single stream."""
+    def loss(self, name: str) -> Loss:
+        """Count all lost records."""
         consumer, pool = self._consumers[name], self.by_name[name]
         if self._head.oldest.position == 1:
             return Loss(pool.setbacks.expired, stops_workers=False)
         oldest, resumes = self._ledger.start(consumer.stream), _resumes(consumer, pool)
+        deleted = self._ledger.last_deleted(consumer.stream)
         unseen = 0 if resumes else max(0, oldest - max(pool.state.next_number, deleted + 1))
         queued = [number for lane in pool.lanes.values() for number in self._lost_in(pool, lane, oldest)]
         has_gap = unseen > 0 or any(number not in pool.setbacks.redelivered for number in queued)

@@ -378,7 +378,8 @@ def test_a_deletion_keeps_a_reported_loss(source, queued, before_version, make_d
         driver.apply(protocol.DeleteStream("in", before_version, None))
         assert counted_by(driver) == 3
     if source.prefix or before_version not in (2, 4):
-        assert (take(driver, source, 2) is None, counted_by(driver)) == (before_version in (6, None), 3)
+        number = take(driver, source, 2) or take(driver, source, 3)  # the first may only drop lost records
+        assert (number is None, counted_by(driver)) == (before_version in (6, None), 3)
 
 
 @pytest.mark.parametrize("source", SOURCES)
@@ -435,3 +436,26 @@ def test_a_letter_that_has_just_expired_is_counted_despite_a_deletion(make_drive
     driver.advance(1)
 
     assert counted_by(driver) == 1
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_a_restart_does_not_change_what_a_forgotten_deletion_means(is_shared, make_driver, monkeypatch):
+    monkeypatch.setattr("replog.events.ledger.STREAMS_PER_MARK", 1)
+    running, restarted = make_driver(version=15), make_driver(version=15)
+    for driver in (running, restarted):
+        driver.apply(protocol.LimitExpiredStreams(1))
+        join(driver, stream="in", is_shared=is_shared)
+        driver.append(("in", b""), ("in", b""))
+        driver.apply(protocol.DeleteStream("in", None, None))
+        driver.append(*((f"other{each}", bytes(5000)) for each in range(6)))
+        driver.apply(protocol.SetRetention(None, 6000))
+        driver.advance(1)
+    restarted.checkpoint()()
+    restarted.restart()
+
+    assert counted_by(running) == counted_by(restarted)
+
+    for driver in (running, restarted):
+        driver.apply(protocol.DeleteStream("in", None, None) if is_shared else protocol.AcceptLoss("c"))
+
+    assert running.service.state_digest() == restarted.service.state_digest()
