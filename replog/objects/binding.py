@@ -7,11 +7,14 @@ other instance is a stub for the hosted object of the same name, which lets a cl
 
 from __future__ import annotations
 
+import asyncio
+import warnings
 from collections.abc import Sequence
 from typing import TypeVar
 
 from replog.errors import WrongClass
 from replog.objects.calls import ObjectMethod, methods_of
+from replog.objects.moments import current
 from replog.objects.replicated import Binding, Replicated
 from replog.validation.arguments import WrongArgument
 
@@ -60,4 +63,20 @@ def method_of(method: object) -> ObjectMethod:
     if found is None:
         name = getattr(method, "__name__", "it")
         raise WrongArgument("method", method, f"a command or a query; {binding.name}.{name} has no decorator")
+    # Clients and nodes get here on their event loop. A unit test that only encodes calls has none.
+    if not binding.has_caller and asyncio._get_running_loop() is not None:
+        binding.has_caller, binding.on_direct_call = True, _warn_of_direct_call
     return found
+
+
+def _warn_of_direct_call(binding: Binding, command: str) -> None:
+    """Warn once for a stub, at the line that has called its command."""
+    if current.source is not None:  # the outcome of a step must not depend on the warning filters
+        return
+    binding.on_direct_call = None
+    warnings.warn(
+        f"{binding.name}.{command} changes only this local instance, and not the cluster's object; "
+        f"use `client.call({binding.name.lower()}.{command}, ...)`, or another instance for local state",
+        RuntimeWarning,
+        stacklevel=3,
+    )

@@ -18,6 +18,7 @@
 
 Without a cluster it is an ordinary object: `Flags().put("dark", True)`. Once a node hosts it, its
 commands run only through `Node.call`. A direct call raises, because it would change one replica.
+On an instance that a client has used, a direct call warns, because it reaches no replica.
 """
 
 from __future__ import annotations
@@ -74,7 +75,7 @@ class Applying(Protocol):
 class Binding:
     """The name of an object, and its methods."""
 
-    __slots__ = ("_by", "former", "methods", "name", "on_notify")
+    __slots__ = ("_by", "former", "has_caller", "methods", "name", "on_direct_call", "on_notify")
 
     def __init__(self, name: str, methods: Mapping[Any, Any], by: Applying | None) -> None:
         """`by` applies the object's commands; None for a stub."""
@@ -85,6 +86,10 @@ class Binding:
         """The `ObjectMethod` of each command and query, by function."""
         self.on_notify: Callable[[tuple[str, ...]], None] | None = None
         """Set by the node; see `replog.objects.recipes.wakeups`."""
+        self.has_caller = False
+        """Whether a method of the instance has been passed to a client or a node."""
+        self.on_direct_call: Callable[[Binding, str], None] | None = None
+        """Warns of a stub's command that is called directly; see `replog.objects.binding`."""
         self._by = by
 
     @property
@@ -209,12 +214,15 @@ def command(function: Any = None, /, *, since: int = 1, undo: bool = True, frees
                 raise TypeError(
                     f"{name}.{function.__name__} would change an object that this node does not host. {HOW_TO_REFER}"
                 )
-            if not is_here and binding is not None and binding.is_hosted:
+            if not is_here and binding is not None:
                 name = function.__name__
-                raise RuntimeError(
-                    f"{binding.name}.{name} would change only this node's state; "
-                    f"use `await node.call({binding.name.lower()}.{name}, ...)`"
-                )
+                if binding.is_hosted:
+                    raise RuntimeError(
+                        f"{binding.name}.{name} would change only this node's state; "
+                        f"use `await node.call({binding.name.lower()}.{name}, ...)`"
+                    )
+                if binding.on_direct_call is not None:
+                    binding.on_direct_call(binding, name)
             if step.is_running and self._replog_received is not None:
                 args, kwargs = self._replog_received((args, kwargs))
             return function(self, *args, **kwargs)
