@@ -52,6 +52,7 @@ from replog.objects.encoding.shapes import Command
 from replog.objects.encoding.values import ValueCodec, decode_extension, describe
 from replog.objects.exceptions import exception_of
 from replog.objects.replicated import NEEDS_VERSION_4, Exported, Replicated, exported
+from replog.text.loggers import named_logger
 from replog.validation.arguments import WrongArgument
 
 encode: Final = msgspec.msgpack.Encoder().encode
@@ -66,6 +67,8 @@ _CONVERTIBLE: Final = frozenset(
 _UNENCODABLE: Final = (TypeError, ValueError, OverflowError, RecursionError, AttributeError)
 """msgspec's errors are among these."""
 _POSITION: Final = re.compile(r" - at `\$\[(\d+)\]([^`]*)`")
+
+logger = named_logger("replog")
 
 
 class ObjectMethod:
@@ -146,6 +149,7 @@ class ObjectMethod:
             codec.converting(partial(self._convert_argument, at), partial(self._warn_of_misfit, at))
             for at, codec in enumerate(self.codecs)
         ]
+        self._has_logged_conversion = False
         self._converting_result = self._result.converting(partial(self._convert_result, function))
         self._loaded_result = self._converting_result.for_loading()
         if self.is_native:
@@ -172,6 +176,14 @@ class ObjectMethod:
         except _UNENCODABLE:
             return None
         warn_about(function, f"Converting the result of {self.name}", describe(refusal))
+        if not self._has_logged_conversion:  # by default, Python hides that warning outside of `__main__`
+            self._has_logged_conversion = True
+            logger.warning(
+                "the result of %s is converted to its annotation, which drops any field that the annotation lacks: %s."
+                " Correct the result or the annotation",
+                self.name,
+                describe(refusal),
+            )
         return data
 
     @cached_property

@@ -165,3 +165,19 @@ def test_cluster_version_4_refuses_a_command_that_stores_a_msgpack_extension():
         machine.apply_batch(1, 1, 0, [method_of(held.put).encode(Ext(5, b"raw"))])
 
         assert len(held.values) == count
+
+
+@pytest.mark.parametrize(
+    ("result", "records"), [(PricedItem("tea", 3), 1), ({"name": "tea", "price": 3}, 1), (Item("tea"), 0)]
+)
+def test_a_converted_result_is_logged_once_although_python_hides_the_warning(result, records, caplog):
+    class Menu(replog.Replicated):
+        @replog.command
+        def order(self) -> Item:
+            return result
+
+    machine = at_version(VERSION_5, menu := Menu())
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+        assert [call(machine, menu.order) for _ in range(3)] == [Item("tea")] * 3
+
+    assert caplog.text.count("the result of Menu.order is converted to its annotation") == records
