@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
@@ -17,6 +17,9 @@ from replog.server.state_machine import MACHINE_HELP, load_application, module_n
 from replog.statemachine import StateMachine, internal_hooks
 
 app = Commands()
+_LEFT_BEHIND: Final = (
+    "the migration takes nothing from {}, so its stored value is discarded. To keep it, read it from the old object"
+)
 
 
 @app.command(short_help="Check new application code against a cluster or a data directory.")
@@ -81,6 +84,7 @@ def check(
             except (ReplogError, OSError) as error:
                 notes = [f"the code version in force cannot be read: {error}"]
             _print_notes([*notes, *(f"this code discards the values of {path}" for path in code.discarded)])
+            _print_notes([_LEFT_BEHIND.format(path) for path in code.left_behind])
     errors = sum(each.is_error for each in findings)
     if request.as_json:
         emit(

@@ -34,6 +34,7 @@ from replog.objects.encoding.conversion import Keeps, if_rounded, never
 from replog.objects.encoding.schema import widens
 from replog.objects.evolution import remedies
 from replog.objects.evolution.compatibility import Trial, UpgradeFinding
+from replog.objects.evolution.migration_losses import lost_attributes
 from replog.objects.evolution.repeatability import varying_constructors, varying_defaults, varying_migrations
 from replog.objects.evolution.versions import VERSIONS_QUERY, Announcement, Tag, Versions, name_of, object_of
 from replog.objects.machine import ObjectMachine, Objects
@@ -89,6 +90,8 @@ class TrialMachine(ObjectMachine):
         """Changes of behaviour, which are no obstacle to the deployment."""
         self.discarded: list[str] = []
         """The stored objects, attributes and fields that this code declares as removed."""
+        self.left_behind: list[str] = []
+        """The stored attributes of previous classes from which the migrations take nothing."""
 
     def restore(self, source: BinaryIO) -> None:
         body = source.read()
@@ -195,6 +198,7 @@ def check_directory(machine: TrialMachine, directory: str) -> list[UpgradeFindin
         is_unverified = machine.trial.has_replayed and not machine.recorded_index  # it may have rounded already
         problems += _rounded(machine, _take_snapshot(machine), _is_large if is_unverified else if_rounded)
         problems += (*varying_defaults(machine.code, versions), *varying_migrations(machine.code, versions))
+        machine.left_behind = lost_attributes(machine.code, versions)
         _rehearse(machine)
     except SnapshotCorrupt as error:
         raise no_objects from error

@@ -39,6 +39,10 @@ class InitialValue:
             # `has_sets` does not see a set behind a `Meta` with a description.
             self.record = self._digest(value) + (codec.encode_sorted(value) if is_recorded else b"")
 
+    def new_value(self) -> Any:
+        """Return a new copy of the value."""
+        return self._codec.load(self._encoded)
+
     def differs(self, record: bytes, old: Shape, new: Shape) -> bool:
         """Whether this value, of the shape `new`, is known to differ from one of `old`."""
         digest, encoded = record[:_DIGEST_BYTES], record[_DIGEST_BYTES:]

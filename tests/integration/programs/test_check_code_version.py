@@ -104,3 +104,25 @@ async def test_the_values_that_a_release_discards_are_listed(tmp_path, capsys):
         for target in (["--data-dir", str(tmp_path)], ["--endpoints", address]):
             assert await asyncio.to_thread(run, ["check", "tests.unit.objects.releases:Shop", *target]) == 0
             assert "discards the values of Store.visits" in capsys.readouterr().err
+
+
+class Forgetful(replog.Replicated):
+    def __init__(self) -> None:
+        self.cents: dict[str, int] = {}
+
+    @replog.command
+    def put(self, name: str, price: float) -> None:
+        self.cents[name] = round(100 * price)
+
+    @replog.migration(2, previous=Store)
+    def to_cents(self, old: Store) -> None:
+        """It should have converted `old.prices`."""
+
+
+async def test_the_values_that_a_migration_leaves_behind_are_listed(tmp_path, capsys):
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    config = replog.NodeConfig(node_id="n1", data_dir=tmp_path, bind_address=address, **TEST_MIN)
+    async with replog.Node(replog.ClusterConfig(initial_members={"n1": address}), config, Store()) as node:
+        await node.call(Store().put, "tea", 1.0)
+    assert await asyncio.to_thread(run, ["check", f"Store={__name__}:Forgetful", "--data-dir", str(tmp_path)]) == 0
+    assert "note: the migration takes nothing from Store.prices," in capsys.readouterr().err
