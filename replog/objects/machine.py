@@ -121,6 +121,8 @@ class ObjectMachine(VersionedStateMachine):
         """Called after commands were applied, or time has passed."""
         self.announced: Callable[[], None] = lambda: None
         """Called after an announcement has been applied."""
+        self._replog_on_reset: Callable[[str], None] | None = None
+        """Called with the path of each added attribute whose value a new schema resets."""
         self.cluster_version = VERSION_2
         """Selects the rules of replog's own objects (`replog.cluster_version`)."""
         self.versions = Versions()
@@ -473,6 +475,10 @@ class ObjectMachine(VersionedStateMachine):
                 old, new = before.stored(each.names), after.stored(each.names)
                 moment = clock.moment(time, f"migration {new.version} {new.name}" if new else "")
                 prepared.append((each, old, new, each.prepare(old, new, moment, before)))
+            for each, old, _, install in prepared:
+                if self._replog_on_reset is not None and install is not None and old and old.state is not None:
+                    for name in each.active.written_additions(old.state):
+                        self._replog_on_reset(f"{each.names[0]}.{name}")
             self.versions = after  # nothing has changed until here, and nothing fails from here on
             for each, old, new, install in prepared:
                 if install is not None:

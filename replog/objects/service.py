@@ -37,6 +37,8 @@ class ObjectService(BuiltInService, HostedObjects):
         """Set once the commands are announced, and while the node would refuse a call anyway."""
         self.waiters = ObjectWaiters(self._node, machine)
         self.hold_query = self._hold_until_true
+        if not self._node.cluster.state_digest_entries:  # otherwise no caller has seen those values
+            machine._replog_on_reset = self._log_reset
         for name, lineage in machine.code.lineages.items():
             for message in {message for _, message in local_values(name, lineage.newest.hosted.instance)}:
                 logger.error("%s: %s", context.node_id, message)
@@ -74,6 +76,14 @@ class ObjectService(BuiltInService, HostedObjects):
         except Exception:  # noqa: BLE001 - the query has failed, and will fail again when it is answered
             return request
         return request
+
+    def _log_reset(self, path: str) -> None:
+        logger.warning(
+            "%s: the new schema resets what commands have stored in %s, because state_digest_entries is 0. To keep such"
+            " values in later deployments, raise that setting, or pause writes until every member is upgraded",
+            self._node.node_id,
+            path,
+        )
 
     def _check_after_turn(self) -> None:
         """A replay may pass an outdated announcement."""

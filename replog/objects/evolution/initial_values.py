@@ -43,6 +43,13 @@ class InitialValue:
         """Return a new copy of the value."""
         return self._codec.load(self._encoded)
 
+    def is_replaced_by(self, value: Any) -> bool:
+        """Whether `value` is known to differ from this value."""
+        try:
+            return comparable(value) != comparable(self.new_value())
+        except Exception:  # noqa: BLE001 - the answer is only for a report, which must not stop a node
+            return False
+
     def differs(self, record: bytes, old: Shape, new: Shape) -> bool:
         """Whether this value, of the shape `new`, is known to differ from one of `old`."""
         digest, encoded = record[:_DIGEST_BYTES], record[_DIGEST_BYTES:]

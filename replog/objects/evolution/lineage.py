@@ -216,6 +216,12 @@ class Generation:
                     found[now] = [each for plan in plans for each in plan or ()]
         return found
 
+    def written_additions(self, stored: Shape) -> list[str]:
+        """Return the attributes that `stored` lacks, and that have left their initial values."""
+        recorded = {current_name(self.schema.state, name) for name, _, _ in stored[2:]}
+        added = {name: value for name, value in vars(self.hosted.instance).items() if name not in recorded}
+        return [name for name, it in self.initial.items() if name in added and it.is_replaced_by(added[name])]
+
     def unchanged(self, stored: Shape | None) -> set[str]:
         """Return the attributes that have the same type in this class as in `stored`."""
         shapes = {current_name(self.schema.state, name): shape for name, _, shape in (stored or [])[2:]}

@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 
-from replog.errors import IncompatibleSchema
 from replog.objects.encoding.canonical import comparable
 from replog.objects.encoding.schema import accepts, current_name
 from replog.objects.evolution.compatibility import Code
@@ -32,13 +31,13 @@ def lost_attributes(code: Code, versions: Versions) -> list[str]:
         old = lineage.active
         state = vars(instance := old.hosted.instance)
         for attribute in _not_copied(old, lineage.newest):
+            initial = old.initial[attribute]
+            if not initial.is_replaced_by(state[attribute]):
+                continue
             # A migration that fails without the value has used it. Other failures are findings.
-            with suppress(IncompatibleSchema, TypeError, ValueError):
-                initial = old.initial[attribute].new_value()
-                if comparable(state[attribute]) == comparable(initial):
-                    continue
+            with suppress(Exception):
                 expected = expected or _migrated(code, versions, moment)
-                set_state(instance, state | {attribute: initial})
+                set_state(instance, state | {attribute: initial.new_value()})
                 try:
                     if _migrated(code, versions, moment) == expected:
                         lost.append(f"{name}.{attribute}")
