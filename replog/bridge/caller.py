@@ -164,7 +164,7 @@ def query_of(method: object) -> ObjectMethod:
 
 
 def _method(method: object, kind: str, other: str) -> ObjectMethod:
-    known = method_of(method)
+    known = method_of(method, is_for_caller=True)
     if known.kind != kind:
         raise WrongArgument("method", method, f"a {kind}; {known.name} is a {known.kind}: use `{other}`")
     return known

@@ -7,7 +7,6 @@ other instance is a stub for the hosted object of the same name, which lets a cl
 
 from __future__ import annotations
 
-import asyncio
 import warnings
 from collections.abc import Sequence
 from typing import TypeVar
@@ -52,8 +51,11 @@ def name_in_cluster(instance: Replicated) -> str:
     return type(instance).__name__ if binding is None else binding.name
 
 
-def method_of(method: object) -> ObjectMethod:
-    """Describe a bound method such as `flags.put`."""
+def method_of(method: object, *, is_for_caller: bool = False) -> ObjectMethod:
+    """Describe a bound method such as `flags.put`.
+
+    `is_for_caller` says that a client or a node will call it, so the instance is no local model.
+    """
     instance = getattr(method, "__self__", None)
     if not isinstance(instance, Replicated):
         raise WrongArgument("method", method, "a method of a replicated object, as in `node.call(flags.put, ...)`")
@@ -63,8 +65,7 @@ def method_of(method: object) -> ObjectMethod:
     if found is None:
         name = getattr(method, "__name__", "it")
         raise WrongArgument("method", method, f"a command or a query; {binding.name}.{name} has no decorator")
-    # Clients and nodes get here on their event loop. A unit test that only encodes calls has none.
-    if not binding.has_caller and asyncio._get_running_loop() is not None:
+    if is_for_caller and not binding.has_caller:
         binding.has_caller, binding.on_direct_call = True, _warn_of_direct_call
     return found
 
