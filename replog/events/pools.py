@@ -136,6 +136,8 @@ class Pools:
         for name, pool in self.by_name.items():
             first_kept, setbacks = _first_kept(self._consumers[name], deletion), pool.setbacks
             pool.drop(key, first_kept.__gt__)
+            if is_15 and self._consumers[name].stream == stream:  # the log may forget the deletion
+                pool.state.next_number = max(pool.state.next_number, first_kept)
             expired_letters = setbacks.count_before(oldest)  # the next `advance` would count them
             setbacks.drop_letters(is_gone := partial(is_deleted, first_kept), key)
             self._add_losses(name, expired_letters - setbacks.count_before(oldest))

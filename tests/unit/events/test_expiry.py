@@ -459,3 +459,23 @@ def test_a_restart_does_not_change_what_a_forgotten_deletion_means(is_shared, ma
         driver.apply(protocol.DeleteStream("in", None, None) if is_shared else protocol.AcceptLoss("c"))
 
     assert running.service.state_digest() == restarted.service.state_digest()
+
+
+@pytest.mark.parametrize("lost", [0, 5])
+def test_a_deletion_that_the_log_forgets_is_no_loss(lost, make_driver, monkeypatch):
+    monkeypatch.setattr("replog.events.ledger.STREAMS_PER_MARK", 2)
+    driver = make_driver(version=15)
+    driver.apply(protocol.LimitExpiredStreams(2))
+    source = join(driver, stream="s")
+    driver.append(*[("s", b"x")] * 5)
+    if lost:
+        driver.apply(protocol.SetRetention(None, 6000))
+        driver.append(*[("other", bytes(5000))] * 4)
+
+    driver.apply(protocol.DeleteStream("s", None, None))
+    driver.apply(protocol.SetRetention(None, 6000))
+    for number in range(12):
+        driver.append((f"newer-{number}", bytes(5000)))
+        driver.advance(1)
+
+    assert (counted_by(driver), take(driver, source, 1)) == (lost, None)
