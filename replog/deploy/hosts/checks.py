@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import secrets
 import socket
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from itertools import combinations
 from pathlib import Path, PurePosixPath
-from typing import Final
+from typing import Any, Final
 
 from replog.deploy import env_file, layout
 from replog.deploy.cluster import DATA
@@ -18,6 +18,7 @@ from replog.deploy.hosts.inventory import COMPOSE_FILE, FILE
 from replog.deploy.hosts.station import Station
 
 _PROBE: Final = Path(__file__).with_name("probe.py")
+_OF_ONE_NODE: Final = {f"REPLOG_{name}" for name in ("NODE_ID", "ADVERTISE_ADDRESS", "BIND_ADDRESS", "ENDPOINTS")}
 
 
 def check_machines(stations: Mapping[str, Station], new: Sequence[str]) -> None:
@@ -110,3 +111,10 @@ def check_backup_location(host: Host) -> None:
             f"REPLOG_BACKUP_TO is {location}, which the hosts do not share. Set it to an s3:// location in"
             f" {layout.SETTINGS}, or mount shared storage at that path in {COMPOSE_FILE}."
         )
+
+
+def differing_settings(containers: Iterable[Mapping[str, Any]]) -> list[str]:
+    """Return the names of the variables that should be equal in all containers, and are not."""
+    settings = [{*each["Config"]["Env"]} for each in containers]
+    differing = {text for own in settings for text in own if any(text not in other for other in settings)}
+    return sorted({text.partition("=")[0] for text in differing} - _OF_ONE_NODE)

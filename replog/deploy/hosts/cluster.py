@@ -326,6 +326,16 @@ class SeveralHosts(Cluster):
                 f" {self.program} {'up' if missing[0] in THREE else 'scale 5'}"
             )
 
+    def show_status(self, contact: str = "node1") -> None:
+        """A new node gets the image that the cluster runs, but the settings of this clone."""
+        super().show_status(contact)
+        containers = for_each(self.stations.values(), Station.container).values()
+        if names := checks.differing_settings(filter(None, containers)):
+            self.warn(
+                f"warning: the nodes differ in {escape(', '.join(names))}. To give all of them this clone's settings,"
+                f" run: {self.program} upgrade --no-build"
+            )
+
     def restart_count(self, node: str) -> str:
         station = self.station(node)
         return station.engine.docker("container", "inspect", "--format", "{{.RestartCount}}", station.project)

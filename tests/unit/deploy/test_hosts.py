@@ -154,6 +154,18 @@ def test_a_lost_host_is_reported_in_the_words_of_ssh():
     )
 
 
+def test_settings_that_only_some_nodes_have_are_named_without_their_values():
+    def container(node, *variables):
+        own = (f"REPLOG_NODE_ID={node}", f"REPLOG_ADVERTISE_ADDRESS={node}:7001", "REPLOG_APP=sql")
+        return {"Config": {"Env": [*own, *variables]}}
+
+    former = [container(node, "SECRET=old") for node in THREE[:2]]
+    replaced = container("node3", "SECRET=new", "REPLOG_BACKUP_TO=s3://bucket")
+
+    assert checks.differing_settings(former) == []
+    assert checks.differing_settings([*former, replaced]) == ["REPLOG_BACKUP_TO", "SECRET"]
+
+
 def test_a_held_program_ends_with_the_block_and_keeps_its_error():
     program = Stream("here", (sys.executable, "-c", "print('held', flush=True); input()"))
 
