@@ -17,6 +17,7 @@ import importlib
 import os
 import re
 import sys
+import traceback
 from collections.abc import Mapping, Sequence
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final, get_origin
@@ -158,7 +159,10 @@ def _imported(name: str) -> ModuleType:
             raise _Unusable(f"a module whose dependencies are installed ({error})") from error
         raise _Unusable(f"a module that is installed, or is in {os.getcwd()} ({error})") from None
     except Exception as error:
-        raise _Unusable(f"a module that can be imported ({type(error).__name__}: {error})") from error
+        # The innermost frame is often in a library, but the innermost module has the statement.
+        frames = [each for each in traceback.extract_tb(error.__traceback__) if each.name == "<module>"]
+        place = f"; see {frames[-1].filename}, line {frames[-1].lineno}" if frames else ""
+        raise _Unusable(f"a module that can be imported ({type(error).__name__}: {error}){place}") from error
 
 
 def _type(node: ast.expr, module: ModuleType) -> Any:

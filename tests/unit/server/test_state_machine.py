@@ -118,3 +118,12 @@ def test_what_is_wrong_is_said_with_what_is_allowed(name: str, says: str) -> Non
         make_machine(name)
 
     assert f"state machine: found '{name}', {says}" in str(caught.value)
+
+
+def test_a_failed_import_names_the_line_of_the_application(tmp_path, monkeypatch):
+    (tmp_path / "token_of_test.py").write_text("import os\n\nTOKEN = os.environ['NO_SUCH_VARIABLE']\n")
+    (tmp_path / "payments_of_test.py").write_text("import token_of_test\n")
+    monkeypatch.syspath_prepend(tmp_path)
+
+    with pytest.raises(ConfigError, match=r"KeyError: 'NO_SUCH_VARIABLE'\); see .*token_of_test\.py, line 3"):
+        make_machine("payments_of_test:Orders")
