@@ -54,7 +54,10 @@ def _replace_nodes(cluster: Cluster) -> None:
     nodes = cluster.current_nodes()
     cluster.host.say("Checking which nodes are ready.")
     down = [node for node in nodes if cluster.is_down(node)]
-    cluster.remedy = "correct or revert the change, and repeat the command"
+    cluster.remedy = (
+        "some nodes may have the change already. If it has caused this failure, correct or revert it."
+        " Then repeat the command"
+    )
     # Nodes that are down come first and together: replacing them costs nothing, and a majority may
     # need all of them.
     if down:
