@@ -8,15 +8,16 @@ from itertools import islice
 
 import pytest
 
-from replog.replica.audit.digester import Digester
+from replog.cluster_version import NEWEST_VERSION
 from replog.sqlite import SQLService, protocol
 from replog.sqlite.dbapi.channel import statement_of
 from replog.sqlite.machine import SQLiteStateMachine
 from replog.sqlite.service import commands, machine, speculation
 from replog.sqlite.service.speculation import Speculation
 from replog.sqlite.transaction import OpenTransaction
+from replog.statemachine import Digest
 from replog.types import Entry, EntryKind
-from tests.integration.sql.conftest import AMPLE_SECONDS, column
+from tests.integration.sql.conftest import AMPLE_SECONDS, column, wait_until
 
 SCHEMA = [
     "CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, v)",
@@ -61,17 +62,23 @@ def test_reads_go_around_a_long_commit(level, uploaded, auto, connect, all_write
     assert (column(auto), column(auto, "SELECT count(*) FROM other")) == ([2], [uploaded])
 
 
-def test_the_leader_does_not_run_a_rehearsed_write_again(auto, monkeypatch):
-    # A checkpoint or a digest that comes in between ends a rehearsal, which costs only time.
+def test_the_leader_does_not_run_a_rehearsed_write_again(node, auto, monkeypatch):
+    def skip_digest(_service, _sweep):
+        yield from ()
+        return Digest({})
+
+    # A rehearsal ends if a checkpoint, one of the periodic digests or a new cluster version comes
+    # before its commit. That costs only time, but when it happens is a matter of chance.
     monkeypatch.delattr(SQLService, "needs_checkpoint")
-    monkeypatch.setattr(Digester, "is_spare", lambda _: False)
+    monkeypatch.setattr(SQLService, "_replog_digest", skip_digest)
+    wait_until(lambda: node.state_machine._cluster_version == NEWEST_VERSION)
     runs, run = [], commands.run
     monkeypatch.setattr(commands, "run", lambda db, statement: runs.append(statement) or run(db, statement))
     counts = []
-    for name in "abcde":  # a new cluster's own entries, such as its version, end a rehearsal too
+    for name in "abcde":
         auto.execute(f"CREATE INDEX {name} ON other (v)")
         counts.append(len(runs) - sum(counts))
-    assert min(counts) == 1
+    assert counts.count(1) >= 4, counts
     assert column(auto, "SELECT name FROM pragma_index_list('other') ORDER BY name") == [*"abcde"]
 
 
