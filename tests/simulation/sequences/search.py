@@ -30,6 +30,8 @@ class Outcome:
     exceptions: frozenset[str] = frozenset()
     """Those that the last step and the end have needed."""
     had_to_heal: bool = False
+    operator_steps: frozenset[str] = frozenset()
+    """What an operator had to do before the cluster healed."""
     summary: Hashable = None
     """The state after the last step; None if the sequence cannot be continued."""
 
@@ -43,6 +45,7 @@ class Tally:
     healed: int = 0
     seconds: float = 0.0
     exceptions: Counter[str] = field(default_factory=Counter)
+    operator_steps: Counter[str] = field(default_factory=Counter)
     violations: list[str] = field(default_factory=list)
 
     def add(self, outcome: Outcome, report: Callable[[str], None] | None) -> None:
@@ -50,6 +53,7 @@ class Tally:
         self.without_effect += not outcome.has_effect
         self.healed += outcome.had_to_heal
         self.exceptions.update(outcome.exceptions)
+        self.operator_steps.update(outcome.operator_steps)
         if outcome.violation:
             self.violations.append(f"'{outcome.sequence}' {outcome.violation}")
             if report is not None:
@@ -60,7 +64,9 @@ class Tally:
             f"{self.name}: {self.sequences} sequences in {self.seconds:.0f} s, {len(self.violations)} violations, "
             f"{self.healed} had to heal and did, {self.without_effect} steps without effect, {self.merged} merged"
         )
-        return "\n".join([head, *(f"    {count:6} {name}" for name, count in sorted(self.exceptions.items()))])
+        counts = sorted(self.exceptions.items())
+        counts += [(f"needed {step}", count) for step, count in sorted(self.operator_steps.items())]
+        return "\n".join([head, *(f"    {count:6} {name}" for name, count in counts)])
 
 
 def replay(sequence: Sequence, log: Callable[[str], None] | None = None) -> Outcome:
@@ -160,6 +166,7 @@ def _run(world: World, prefix: Sequence, steps: Iterable[Step]) -> Outcome:
         outcome.violation = f"internal error: {error!r}"
         world.say(traceback.format_exc())
     outcome.exceptions = frozenset(world.oracle.exceptions)
+    outcome.operator_steps = frozenset(world.operator_steps)
     return outcome
 
 

@@ -73,7 +73,6 @@ REGRESSIONS = {
     "a member and its clone have both moved, and either may stay": "2: crash n1, clone n2, readdress n2",
     "a copy stands in for either side of an even partition": "2: partition n2, drill n1, partition n2",
     "a staging copy takes the seat of a member that is down": "3: crash n2, drill n1 n2 n3",
-    "an outdated directory at a new address is expected to rejoin": "3: partition n2, rollback n2, readdress n2",
     "clones stop their originals": "3: clone n1 n2",
     "a recovered copy fences its original": "3: recover-copy n2",
     "the second replacement loses the quorum": "3: replace n1 n2",
@@ -89,6 +88,12 @@ NEEDING_EXCEPTIONS = {
     "restored beside a quorum": "3: restore n1, recover n1",
     "recovery not met": "3: partition n3, recover n3",
     "disk of a former cluster": "3: wipe n1 n2 n3, rollback n1",
+}
+NEEDING_AN_OPERATOR = {
+    "3: partition n2, rollback n2, readdress n2": "member update: an outdated directory at a new address",
+    "2: partition n2, rollback n2, readdress n2": "recover: an outdated directory at a new address",
+    "2: blue-green n1, move n2": "recover: half of the voters await a gone learner",
+    "2: blue-green n1, truncate n2": "recover: half of the voters await a gone learner",
 }
 BESIDE_AN_IDLE_COPY = "3: new-cluster n1, crash n1 n2 n3, rollback n2 n3"
 RIVAL_RECOVERIES = {
@@ -162,16 +167,33 @@ def test_an_undetectable_case_is_counted_and_caught_at_the_first_contact(excepti
 
 
 @pytest.mark.long
-def test_half_of_the_voters_wait_for_a_gone_learner_and_name_a_remedy_that_works():
-    lines = []
-    waiting = replay(Sequence.parse("2: blue-green n1, move n2"), lines.append)
-    assert (waiting.violation, waiting.had_to_heal) == ("", False)
-    assert any("waiting for n1;" in line and "replog recover" in line for line in lines)
+@pytest.mark.parametrize("sequence", NEEDING_AN_OPERATOR)
+def test_a_cluster_that_needs_an_operator_heals_after_the_documented_step(sequence):
+    outcome = replay(Sequence.parse(sequence))
+    assert (outcome.violation, outcome.had_to_heal, {*outcome.exceptions}) == ("", True, set())
+    assert outcome.operator_steps == {NEEDING_AN_OPERATOR[sequence]}
 
-    for fault in ("move", "truncate"):
-        recovered = replay(Sequence.parse(f"2: blue-green n1, {fault} n2, recover n4"))
-        assert (recovered.violation, recovered.had_to_heal, {*recovered.exceptions}) == ("", True, set())
-    assert replay(Sequence.parse("2: move n2")).had_to_heal
+
+@pytest.mark.long
+def test_half_of_the_voters_need_no_operator_if_no_learner_is_gone():
+    outcome = replay(Sequence.parse("2: move n2"))
+    assert (outcome.violation, outcome.had_to_heal, {*outcome.operator_steps}) == ("", True, set())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("method", "old", "new", "size", "violation"),
+    [
+        (World._update_addresses, "for name in names:", "for name in ():", 3, "not healed"),
+        (World._recover_newest_log, "survivor = max(", "survivor = min(", 2, "lost write"),
+        (Routes.problem, "replog member update", "replog status", 3, "no remedy named"),
+    ],
+    ids=["no update", "the oldest log is recovered", "wrong advice"],
+)
+def test_the_oracle_notices_a_remedy_that_fails(method, old, new, size, violation):
+    with edited(edit(method, old, new)):
+        outcome = replay(Sequence.parse(f"{size}: partition n2, rollback n2, readdress n2"))
+    assert outcome.violation.startswith(violation)
 
 
 @pytest.mark.long

@@ -19,7 +19,7 @@ from replog.backup.store import open_store
 from replog.cluster_version import VERSION_4
 from replog.config import NodeConfig
 from replog.errors import ReplogError
-from replog.raft.rules.membership import AddLearner, RemoveNode
+from replog.raft.rules.membership import AddLearner, RemoveNode, UpdateMember
 from replog.restore.plan import RestorePlan, plan_restore, restore_node
 from replog.storage import hard_state
 from replog.storage.new_cluster import make_new_cluster
@@ -28,7 +28,17 @@ from replog.testing.disks.virtual import VirtualDisk
 from replog.testing.shell.loop import VirtualLoop
 from replog.testing.shell.running import Steps
 from tests.simulation.sequences.machines import STORAGE, Cluster, Copies, file_number, files_of, image_of
-from tests.simulation.sequences.oracle import Command, History, Memory, Oracle, View, Violation, extends, mark
+from tests.simulation.sequences.oracle import (
+    Command,
+    History,
+    Memory,
+    Oracle,
+    View,
+    Violation,
+    extends,
+    last_command,
+    mark,
+)
 from tests.simulation.sequences.steps import Step, subsets
 
 ROUND_SECONDS = 7.0
@@ -48,6 +58,9 @@ _COPYING = ("clone", "copy", "drill", "recover-copy", "new-cluster", "join-copy"
 _REPLACING = ("replace", "replace-id", "replace-address", "replace-both", "overlap", "overlap-id")
 _NEED_AN_OPERATOR = {"replaced", "too early to repair"}
 _CORRUPTION = frozenset({"corrupt", "lost its end"})
+_OUTDATED = frozenset({"went back", "lost its end"})
+_ADVICE_TO_RECOVER = ("run `replog recover DATA_DIR` on the node with the newest log", "no answer from")
+"""A node that repairs its log only names the silent member. The manual then says to recover."""
 _WRITE = re.compile(rb"<(w\d+)>")
 
 
@@ -131,6 +144,8 @@ class World:
         self.oracle = Oracle(cluster.names)
         self.backup: tuple[RestorePlan, History] | None = None
         self.log: Callable[[str], None] | None = None
+        self.operator_steps: set[str] = set()
+        """What an operator had to do at the end, and why."""
         self._steps = steps
         self._now = steps.loop.time
         self._chance = Random(f"world {steps.loop.seed}")
@@ -272,12 +287,7 @@ class World:
             await self._check_available()
         why = self._why_it_can_heal()
         if why and any(self._faults[name] or name not in self._serving for name in self._members):
-            self._begin()
-            await self._clients(HEAL_SECONDS, self._members)
-            for name in sorted(self._members):
-                if name not in self._serving or not self._is_voter(name):
-                    reason = self._reason(name) or "it is no voter with its recorded directory"
-                    raise Violation("not healed", f"{why}, but {name} says: {reason}")
+            await self._heal(why)
         if self._majority():
             self.say(f"the end: {self._spare[0]} joins")
             await self._join(self._spare.pop(0))
@@ -469,7 +479,7 @@ class World:
             self._members = self._members | {name} if is_added else self._members - {name}
             self._seeded.discard(name)
 
-    async def _try_change(self, change: AddLearner | RemoveNode) -> bool:
+    async def _try_change(self, change: AddLearner | RemoveNode | UpdateMember) -> bool:
         with suppress(ReplogError):
             for leader in sorted(self._members.intersection(self.cluster.leaders())):
                 node = self.cluster.nodes[leader]
@@ -838,15 +848,11 @@ class World:
             raise Violation("unavailable", f"{intact} are intact and connected, but {name} says: {self._reason(name)}")
 
     def _why_it_can_heal(self) -> str:
-        """Why every member must serve again without an operator; empty if that is not certain."""
+        """Why every member must serve again; empty if that is not certain."""
         oracle, members, faults = self.oracle, self._members, self._faults
         if self._is_in_doubt or oracle.has_branched or any(faults[name] & _NEED_AN_OPERATOR for name in members):
             return ""
-        if any(faults[name] & {"went back", "lost its end"} for name in members & self._unreached):
-            return ""  # an outdated directory at a new address is a copy, until an operator admits it
         intact = sorted(name for name in members if not faults[name])
-        if 2 * len(intact) == len(members) and any(self._lists_a_gone_learner(name) for name in intact):
-            return ""  # the other half may have promoted it, so they wait for it or for `recover`
         if 2 * len(intact) >= len(members):
             return f"every quorum has one of the intact {' '.join(intact)}"
         if all(faults[name] <= {"corrupt"} for name in members):
@@ -855,10 +861,92 @@ class World:
                     return f"every log has its end, and {name} has an intact copy of every write"
         return ""
 
-    def _lists_a_gone_learner(self, name: str) -> bool:
-        """A replaced voter stays a learner for `dead_member_seconds`."""
-        node = self.cluster.nodes.get(name)
-        return node is not None and not self.cluster.initial.keys() >= {*node.status().membership.learners}
+    async def _heal(self, why: str) -> None:
+        """Every member must serve as a voter again. Only two cases may need an operator first."""
+        await self._await_members()
+        if self._unhealed() and (self._outdated_at_new_addresses() or self._half_awaits_a_gone_learner()):
+            await self._heal_as_an_operator()
+        for name in self._unhealed():
+            reason = self._reason(name) or "it is no voter with its recorded directory"
+            raise Violation("not healed", f"{why}, but {name} says: {reason}")
+
+    async def _await_members(self) -> None:
+        self._begin()
+        await self._clients(HEAL_SECONDS, self._members)
+
+    def _unhealed(self) -> list[str]:
+        return [name for name in sorted(self._members) if name not in self._serving or not self._is_voter(name)]
+
+    # -- the operator's remedies ------------------------------------------------------------------
+
+    def _outdated_at_new_addresses(self) -> list[str]:
+        """The members that cannot be told from copies, until an operator admits them."""
+        return [name for name in sorted(self._members & self._unreached) if self._faults[name] & _OUTDATED]
+
+    def _half_awaits_a_gone_learner(self) -> bool:
+        """Whether only half of the voters are intact, and they list a learner that is gone.
+
+        A replaced voter stays a learner for `dead_member_seconds`. The other half may have promoted
+        it before their disks failed, so the intact half cannot resume without it.
+        """
+        cluster, intact = self.cluster, {name for name in self._members if not self._faults[name]}
+        running = [cluster.nodes[name] for name in intact & cluster.nodes.keys()]
+        learners = {learner for node in running for learner in node.status().membership.learners}
+        return 2 * len(intact) == len(self._members) and bool(learners - cluster.initial.keys())
+
+    async def _heal_as_an_operator(self) -> None:
+        """Take the step that the nodes and the manual name. It must lose no acknowledged write."""
+        oracle, outdated = self.oracle, self._outdated_at_new_addresses()
+        acknowledged = [tip for tip in oracle.tips if last_command(tip) == len(oracle.commands)]
+        case = "an outdated directory at a new address" if outdated else "half of the voters await a gone learner"
+        has_leader = bool(self._members & self._serving.keys())
+        self._check_advice(outdated, has_leader=has_leader)
+        step = f"{'member update' if has_leader else 'recover'}: {case}"
+        self.say(f"the end: {step}")
+        self.operator_steps.add(step)
+        if has_leader:
+            await self._update_addresses(outdated)
+        else:
+            await self._recover_newest_log()
+        for name, history in self._serving.items():
+            if name in self._members and not all(extends(history, tip) for tip in acknowledged):
+                raise Violation("lost write", f"{name} serves only [{' '.join(history)}] after {step}")
+
+    def _check_advice(self, outdated: list[str], *, has_leader: bool) -> None:
+        """Without a leader, the manual tells the operator to recover in place of an update."""
+        reasons = {name: self._reason(name) for name in self._unhealed()}
+        advice = [f"`replog member update {name} {self.cluster.addresses[name]}`" for name in outdated]
+        advice += () if has_leader else _ADVICE_TO_RECOVER
+        if not any(each in reason for each in advice for reason in reasons.values()):
+            raise Violation("no remedy named", f"the nodes say: {reasons}")
+
+    async def _update_addresses(self, names: list[str]) -> None:
+        for name in names:
+            if not await self._try_change(UpdateMember(node=name, address=self.cluster.addresses[name])):
+                raise Violation("not healed", f"the leader refuses the new address of {name}")
+            await self.round()
+        await self._await_members()
+
+    async def _recover_newest_log(self) -> None:
+        """Stop all members, recover one, and let the others join it with empty directories."""
+        members, log_ends = sorted(self._members), {}
+        self._kill(members)
+        for name in members:
+            with suppress(ReplogError):  # the command refuses a directory that is empty or corrupt
+                plan = plan_lost_quorum_recovery(
+                    "data", address=self.cluster.addresses[name], fs=self.cluster.disks[name]
+                )
+                log_ends[name] = plan.last_term, plan.last_index
+        survivor = max(log_ends, key=log_ends.__getitem__)
+        self._recover(survivor)
+        self._begin()
+        await self._start([survivor])
+        await self._clients(HEAL_SECONDS, {survivor})
+        for name in members:
+            if name != survivor:
+                self._wipe(name)
+                await self._join(name, beside=survivor)
+        await self._await_members()
 
     # -- reporting --------------------------------------------------------------------------------
 
