@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 import json
 import sys
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory, mkdtemp
+from unittest.mock import patch
 
 from replog.errors import NodeStopped, OutcomeUnknown, Unavailable, UpgradePending
+from replog.replica.apply import Applier
 from replog.testing.shell import VirtualCluster
 from replog.testing.shell.hosts import HOST
 from tests.simulation.disks.support import FAST, until
@@ -33,6 +35,8 @@ class Service(VirtualCluster):
         self._folder = TemporaryDirectory()
         self.shop = self._load("", Release(can_cancel=True).source)
         self._traffic = None
+        self._dropping_adoptions = set()
+        """The indexes of the applied adoptions that drop results. A replay adds none."""
 
     def _load(self, *sources):
         folder = Path(mkdtemp(dir=self._folder.name))
@@ -47,19 +51,33 @@ class Service(VirtualCluster):
         name = HOST.get().name
         return self._load(self.settings[name], self.sources[name])
 
+    def _watching_adoptions(self):
+        apply_switch = Applier._switch
+
+        def record_and_apply(applier, index, switch):
+            if switch.is_adopted and switch.drops_results:
+                self._dropping_adoptions.add(index)
+            apply_switch(applier, index, switch)
+
+        return patch.object(Applier, "_switch", record_and_apply)
+
     async def __aenter__(self):
-        for name in self.names:
-            await self.start(name)
-        await self.ready()
-        await asyncio.sleep(1)
-        self.caller = self.client(timeout=30)
-        await self.order()
+        with ExitStack() as patches:
+            patches.enter_context(self._watching_adoptions())
+            for name in self.names:
+                await self.start(name)
+            await self.ready()
+            await asyncio.sleep(1)
+            self.caller = self.client(timeout=30)
+            await self.order()
+            self._patches = patches.pop_all()
         return self
 
     async def __aexit__(self, *_):
         try:
             await self.end_traffic()
         finally:
+            self._patches.close()
             await self.caller.close()
             for name in list(self.nodes):
                 self.kill(name)
@@ -108,12 +126,15 @@ class Service(VirtualCluster):
         assert not changed, f"acknowledged values have changed in {where}: {changed}"
 
     async def call(self, method, number, *arguments):
+        earlier_adoptions = len(self._dropping_adoptions)
         try:
             before, after = await self.caller.call(method, number, *arguments)
         except OutcomeUnknown as error:
-            if "its result is not kept" not in str(error):
+            has_met_adoption = len(self._dropping_adoptions) > earlier_adoptions
+            if not (has_met_adoption and "its result is not kept" in str(error)):
                 raise
-            # New code has replayed the call (`CodeSwitch.drops_results`). Other orders stay.
+            # New code has replayed the call, and its adoption has dropped the result. The call may
+            # have changed its own order and the attributes, but all other orders stay.
             known = self.acknowledged.items()
             self.acknowledged = {
                 name: each for name, each in known if name.partition(" of ")[2] not in ("", str(number))
