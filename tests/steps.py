@@ -61,6 +61,7 @@ STEPS = {
         "integration": ["integration/"],
         "programs": ["guides/", "integration/programs/", "test_", "test_doc_samples.py::test_the_state_machine_checks"],
         "faults": ["fault/"],
+        "power-loss": ["power_loss/"],
         "compatibility": [
             "compat/",
             "fault/operations/test_code_rollout.py::test_another_",  # these need a second Python
