@@ -265,6 +265,10 @@ def test_from_one_host_to_five_and_through_a_recovery(operators, machines):
     operator.shell("replog compose scale 3")
     assert (operator.voters(), operator.containers("delta")) == (at(*THREE), "")
 
+    operator.shell("sed -i.old s/gamma/gone/g replog-hosts.toml")  # as if it had missed a dead host's replacement
+    assert "the cluster has node3 at gamma:7001" in operator.refusal("replog compose upgrade")
+    operator.shell("mv replog-hosts.toml.old replog-hosts.toml")
+
     machines.destroy("alpha")
     machines.power_off("gamma")
     wait_for(lambda: operator.shell("replog status --timeout 2", exit_code=1))

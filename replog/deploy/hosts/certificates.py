@@ -163,6 +163,7 @@ class Certificates:
 
 def make_kept_directory(inventory: Inventory, home: Path = Path()) -> None:
     inventory.kept.mkdir(mode=0o700, parents=True, exist_ok=True)
+    (inventory.kept / "certificates").mkdir(mode=0o700, exist_ok=True)  # a teammate copies the CA into it
     with suppress(OSError):  # Windows may not allow links; only the printed paths depend on this one
         if (link := home / LINK).is_symlink():
             link.unlink()
@@ -171,7 +172,7 @@ def make_kept_directory(inventory: Inventory, home: Path = Path()) -> None:
 
 def set_aside(inventory: Inventory) -> None:
     """Make room for another CA, without deleting the present one."""
-    if (root := inventory.kept / "certificates").exists():
+    if any((root := inventory.kept / "certificates").glob("*")):
         root.rename(root.with_name(f"certificates-{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}"))
 
 

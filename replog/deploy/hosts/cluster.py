@@ -99,6 +99,8 @@ class SeveralHosts(Cluster):
 
     def require_all(self) -> None:
         if self.stations and self.problems:
+            if (contact := self.find_contact()) is not None:
+                self.members(contact)  # another clone may have replaced that host already
             advice = f"This needs every host. For one that is lost for good, run: {self.program} replace OLD NEW"
             raise Failure("\n".join([*self.problems.values(), advice]))
 
@@ -234,11 +236,11 @@ class SeveralHosts(Cluster):
         self.remove([node for node in nodes if node in self._joining])
         equipped = self._equipped()
         lacking = [node for node in nodes if node in self._joining or node not in equipped]
+        if not all(map(self.has_volumes, nodes)) and not self.is_empty():
+            self.certificates().require_authority()
         if lacking and not is_checked:
             self.check_fit(lacking)
-        is_new = self.is_empty()
-        if not is_new and not all(map(self.has_volumes, nodes)):
-            self.certificates().require_authority()
+        is_new = self.is_empty()  # only now do empty hosts have the image that the lock needs
         if inventory.read() != self.inventory:
             inventory.write(self.inventory)
             self.host.say(f"{FILE} has changed; commit it.")

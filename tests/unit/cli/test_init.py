@@ -406,6 +406,7 @@ def test_a_clone_without_the_ca_of_its_hosts_is_not_told_to_create_one(command, 
     assert "replog compose up" in advice
     assert "copy .replog/hosts/certificates/authority" in advice
     assert "cert ca" not in advice
+    assert Path(".replog/hosts/certificates").is_dir()
 
 
 def test_the_build_gets_the_settings_of_a_mirror(init):
