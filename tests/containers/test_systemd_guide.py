@@ -1,6 +1,7 @@
 """The systemd guide works as written, under a real systemd."""
 
 import re
+import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -17,6 +18,11 @@ VISIT = """
 import sys, replog, visits
 with replog.blocking.ReplogClient(sys.argv[1:], tls="/root/client") as client:
     print(client.call(visits.Visits().add))
+"""
+A_QUERY = """
+    @replog.query
+    def total(self) -> int:
+        return self.count
 """
 
 
@@ -147,3 +153,34 @@ def test_a_slow_sql_read_survives_the_restart_of_its_node(servers):
         server(f"pkill -STOP --parent {server.pid()}; systemctl restart replog")
 
         assert str(rows) in read.result()
+
+
+def test_a_project_with_a_local_library_is_installed_and_changed(servers, tmp_path):
+    """This test comes last, since it replaces the installation that the others share."""
+    (library := tmp_path / "libs/steps").mkdir(parents=True)
+    (library / "pyproject.toml").write_text('[project]\nname = "steps"\nversion = "1.0"\n')
+    (library / "steps.py").write_text("STEP = 1\n")
+    (tmp_path / "requirements.txt").write_text("replog\n./libs/steps\n")
+    module = python_blocks(ROOT / "docs/index.md")[0].replace("+= 1", "+= steps.STEP")
+    (tmp_path / "visits.py").write_text(f"import steps\n{module}")
+    images.run(sys.executable, "-m", "replog_program", "init", "visits:Visits", "--systemd", directory=tmp_path)
+    config = (tmp_path / "replog.toml").read_text()
+    config = re.sub(r'(?m)^n(\d) = ".*"', lambda found: f'n{found[1]} = "{servers[int(found[1]) - 1].address}"', config)
+    steps = commands("deployment", "Your project under systemd")
+    for server in servers:
+        server("systemctl disable --now replog; userdel replog")
+        server("rm -r /usr/local/bin/replog /etc/replog /var/lib/replog /etc/systemd/system/replog.service*")
+    for server in servers:
+        server.receive(tmp_path, "/root/shop")
+        own = config.replace('"n1"', f'"{server.node_id}"').replace("10.0.0.1:7000", server.address)
+        server.write("/root/shop/replog.toml", own)
+        server(f"cp -r n1 /root/shop; cp cluster/wheels/*.whl /root/shop/.replog/wheels; cd /root/shop\n{steps}")
+    servers.wait_ready()
+    assert servers.replog("objects", "call", "Visits.add").strip() == "1"
+
+    for server in servers:
+        server.write("/root/shop/visits.py", f"import steps\n{module}{A_QUERY}")
+        server("\n".join(["systemctl stop replog; cd /root/shop", *steps.splitlines()[:2], "systemctl start replog"]))
+        server.wait_ready()
+
+    assert wait_for(lambda: servers.replog("objects", "call", "Visits.total")).strip() == "1"
