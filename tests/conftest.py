@@ -44,7 +44,7 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 _REAL = tuple(str(Path(__file__).parent / name) for name in ("integration", "fault"))
-_ON_THE_REAL_CLOCK = tuple(str(Path(__file__).parent / name) for name in ("performance", "fault", "containers"))
+_ON_THE_REAL_CLOCK = tuple(str(Path(__file__).parent / name) for name in ("performance", "fault", "containers", "soak"))
 _LONG = tuple(Path(__file__).parent / "simulation" / name for name in ("audit", "disks", "joining"))
 
 

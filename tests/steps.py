@@ -77,6 +77,7 @@ STEPS = {
         "more-seeds": ["simulation/", "unit/", "property/"],
         "all-rollouts": ["simulation/rollout/"],
         "more-bounds": ["model/"],
+        "soak": ["soak/"],
         "more-processes": ["compat/", "fault/", "integration/"],
     },
     "containers": {

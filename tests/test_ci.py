@@ -112,6 +112,7 @@ def test_each_lane_of_the_gate_and_each_other_step_has_a_budget_of_at_most_20_mi
 
     for lane in ("foreground", "background"):
         assert sum(map(int, re.findall(r"\d+", re.search(rf"(?m)^{lane}=.*", script)[0]))) <= 20 * 60
+    assert budgets.pop("soak") <= 35 * 60  # its length is its purpose
     assert max(budgets.values()) <= 20 * 60
 
 
