@@ -181,8 +181,13 @@ async def _together(calls: Sequence[Coroutine[Any, Any, object]], counter: CallC
     has ended.
     """
     tasks = [asyncio.ensure_future(call) for call in calls]
-    # On a busy machine, the loop's time slices would end early and make more calls.
-    with patch.multiple(scheduling, TASKS_SECONDS_MAX=3600.0, DECODING_SECONDS_MAX=3600.0), counter:
+    now = (loop := asyncio.get_running_loop()).time()
+    # On a busy machine, the loop's time slices would end early, and the run would have more ticks.
+    with (
+        patch.multiple(scheduling, TASKS_SECONDS_MAX=3600.0, DECODING_SECONDS_MAX=3600.0),
+        patch.object(loop, "time", lambda: now),
+        counter,
+    ):
         await asyncio.gather(*tasks)
 
 

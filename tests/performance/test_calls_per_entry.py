@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 
 import pytest
@@ -9,7 +10,7 @@ import pytest
 from replog.replica.effects import Waiter
 from replog.replica.pending import PendingProposals
 from replog.types import Index
-from tests.performance.calls import ROOTS, Costs, calls_per_entry, dearer
+from tests.performance.calls import ROOTS, CallCounter, Costs, calls_per_entry, dearer
 from tests.performance.paths import PATHS
 from tests.performance.table import FILE, PYTHON, allowed, python_of_the_table
 
@@ -80,3 +81,15 @@ def test_a_built_in_function_called_for_each_entry_is_found_under_its_callers_na
 
 def test_a_function_that_became_cheaper_passes() -> None:
     assert dearer({"a": 1.0, "b": 0.5}, {"a": 2.0, "b": 0.5, "c": 1.0}) == []
+
+
+@pytest.mark.slow
+def test_a_stall_adds_no_tick_to_the_count() -> None:
+    class Stalling(CallCounter):
+        def __enter__(self):
+            time.sleep(0.5)
+            return super().__enter__()
+
+    PATHS["Node.submit, all of it"](10, counter := Stalling())
+
+    assert [name for name in counter.counts() if name.endswith(".tick")] == []
