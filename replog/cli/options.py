@@ -163,10 +163,10 @@ def find_cluster(endpoints: str | None, directory: str, certificates: str | None
     named = chosen(certificates, ()) if certificates is not None else None
     if (access := _deployment_in(directory)) is not None:
         if certificates is None and not Path(CertificateFiles.in_directory(access.certificates).certificate).exists():
-            remedy = "Start the cluster with `replog compose up`"
+            problem = f"{access.certificates} has no client certificate yet"
             if Path(directory, inventory.FILE).exists():
-                remedy = inventory.way_to_certificates(Path(directory, inventory.LINK))
-            raise NegativeAnswer(f"{access.certificates} has no client certificate yet. {remedy}")
+                raise NegativeAnswer(f"{problem}. {inventory.way_to_certificates(Path(directory, inventory.LINK))}")
+            raise NegativeAnswer(f"{problem}; start the cluster with `replog compose up`")
         named = named if certificates is not None else chosen(access.certificates, ())
         addresses = access.endpoints if endpoints is None else list(parsing.endpoints("--endpoints", endpoints))
         return Where(addresses, tls=_warned(named, directory))
