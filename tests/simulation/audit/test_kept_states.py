@@ -32,11 +32,11 @@ def notes(cluster, name):
     return [each.text for each in cluster.nodes[name].status().repairs if each.kind == "state_kept"]
 
 
-async def kept_total(cluster, name, file):
+async def kept_total(cluster, name, file, others=()):
     """After a power failure, and by the documented procedure."""
     cluster.kill(name, power=True)
     cluster.kill_all()
-    assert kept(cluster, name) == [file]
+    assert {*kept(cluster, name)} == {file, *others}
     reader = Counters(cluster.kind, 1)
     with tempfile.TemporaryDirectory() as directory:
         path = Path(directory, file)
@@ -232,14 +232,18 @@ def test_keeping_a_wrong_replay_does_not_make_it_the_state():
     run(the_node_dies_after_the_checkpoint_of_a_wrong_replay(), seed=1)
 
 
-@virtual
-async def test_the_next_state_replaces_the_file():
+async def a_node_diverges_three_times(file="diverged-first.snap", total=97):
     async with Counters(as_object) as cluster:
-        name = await outvoted(cluster, 98)
-        await until(lambda: repaired(cluster, name), "repaired")
-        assert await outvoted(cluster, 99) == name
-        await until(lambda: repaired(cluster, name) == 2, "repaired again")
-        assert await kept_total(cluster, name, "diverged.snap") == 99
+        for count in (1, 2, 3):
+            name = await outvoted(cluster, 96 + count)
+            await until(lambda name=name, count=count: repaired(cluster, name) == count, "repaired")
+        assert any(file in text for text in notes(cluster, name))
+        assert await kept_total(cluster, name, file, ["diverged-first.snap", "diverged.snap"]) == total
+
+
+@pytest.mark.parametrize(("file", "total"), [("diverged-first.snap", 97), ("diverged.snap", 99)])
+def test_the_first_and_the_latest_state_are_kept(file, total):
+    run(a_node_diverges_three_times(file, total), seed=1)
 
 
 @pytest.mark.parametrize("cause", ["little space", "an error"])
@@ -278,6 +282,10 @@ _KEEPER, _GUARD = "replog.replica.repair.receiver", "replog.replica.audit.replac
             Edit(_GUARD, "ReplacementGuard.reason_to_keep", "verification.has_other_majority", "True"),
         ),
         (the_node_dies_in_its_repair, Edit(_KEEPER, "IncomingSnapshots._keep_state", "files.has(reason)", "False")),
+        (
+            a_node_diverges_three_times,
+            Edit("replog.storage.replaced", "ReplacedStates.write", "not self._fs.exists(first)", "True"),
+        ),
         (
             the_node_dies_after_the_checkpoint_of_a_wrong_replay,
             Edit(_KEEPER, "IncomingSnapshots._keep_state", "repair.outvoted(", "repair.diverged("),
