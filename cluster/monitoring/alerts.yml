@@ -242,6 +242,16 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses a node with incompatible data ({{ $labels.kind }})."
           runbook: docs/monitoring.md#reploghistoryconflict
+      - alert: ReplogHistoryReplaced
+        expr: |-
+          count by (namespace, job) (
+            count by (namespace, job, history_id) (last_over_time(replog_history_info{history_id!=""}[1d]))
+          ) > 1
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} was founded again, restored or recovered, and may lack earlier writes."
+          runbook: docs/monitoring.md#reploghistoryreplaced
       - alert: ReplogStateDiverged
         expr: increase(replog_state_divergences_total[1h]) > 0
         labels:

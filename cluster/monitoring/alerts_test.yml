@@ -468,6 +468,26 @@ tests:
             exp_annotations:
               summary: "n2 refuses a node with incompatible data (foreign)."
               runbook: docs/monitoring.md#reploghistoryconflict
+  - name: "HistoryReplaced: all volumes are lost; an empty node that joins does not count"
+    interval: 1m
+    input_series:
+      - series: replog_history_info{job="replog", instance="n1", history_id="a"}
+        values: 1x9 stale
+      - series: replog_history_info{job="replog", instance="n2"}
+        values: 1 1 stale
+      - series: replog_history_info{job="replog", instance="n2", history_id="a"}
+        values: _ _ 1x7 stale
+      - series: replog_history_info{job="replog", instance="n3", history_id="b"}
+        values: _x120 1x9
+    alert_rule_test:
+      - {eval_time: 8m, alertname: ReplogHistoryReplaced}
+      - eval_time: 125m
+        alertname: ReplogHistoryReplaced
+        exp_alerts:
+          - exp_labels: {job: replog, severity: warning}
+            exp_annotations:
+              summary: "replog was founded again, restored or recovered, and may lack earlier writes."
+              runbook: docs/monitoring.md#reploghistoryreplaced
   - name: "StateDiverged: a digest differs"
     interval: 1m
     input_series:
