@@ -1,14 +1,9 @@
-"""The SQL service beside replicated PostgreSQL, from processes with blocking drivers.
-
-Run `python -m cluster.bench.beside_postgres`, which takes about four minutes.
-"""
+"""The SQL service beside replicated PostgreSQL, from processes with blocking drivers."""
 
 from __future__ import annotations
 
-import argparse
 import multiprocessing
 import random
-import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Iterator
@@ -20,10 +15,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any, Final
 
-import replog
 from cluster.bench import postgres_cluster, slow_syncs
-from cluster.bench.machine import machine
-from cluster.bench.pages import write_blocks
 from cluster.bench.tables import alternating, header, progress, row, with_range
 from replog.errors import OperatorError
 from replog.server.local import LocalCluster
@@ -116,29 +108,4 @@ def table(directory: Path, *, seconds: float, rounds: int) -> str:
                 cluster.command_prefixes = dict.fromkeys(cluster.nodes, prefix)
                 cluster.start_all()
                 lines += _measure(pool, [",".join(cluster.addresses), url], sync_ms, seconds, rounds)
-    facts, versions = (
-        machine(str(directory)),
-        f"replog {replog.__version__} and PostgreSQL {postgres_cluster.version()}",
-    )
-    return "\n".join([*lines, "", f"Measured with {versions} ({facts['Python']})", f"on {facts['processor']}."])
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    mode = parser.add_mutually_exclusive_group()
-    mode.add_argument("--publish", action="store_true", help="write the table into the benchmarks page")
-    mode.add_argument("--quick", action="store_true", help="only check that the benchmark works")
-    options = parser.parse_args()
-    try:
-        postgres_cluster.programs()
-        with tempfile.TemporaryDirectory(prefix="replog-bench-") as directory:
-            text = table(Path(directory), seconds=0.3 if options.quick else SECONDS, rounds=1 if options.quick else 3)
-    except OperatorError as error:
-        parser.exit(1, f"{error}\n")
-    print(text)
-    if options.publish:
-        write_blocks(Path(__file__).resolve().parents[2], {"postgres": text})
-
-
-if __name__ == "__main__":
-    main()
+    return "\n".join([*lines, "", f"The server is PostgreSQL {postgres_cluster.version()}."])

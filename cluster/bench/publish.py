@@ -44,8 +44,8 @@ def publish(
 ) -> list[str]:
     """Measure the named sections, or else all published ones. Returns those that failed.
 
-    Raises `OperatorError` before it measures if a tool is missing, or if the sections that stay
-    were measured on another machine or with other versions.
+    Raises `OperatorError` before it measures if a tool is missing. If the sections that stay were
+    measured on another machine or with other versions, each new one names its own.
     """
     for name in names:
         check_choice("section", name, tuple(sections))
@@ -56,15 +56,14 @@ def publish(
     if directory:
         os.makedirs(directory, exist_ok=True)
     description = _describe(directory or tempfile.gettempdir(), etcd)
+    origin = ""
     if quick:
         root = _copy_pages(root)
     elif replaced:
         blocks = read_blocks(root / PAGE)
         keeps_figures = any(cells_of(blocks.get(name, "")) for name in sections.keys() - pending.keys())
         if keeps_figures and blocks.get("machine") != description:
-            raise OperatorError(
-                f"{PAGE} describes another machine or other versions; measure all sections, without --section"
-            )
+            origin, description = _as_sentence(description), blocks.get("machine", "")
 
     # Old figures go first, so that none survives a failure or an interruption.
     if replaced:
@@ -89,7 +88,7 @@ def publish(
                 progress(f"== {name}: FAILED: {error}")
                 continue
         if section.is_published:
-            write_blocks(root, {name: tables})
+            write_blocks(root, {name: f"{tables.rstrip()}\n\n{origin}"})
         progress(f"== {name}: done in {time.monotonic() - began:.0f} s, with {stolen.share():.0%} steal time")
     if replaced:
         progress(f"== wrote {root / PAGE}")
@@ -114,6 +113,11 @@ def _describe(directory: str, etcd: str) -> str:
     facts = machine(directory)
     lines = (row(name.capitalize(), facts[name]) for name in _PUBLISHED_FACTS)
     return "\n".join([header("Machine", "", labels=2), *lines, row("Versions", server_versions(etcd))])
+
+
+def _as_sentence(description: str) -> str:
+    facts = {cells[0]: cells[-1] for cells in cells_of(description)}
+    return f"Measured with {facts['Versions']} ({facts['Python']})\non {facts['Processor']}."
 
 
 def _copy_pages(root: Path) -> Path:

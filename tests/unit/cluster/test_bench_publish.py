@@ -68,10 +68,16 @@ def test_a_failed_section_loses_its_figures_and_the_next_one_runs(tmp_path, name
     assert "Not measured" in (tmp_path / CHART).read_text()
 
 
-def test_one_section_is_repeated_only_on_the_same_machine(tmp_path):
+def test_a_section_from_another_machine_names_it(tmp_path):
+    prepare(tmp_path, "a", "b")(["a"])
+
+    blocks = read_blocks(tmp_path / PAGE)
+    assert blocks["machine"] == blocks["b"] == "| old |"
+    assert re.fullmatch(r"\| new a .*\n\nMeasured with replog .*\non .* cores\.", blocks["a"])
+
+
+def test_one_section_is_repeated_on_the_same_machine(tmp_path):
     run = prepare(tmp_path, "a", "b")
-    with pytest.raises(OperatorError, match="another machine"):
-        run(["a"])
     run([])
     before = read_blocks(tmp_path / PAGE)
 
