@@ -494,7 +494,9 @@ def _backup_notes(by_node: _ByNode) -> list[str]:
             since = f" (last complete {duration(age)} ago)" if backup["age_seconds"] is not None else ""
             notes.append(f"{node}: backup {backup['error']}{since}")
         elif age > _BACKUP_DELAY_SECONDS + backup["interval_seconds"]:
-            notes.append(f"{node}: the backup is {duration(age)} behind: the store is slow or does not respond")
+            # The age includes the time in which a former leader has uploaded nothing.
+            causes = "the store is slow or does not respond, or this node has only just become the leader"
+            notes.append(f"{node}: the backup is {duration(age)} behind: {causes}")
         elif backup.get("unverified"):
             notes.append(f"{node}: the verification of the backup is overdue: the store is slow or does not respond")
         if backup["gap"]:

@@ -291,6 +291,7 @@ async def test_a_store_that_hangs_delays_neither_writes_nor_the_shutdown(tmp_pat
             await until(lambda: node.status().backup.age_seconds is not None)
             node._shipper._tenure.complete_at -= 60
             assert "the store is slow or does not respond" in notes_of(cluster)[0]
+            assert "or this node has only just become the leader" in notes_of(cluster)[0]
     finally:
         release.set()
 
