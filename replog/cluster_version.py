@@ -38,7 +38,7 @@ VERSION_13: Final = 13
 VERSION_14: Final = 14
 """A schema takes effect together with its code (`replog.objects.evolution.switches`)."""
 VERSION_15: Final = 15
-"""The format of release 0.17.0, whose rules may change until that release."""
+"""A node's objects form one state, and shared consumers retry and redeliver records."""
 NEWEST_VERSION: Final = VERSION_15
 """The newest one that this release supports."""
 
