@@ -282,6 +282,8 @@ class Engine:
         """From cluster version 8 on, it is up to date during a command's statement."""
         self._is_schema_changed = False
         """In this batch, so that a rollback outdates the catalog."""
+        self.has_run_definition = False
+        """The current command may have changed the schema."""
         self._schema_reloads: int | None = None
         """The rollbacks since the last schema change; None once that is committed."""
         self._limits_recursion = limits_recursion
@@ -865,7 +867,7 @@ class Engine:
 
     def _check_definition(self) -> None:
         """Abort if the statement has made a virtual table unsafe. Even a savepoint could crash."""
-        self._schema_reloads = 0
+        self._schema_reloads, self.has_run_definition = 0, True
         if (before := self.catalog) is not None:
             self.catalog, self._is_schema_changed = self.internally(SchemaInfo), True
             for table, cause in self.catalog.hazards.items():
@@ -888,6 +890,7 @@ class Engine:
         if is_fine:
             self.set_tick()
         self._now, self._random, self._pragma = None, None, None
+        self.has_run_definition = False
         self._keys.checks_while_off = False  # it is set before a pragma, which may have failed
         if self._keys.is_deferred and self._failure is None:
             self.internally(self._keys.reset)

@@ -27,6 +27,7 @@ from replog.sqlite.engine import RECORD_TABLE, Engine, Mode
 from replog.sqlite.failures import as_local_failure, first_fault, free_bytes_in, suggests_corruption, verify
 from replog.sqlite.functions import declare_functions
 from replog.sqlite.memory import heap_bytes
+from replog.sqlite.schema_warnings import SchemaWarnings
 from replog.sqlite.space import PageUsage, is_full
 from replog.sqlite.virtual_tables import reload_schema
 from replog.statemachine import Digest
@@ -57,6 +58,7 @@ class DatabaseFile:
         *,
         limits_recursion: bool = False,
         memory_bytes: float = math.inf,
+        warns_of_schema: bool = False,
     ) -> None:
         """`is_cancelled` is polled during long statements, and interrupts them."""
         self.path = Path(directory, FILE_NAME).absolute()
@@ -72,6 +74,7 @@ class DatabaseFile:
         self.has_restored_pages = False
         """A rollback has read pages back from the WAL. They enlarge the cache until a commit."""
         self._schema = schema
+        self._warnings = SchemaWarnings() if warns_of_schema else None
         self._limits_recursion = limits_recursion
         self._is_cancelled = is_cancelled
         self._connection: sqlite3.Connection | None = None
@@ -97,6 +100,9 @@ class DatabaseFile:
             self._create()
         elif self._record is None:
             raise StateCorrupt(f"{self.path}: holds no checkpoint")
+        if self._warnings is not None:
+            with suppress(sqlite3.Error):  # the next command meets the same fault
+                self._warnings.report(self._opened())
         return self._record
 
     def reopen(self, *, verifies: bool) -> None:
@@ -207,6 +213,9 @@ class DatabaseFile:
         try:
             result = self.call("command", work, budget)
             self.engine.check_command()
+            if self.engine.has_run_definition and self._warnings is not None:
+                with suppress(sqlite3.Error):  # a report must not decide the outcome
+                    self.engine.internally(self._warnings.report)
         except LocalFailure:
             raise
         except BaseException:

@@ -351,6 +351,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
             self._is_cancelled,
             limits_recursion=self.limits_recursion,
             memory_bytes=self._replog_meter.available_bytes() if self._replog_meter else math.inf,
+            warns_of_schema=self._replog_kind is MachineKind.SQLITE,
         )
         self.__open_transaction = OpenTransaction(self._file, self._execute)
         return self._submit(self._file.open).result()

@@ -27,6 +27,7 @@ SCHEMA_QUERY: Final = """
 """
 _SUSPECT: Final = re.compile(r"(?i)\b(?:VIEW|TRIGGER|REFERENCES|DEFAULT\s*\()|'(?:now|localtime|utc)'")
 _UNKNOWN: Final = ("no such function", "unknown function", "no such collation")
+_STALE: Final = "'now' in an index, a constraint or a generated column goes stale, and SQLite itself refuses it"
 _log: Final = named_logger("replog")
 
 
@@ -90,6 +91,15 @@ def report(
                 _log.warning("the SQL service cannot honour the %s %s: %s", each.kind, each.name, cause)
 
 
+def goes_stale(definition: Definition) -> bool:
+    """Whether an index, a constraint or a generated column visibly reads the clock."""
+    return _STALE in _refused_calls(definition)
+
+
+def _is_stored(definition: Definition, enclosing: list[str]) -> bool:
+    return definition.kind == "index" or (definition.kind == "table" and not {"check", "as"}.isdisjoint(enclosing))
+
+
 def _refused_calls(definition: Definition) -> Iterator[str]:
     words = tokens(definition.sql)
     enclosing: list[str] = []  # the word before each open parenthesis
@@ -99,13 +109,14 @@ def _refused_calls(definition: Definition) -> Iterator[str]:
         elif word == ")":
             if previous == "(" and enclosing[-1] in OF_CONNECTION:
                 yield f"each statement that calls its {enclosing[-1]}() fails"
+            elif previous == "(" and enclosing[-1] in DATE_FUNCTIONS and _is_stored(definition, enclosing):
+                yield _STALE  # the time defaults to 'now'
             del enclosing[-1:]
         elif enclosing and enclosing[-1] in DATE_FUNCTIONS and definition.kind != "view":
-            is_stored = definition.kind == "index" or (definition.kind == "table" and {"check", "as"} & {*enclosing})
             if word in ("'localtime'", "'utc'"):
                 yield f"each write that evaluates its {word} fails, since time zones differ between nodes; store UTC"
-            elif word == "'now'" and is_stored:
-                yield "'now' in an index, a constraint or a generated column goes stale, and SQLite itself refuses it"
+            elif word == "'now'" and _is_stored(definition, enclosing):
+                yield _STALE
 
 
 def _unresolved(copy: sqlite3.Connection, definition: Definition, *, is_complete: bool) -> Iterator[str]:

@@ -1,0 +1,40 @@
+"""Logs the schema changes of an application's state machine that silently spoil its data.
+
+They cannot be refused, because a logged command must keep its outcome. The SQL service warns its
+clients instead (`replog.sqlite.unsupported`).
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from typing import Final
+
+from replog.sqlite.unsupported import goes_stale
+from replog.sqlite.virtual_tables import Definition
+from replog.text.loggers import named_logger
+
+_DATED_DEFINITIONS: Final = """
+    SELECT type, name, tbl_name, sql FROM main.sqlite_master
+    WHERE rootpage AND (sql LIKE '%''now''%' OR sql LIKE '%()%')
+"""
+logger = named_logger("replog")
+
+
+class SchemaWarnings:
+    """It outlives a connection, so that a redo repeats no warning."""
+
+    def __init__(self) -> None:
+        self._stale: set[str] = set()
+
+    def report(self, connection: sqlite3.Connection) -> None:
+        """Call this at a start, and after a command has changed the schema."""
+        for each in map(Definition._make, connection.execute(_DATED_DEFINITIONS).fetchall()):
+            if each.name not in self._stale and goes_stale(each):
+                self._stale.add(each.name)
+                logger.warning(
+                    "the %s %s uses 'now' in an index, a CHECK constraint or a generated column. That value goes"
+                    " stale, so queries can return wrong rows and later writes can fail. Replace the definition with"
+                    " a command, and compare with the time in a query or a trigger instead",
+                    each.kind,
+                    each.name,
+                )
