@@ -284,6 +284,8 @@ class Engine:
         """In this batch, so that a rollback outdates the catalog."""
         self.has_run_definition = False
         """The current command may have changed the schema."""
+        self.dropped_tables: dict[str, int] = {}
+        """The tables that the current command has dropped, and the other rows that each changed."""
         self._schema_reloads: int | None = None
         """The rollbacks since the last schema change; None once that is committed."""
         self._limits_recursion = limits_recursion
@@ -783,7 +785,10 @@ class Engine:
                 text = hidden.hidden_in(sql) if statement.change == "ALTER" else sql
             # The authorizer does not see a cached statement again, so its text has the mode.
             mode = self._mode if self._budget.rows is None else "exact"
+            changes_before = self._connection.total_changes if statement.change == "DROP" else None
             rows: Rows = run(cursor, f"/* {mode} {self.cluster_version} {self._keys.is_off} */ {text}", parameters)
+            if changes_before is not None and statement.target:
+                self._note_drop(statement.target, self._connection.total_changes - changes_before)
             if cursor.description:
                 rows.columns = tuple([column[0] for column in cursor.description])
             if rows.rowcount < 0 and statement.write:
@@ -819,6 +824,12 @@ class Engine:
             if statement.writes_sequences and self._failure is None and self.internally(has_large_sequence):
                 self.abort(RefusedSQL(f"refused {TOO_LARGE}"))
         return rows
+
+    def _note_drop(self, table: str, changes: int) -> None:
+        """`changes` includes the table's own rows, which SQLite deletes first if it is a parent."""
+        self.dropped_tables.setdefault(table, 0)
+        if changes and not self._keys.is_off:
+            self.dropped_tables[table] += changes - self.internally(lambda _: self._probe.changes())
 
     def _measure_period(self, sql: str, statement: _Statement, own: OwnWrite) -> None:
         """Prepare a `DELETE` so that the authorizer can tell it from the cascades to its table."""
@@ -890,7 +901,8 @@ class Engine:
         if is_fine:
             self.set_tick()
         self._now, self._random, self._pragma = None, None, None
-        self.has_run_definition = False
+        if self.has_run_definition:
+            self.has_run_definition, self.dropped_tables = False, {}
         self._keys.checks_while_off = False  # it is set before a pragma, which may have failed
         if self._keys.is_deferred and self._failure is None:
             self.internally(self._keys.reset)

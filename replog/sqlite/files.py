@@ -14,6 +14,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
@@ -102,7 +103,7 @@ class DatabaseFile:
             raise StateCorrupt(f"{self.path}: holds no checkpoint")
         if self._warnings is not None:
             with suppress(sqlite3.Error):  # the next command meets the same fault
-                self._warnings.report(self._opened())
+                self._warnings.report({}, self._opened())
         return self._record
 
     def reopen(self, *, verifies: bool) -> None:
@@ -215,7 +216,7 @@ class DatabaseFile:
             self.engine.check_command()
             if self.engine.has_run_definition and self._warnings is not None:
                 with suppress(sqlite3.Error):  # a report must not decide the outcome
-                    self.engine.internally(self._warnings.report)
+                    self.engine.internally(partial(self._warnings.report, self.engine.dropped_tables))
         except LocalFailure:
             raise
         except BaseException:

@@ -243,6 +243,16 @@ def _check_orphans(connection: sqlite3.Connection, before: dict[str, float]) -> 
             raise _violation(f" in table {table}")
 
 
+def changed_by_deletes(connection: sqlite3.Connection, parent: str) -> list[str]:
+    """The tables with an `ON DELETE` action for `parent`, which is in lower case."""
+    return [
+        table
+        for table in _tables(connection)
+        for _, _, target, *_, on_delete, _ in connection.execute(f"PRAGMA foreign_key_list({quoted(table)})").fetchall()
+        if target.lower() == parent and on_delete.startswith(("SET", "CASCADE"))
+    ]
+
+
 def _tables(connection: sqlite3.Connection) -> list[str]:
     sql = "SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage ORDER BY name"
     return [name for (name,) in connection.execute(sql)]

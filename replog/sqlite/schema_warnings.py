@@ -7,8 +7,10 @@ clients instead (`replog.sqlite.unsupported`).
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Mapping
 from typing import Final
 
+from replog.sqlite.foreign_keys import changed_by_deletes
 from replog.sqlite.unsupported import goes_stale
 from replog.sqlite.virtual_tables import Definition
 from replog.text.loggers import named_logger
@@ -25,9 +27,28 @@ class SchemaWarnings:
 
     def __init__(self) -> None:
         self._stale: set[str] = set()
+        self._drops: set[tuple[str, int]] = set()
 
-    def report(self, connection: sqlite3.Connection) -> None:
+    def report(self, dropped_tables: Mapping[str, int], connection: sqlite3.Connection) -> None:
         """Call this at a start, and after a command has changed the schema."""
+        self._report_stale(connection)
+        for table, changes in dropped_tables.items():
+            if changes <= 0 or (table, changes) in self._drops:
+                continue
+            # A command that drops the children too has no use for their rows.
+            children = {each for each in changed_by_deletes(connection, table) if each.lower() not in dropped_tables}
+            if children:
+                self._drops.add((table, changes))
+                logger.warning(
+                    "DROP TABLE %s has run the ON DELETE actions of %s, which deleted or changed rows (%d in all)."
+                    " If that was not intended, recover them from a backup. To rebuild a table, run"
+                    " PRAGMA foreign_keys = OFF first, in the same command",
+                    table,
+                    ", ".join(sorted(children)),
+                    changes,
+                )
+
+    def _report_stale(self, connection: sqlite3.Connection) -> None:
         for each in map(Definition._make, connection.execute(_DATED_DEFINITIONS).fetchall()):
             if each.name not in self._stale and goes_stale(each):
                 self._stale.add(each.name)

@@ -1,10 +1,12 @@
 """A change of the schema that loses rows, or lets stored values go stale, is logged."""
 
+import sqlite3
+
 import pytest
 
 from replog.cluster_version import NEWEST_VERSION
 from tests.unit.sqlite.test_containment import Sql, opened
-from tests.unit.sqlite.test_sqlite_machine import checkpoint, run
+from tests.unit.sqlite.test_sqlite_machine import checkpoint, rows, run
 
 
 @pytest.fixture
@@ -48,4 +50,49 @@ def test_a_schema_that_goes_stale_is_logged_at_each_start(tmp_path, monkeypatch,
 )
 def test_other_uses_of_the_clock_are_not_logged(machine, caplog, sql):
     run(machine, f"python:db.set_clock(0); db.execute({sql!r})")
+    assert not caplog.messages
+
+
+FAMILY = """
+    CREATE TABLE Parent (id INTEGER PRIMARY KEY); CREATE TABLE Child (id REFERENCES PARENT ON DELETE {});
+    INSERT INTO parent VALUES (1), (2); INSERT INTO child VALUES (1)
+"""
+REBUILD = """
+    CREATE TABLE new (id INTEGER PRIMARY KEY); INSERT INTO new SELECT * FROM parent;
+    DROP TABLE "Parent"; ALTER TABLE new RENAME TO parent
+"""
+
+
+@pytest.mark.parametrize(("action", "left"), [("CASCADE", "[]"), ("SET NULL", "[(None,)]")])
+@pytest.mark.parametrize("sql", [REBUILD, "ALTER TABLE parent RENAME TO old; DROP TABLE old"])
+def test_a_drop_that_changes_child_rows_is_logged(machine, caplog, action, left, sql):
+    run(machine, FAMILY.format(action))
+    assert run(machine, sql) == b"ok"
+    run(machine, "CREATE TABLE other (a)")
+    assert rows(machine, "SELECT * FROM child") == left
+    (message,) = caplog.messages
+    assert "ON DELETE actions of Child" in message
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        f"PRAGMA foreign_keys = OFF; {REBUILD}; PRAGMA foreign_keys = ON",
+        f"DELETE FROM child; {REBUILD}",
+        "DELETE FROM parent; DROP TABLE parent",
+        f"DROP TABLE parent; DROP TABLE child; {FAMILY.format('CASCADE')}",
+        "CREATE VIRTUAL TABLE f USING fts5(a); INSERT INTO f VALUES (1); DROP TABLE t; DROP TABLE f",
+    ],
+)
+def test_a_harmless_drop_is_not_logged(machine, caplog, sql):
+    run(machine, FAMILY.format("CASCADE"))
+    run(machine, sql)
+    assert not caplog.messages
+
+
+def test_a_drop_that_is_rolled_back_is_not_logged(machine, caplog):
+    run(machine, FAMILY.format("CASCADE"))
+    with pytest.raises(sqlite3.OperationalError):
+        run(machine, f"{REBUILD}; SELECT missing")
+    run(machine, "CREATE TABLE other (a)")
     assert not caplog.messages
