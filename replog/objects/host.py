@@ -65,6 +65,9 @@ class ObjectHost:
         assert self.focused is not None
         self.touched.append(hosted)
         hosted.may_share = self.focused.may_share = True
+        hosted.watch.failed = ""
+        if (imprints := self.focused.watch.running) is not None:
+            imprints += hosted.watch.imprints()
         if hosted.shadow is None and self.focused.rolls_back:
             self.renew_shadow(hosted)
 
@@ -108,6 +111,9 @@ class ObjectHost:
                 joint.check(method.name, count)
                 checked[key] = count
         joint.commit()
+        for each in self.touched:
+            if each.watch.failed:
+                each.watch.report_caught(f"{hosted.name}.advance" if method is None else method.name)
         self.focus(hosted)
 
     def undo(

@@ -24,6 +24,7 @@ from replog.objects.rollback.copying import Copier
 from replog.objects.rollback.dry_run import DryRun, close_generators
 from replog.objects.rollback.imprint import Imprint
 from replog.objects.rollback.muting import muted_logging
+from replog.objects.rollback.partial_changes import PartialChanges
 from replog.objects.rollback.undo import Attempt, ScratchCopies, ShadowCopy
 from replog.objects.routing import Router
 from replog.objects.state import SMALL, TINY, Attributes, StateCodec, first_change
@@ -131,6 +132,8 @@ class Hosted:
         self._prepared: dict[str, int] = {}
         """By command, the last count for which `prepare_check` has done its work."""
         instance._replog = Binding(name, self.methods, by)
+        watched = [] if self.is_built_in else [function.__name__ for function in self.methods]
+        self.watch = instance._replog.watch = PartialChanges(name, instance, watched)
 
     def new_shadow(self) -> ShadowCopy:
         return ShadowCopy(self.instance, self.run, self._isolate)

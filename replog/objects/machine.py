@@ -279,6 +279,8 @@ class ObjectMachine(VersionedStateMachine):
         if self._checked.get(method.name) != _REFUSED:  # otherwise the state is restored, or was not touched
             self.__host.undo(hosted, method, payload, self._step_clock() - self.__call_began, error)
             self.__call_began = self._step_clock()
+        if not (method.undo or hosted.is_built_in) and hosted.watch.renew(_attribute_of(method)):
+            self.__renew_runners(hosted)
         if isinstance(error, NoClock):
             return Declined(UPGRADE_PENDING, without_details(NEEDS_CLOCK))
         if is_of_result(error):
@@ -550,7 +552,17 @@ class ObjectMachine(VersionedStateMachine):
         if method.undo and self._checked.get(method.name, 0) < CHECKED_CALLS:
             runner = hosted.runner(method, arguments, partial(self._check_call, hosted, method))
             return runner._replace(function=partial(self._replog_run_checked, hosted, method))
+        if not method.undo and _attribute_of(method) in hosted.watch.calls_left:
+            return hosted.runner(method, arguments)._replace(function=partial(self.__run_watched, hosted, method))
         return hosted.runner(method, arguments)
+
+    def __run_watched(self, hosted: Hosted, method: ObjectMethod, *arguments: Any) -> Any:
+        command = _attribute_of(method)
+        try:
+            return hosted.watch.run_without_undo(command, method.run, arguments)
+        finally:
+            if command not in hosted.watch.calls_left:
+                self.__renew_runners(hosted)
 
     def _replog_run_checked(self, hosted: Hosted, method: ObjectMethod, *arguments: Any) -> Any:
         hosted.prepare_check(method, self._checked.get(method.name, 0) + 1)
@@ -765,6 +777,10 @@ class ObjectMachine(VersionedStateMachine):
 
 def _allows_suspension(versions: Versions) -> bool:
     return versions.cluster_version >= VERSION_14 and len(versions.members) > 1
+
+
+def _attribute_of(method: ObjectMethod) -> str:
+    return method.name.rpartition(".")[2]
 
 
 def _refuse(name: str, *_: object) -> None:

@@ -34,6 +34,9 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, Protocol, Self,
 
 from replog.errors import WrongClass
 
+if TYPE_CHECKING:
+    from replog.objects.rollback.partial_changes import PartialChanges
+
 _F = TypeVar("_F", bound=Callable[..., Any])
 MARK: Final = "__replog__"
 """The attribute of a method that holds its `Exported`."""
@@ -75,7 +78,7 @@ class Applying(Protocol):
 class Binding:
     """The name of an object, and its methods."""
 
-    __slots__ = ("_by", "former", "has_caller", "methods", "name", "on_direct_call", "on_notify")
+    __slots__ = ("_by", "former", "has_caller", "methods", "name", "on_direct_call", "on_notify", "watch")
 
     def __init__(self, name: str, methods: Mapping[Any, Any], by: Applying | None) -> None:
         """`by` applies the object's commands; None for a stub."""
@@ -90,6 +93,8 @@ class Binding:
         """Whether a method of the instance has been passed to a client or a node."""
         self.on_direct_call: Callable[[Binding, str], None] | None = None
         """Warns of a stub's command that is called directly; see `replog.objects.binding`."""
+        self.watch: PartialChanges | None = None
+        """Watches the calls that other commands make to a hosted object."""
         self._by = by
 
     @property
@@ -225,7 +230,14 @@ def command(function: Any = None, /, *, since: int = 1, undo: bool = True, frees
                     binding.on_direct_call(binding, name)
             if step.is_running and self._replog_received is not None:
                 args, kwargs = self._replog_received((args, kwargs))
-            return function(self, *args, **kwargs)
+            watch, name = binding.watch if binding is not None else None, function.__name__
+            before = watch.begin(name) if watch is not None and name in watch.calls_left else None
+            try:
+                return function(self, *args, **kwargs)
+            except Exception:
+                if watch is not None:
+                    watch.note_failure(name, before)
+                raise
 
         setattr(run, MARK, Exported("command", function, since, undo, frees_space))
         return run

@@ -75,6 +75,11 @@ class Imprint:
                 return False
         return not self._measured or all(len(value) == length for value, length in self._measured)
 
+    def has_equal_values(self) -> bool:
+        """Like `matches`, but a value may have been replaced by an equal one."""
+        are_equal = all(parts_of(value) == parts for value, parts_of, parts in self._copies)
+        return are_equal and all(len(value) == length for value, length in self._measured)
+
     def restore(self) -> bool:
         """Undo the changes in place. Returns False, and does nothing, if it may have missed one."""
         if self._measured or not self._is_complete:
