@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dis
 import sys
+from collections import deque
 from collections.abc import Collection, Iterator
 from datetime import datetime
 from itertools import pairwise
@@ -159,6 +160,42 @@ def may_assign(method: object, cls: type, name: str) -> bool:
     return any(sign in code.co_names for code in codes for sign in signs)
 
 
+def changed_globals(methods: list[object], cls: type, ids: Collection[int]) -> Iterator[tuple[FunctionType, str]]:
+    """Yield each function that `methods` reach, with each global variable that it visibly changes.
+
+    Only the variables whose values have one of these `ids` count.
+    """
+    for function in _reachable_functions(methods, [_own_members(cls)]):
+        codes = list(nested_code(function.__code__))
+        for name in sorted({name for code in codes for name in code.co_names}):
+            value = function.__globals__.get(name)
+            if id(value) in ids and any(_changes_global(code, name, value) for code in codes):
+                yield function, name
+
+
+def _changes_global(code: CodeType, name: str, value: object) -> bool:
+    """The operations of a chain such as `jobs[key].done = True` all start at the same column."""
+    start = None
+    is_container = isinstance(value, list | dict | set | deque | bytearray)
+    steps = (each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG")
+    for before, step in pairwise(steps):
+        if before.opname == "LOAD_GLOBAL" and before.argval == name:
+            if is_container and step.opname in _ATTRIBUTE_LOADS and step.argval in _WRITERS:
+                return True
+            start = _start_of(before)
+        if start is not None and _start_of(step) == start:
+            if step.opname in _STORES:
+                return True
+            if step.opname.startswith("CALL"):  # it may return a copy
+                start = None
+    return False
+
+
+def _start_of(step: dis.Instruction) -> tuple[int | None, int] | None:
+    where = step.positions
+    return None if where is None or where.col_offset is None else (where.lineno, where.col_offset)
+
+
 def _has_copy_hook(cls: type) -> bool:
     """Dataclasses and attrs generate some of these methods for a class with slots."""
     hooks = (it for name, each in _own_members(cls).items() if name in _COPY_HOOKS for it in _functions(each))
@@ -174,7 +211,11 @@ def _serializers(cls: Any) -> Iterator[object]:
 
 def _reachable_code(member: object, scopes: list[dict[str, Any]]) -> Iterator[CodeType]:
     """The application's code in `member`, and in what it names in `scopes` or in its package."""
-    pending = list(_functions(member))
+    return (code for each in _reachable_functions([member], scopes) for code in nested_code(each.__code__))
+
+
+def _reachable_functions(members: list[object], scopes: list[dict[str, Any]]) -> Iterator[FunctionType]:
+    pending = [function for member in members for function in _functions(member)]
     seen: set[FunctionType] = set()
     while pending:
         function = pending.pop()
@@ -184,8 +225,8 @@ def _reachable_code(member: object, scopes: list[dict[str, Any]]) -> Iterator[Co
         if function in seen or function.__code__.co_filename.startswith("<") or not is_application(module):
             continue  # such as the `__repr__` of a dataclass
         seen.add(function)
+        yield function
         for code in nested_code(function.__code__):
-            yield code
             pending += (it for scope in scopes for name in code.co_names for it in _functions(scope.get(name)))
         named = (it for value in _named_values(function, {}) for it in _functions(value))
         pending += (it for it in named if (it.__module__ or "").partition(".")[0] == module.partition(".")[0])

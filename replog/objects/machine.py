@@ -48,6 +48,7 @@ from replog.objects.evolution.versions import (
     targets_of,
 )
 from replog.objects.exceptions import with_details, without_details
+from replog.objects.global_aliases import report_global_aliases
 from replog.objects.host import ObjectHost
 from replog.objects.hosted import ADVICE, CHECKED_CALLS, SLOW_SECONDS, Hosted, NotRepeatable, Runner
 from replog.objects.moments import NEEDS_CLOCK, LoggedClock, NoClock, current
@@ -136,6 +137,7 @@ class ObjectMachine(VersionedStateMachine):
         self.hosted: dict[str, Hosted] = {}
         """The objects that hold the state. Before a migration, one may be of a previous class."""
         self._host_active()
+        report_global_aliases([each.newest.hosted for each in self.code.lineages.values()])
         self.commands = {method.tag: method.command for _, method in self._methods.values() if method.kind == "command"}
         """The commands of this application version, by tag."""
         self._decode_newest, self._newest_methods = self._decode, self._methods

@@ -1,0 +1,36 @@
+"""Reports a command that changes a part of the state through a global variable.
+
+With `jobs = mails.jobs`, each repeated run of `jobs.append(job)` reaches the live list, and after a
+restore none does. A variable that is only read may be a constant, so that is not reported.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from replog.objects.code_search import changed_globals
+from replog.objects.hosted import Hosted
+from replog.objects.rollback.copying import IMMUTABLE
+from replog.text.loggers import named_logger
+
+logger = named_logger("replog")
+
+
+def report_global_aliases(objects: Collection[Hosted]) -> None:
+    """Call this while the objects still have the values from their constructors."""
+    paths = {
+        id(value): f"{each.name}.{name}"
+        for each in objects
+        for name, value in vars(each.instance).items()
+        if type(value) not in IMMUTABLE
+    }
+    for each in objects:
+        cls = type(each.instance)
+        for function, name in changed_globals([*each.methods, cls.advance], cls, paths):
+            logger.warning(
+                "%s changes %s through the global variable %s, so such a change can be repeated or lost."
+                " Refer to the object, and not to a part of it",
+                function.__qualname__,
+                paths.get(id(function.__globals__.get(name))),
+                name,
+            )

@@ -1,0 +1,58 @@
+"""A command that changes the state through a global variable is logged when the node starts."""
+
+import pytest
+
+import replog
+from tests.unit.objects.samples import alone
+
+JOBS = []
+
+
+class Mails(replog.Replicated):
+    def __init__(self, jobs: list[int]) -> None:
+        self.jobs: list[int] = jobs
+
+    @replog.query
+    def count(self) -> int:
+        return len(self.jobs)
+
+
+def appends(self) -> None:
+    JOBS.append(1)
+
+
+def assigns(self) -> None:
+    JOBS[len(self.seen)] += 1
+
+
+def delegates(self) -> None:
+    appends(self)
+
+
+def reads(self) -> None:
+    self.seen.append(JOBS.copy().pop() + JOBS[:].pop())
+    self.seen[JOBS[0]] = JOBS.count(1)
+    JOBS.copy()[0] = 1
+
+
+def shop_with(function):
+    class Shop(replog.Replicated):
+        def __init__(self) -> None:
+            self.seen: list[int] = []
+
+        order = replog.command(function)
+
+    return Shop()
+
+
+@pytest.mark.parametrize("function", [appends, assigns, delegates])
+def test_a_write_through_a_global_alias_is_logged(caplog, function):
+    alone([shop_with(function), Mails(JOBS)])
+    (message,) = caplog.messages
+    assert "changes Mails.jobs through the global variable JOBS" in message
+
+
+def test_a_constant_and_a_variable_outside_the_state_are_not_logged(caplog):
+    alone([shop_with(reads), Mails(JOBS)])
+    alone([shop_with(appends), Mails([])])
+    assert not caplog.messages
