@@ -34,9 +34,6 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, Protocol, Self,
 
 from replog.errors import WrongClass
 
-if TYPE_CHECKING:
-    from replog.objects.rollback.partial_changes import PartialChanges
-
 _F = TypeVar("_F", bound=Callable[..., Any])
 MARK: Final = "__replog__"
 """The attribute of a method that holds its `Exported`."""
@@ -75,6 +72,16 @@ class Applying(Protocol):
     cluster_version: int
 
 
+class _Watch(Protocol):
+    """What a command needs of `replog.objects.rollback.partial_changes.PartialChanges`."""
+
+    calls_left: dict[str, int]
+
+    def begin(self, command: str) -> list[Any]: ...
+
+    def note_failure(self, command: str, before: list[Any] | None) -> None: ...
+
+
 class Binding:
     """The name of an object, and its methods."""
 
@@ -93,7 +100,7 @@ class Binding:
         """Whether a method of the instance has been passed to a client or a node."""
         self.on_direct_call: Callable[[Binding, str], None] | None = None
         """Warns of a stub's command that is called directly; see `replog.objects.binding`."""
-        self.watch: PartialChanges | None = None
+        self.watch: _Watch | None = None
         """Watches the calls that other commands make to a hosted object."""
         self._by = by
 
