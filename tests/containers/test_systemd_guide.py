@@ -150,7 +150,7 @@ def test_a_slow_sql_read_survives_the_restart_of_its_node(servers):
         read = threads.submit(servers.replog, "sql", query, "--timeout", "100")
         # The child has threads once it has started. Stopping it keeps the read in flight.
         server(f"until ps -o nlwp= --ppid {server.pid()} | grep -q '[3-9]'; do sleep 0.05; done; sleep 0.2")
-        server(f"pkill -STOP --parent {server.pid()}; systemctl restart replog")
+        server(f"pkill -STOP --oldest --parent {server.pid()}; systemctl restart replog")
 
         assert str(rows) in read.result()
 
@@ -164,6 +164,8 @@ def test_a_project_with_a_local_library_is_installed_and_changed(servers, tmp_pa
     module = python_blocks(ROOT / "docs/index.md")[0].replace("+= 1", "+= steps.STEP")
     (tmp_path / "visits.py").write_text(f"import steps\n{module}")
     images.run(sys.executable, "-m", "replog_program", "init", "visits:Visits", "--systemd", directory=tmp_path)
+    # The servers have no index from which the library's build could get its backend.
+    images.run(sys.executable, "-m", "pip", "download", "--dest", ".replog/wheels", "setuptools", directory=tmp_path)
     config = (tmp_path / "replog.toml").read_text()
     config = re.sub(r'(?m)^n(\d) = ".*"', lambda found: f'n{found[1]} = "{servers[int(found[1]) - 1].address}"', config)
     steps = commands("deployment", "Your project under systemd")
