@@ -24,6 +24,7 @@ _WRITERS: Final = frozenset(
     | {"extendleft", "subtract", "difference_update", "intersection_update", "symmetric_difference_update", "shuffle"}
     | {"heapify", "heapreplace", "heappushpop", "insort", "insort_left", "insort_right", "delattr", "__setitem__"}
 )
+_FUNCTION_HOLDERS: Final = (FunctionType, property, staticmethod, classmethod)
 _FORMATTING: Final = ("__repr__", "__str__", "__format__")
 _COPY_HOOKS: Final = frozenset(
     {"__copy__", "__deepcopy__", "__getstate__", "__setstate__", "__reduce__", "__reduce_ex__", "__getnewargs__"}
@@ -228,7 +229,9 @@ def _reachable_functions(members: list[object], scopes: list[dict[str, Any]]) ->
         yield function
         for code in nested_code(function.__code__):
             pending += (it for scope in scopes for name in code.co_names for it in _functions(scope.get(name)))
-        named = (it for value in _named_values(function, {}) for it in _functions(value))
+        # `isinstance` would evaluate a lazy proxy, which may raise before it is configured.
+        values = (each for each in _named_values(function, {}) if issubclass(type(each), _FUNCTION_HOLDERS))
+        named = (it for value in values for it in _functions(value))
         pending += (it for it in named if (it.__module__ or "").partition(".")[0] == module.partition(".")[0])
 
 

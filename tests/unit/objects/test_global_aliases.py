@@ -56,3 +56,29 @@ def test_a_constant_and_a_variable_outside_the_state_are_not_logged(caplog):
     alone([shop_with(reads), Mails(JOBS)])
     alone([shop_with(appends), Mails([])])
     assert not caplog.messages
+
+
+class Unconfigured:
+    """Like Django's lazy objects, it evaluates itself when `isinstance` asks for its class."""
+
+    evaluations = 0
+
+    @property
+    def __class__(self):
+        self.evaluations += 1
+        raise RuntimeError("not configured yet")
+
+
+LAZY = None
+
+
+class Pages(Mails):
+    @replog.query
+    def title(self) -> str:
+        return LAZY.title
+
+
+def test_the_search_does_not_evaluate_a_lazy_global(monkeypatch):
+    monkeypatch.setitem(globals(), "LAZY", lazy := Unconfigured())
+    alone([Pages([])])
+    assert lazy.evaluations == 0
