@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
+from enum import Enum
 from inspect import ismemberdescriptor
 from itertools import chain, islice, repeat
 from operator import is_
@@ -75,10 +76,41 @@ class Imprint:
                 return False
         return not self._measured or all(len(value) == length for value, length in self._measured)
 
-    def has_equal_values(self) -> bool:
-        """Like `matches`, but a value may have been replaced by an equal one."""
-        are_equal = all(parts_of(value) == parts for value, parts_of, parts in self._copies)
-        return are_equal and all(len(value) == length for value, length in self._measured)
+    def has_equal_values(self, budget: int) -> bool:
+        """Like `matches`, but a value may have been replaced by an equal one.
+
+        It calls no `__eq__` of the application, which could change the state on this node alone.
+        Of replaced values that were not recorded, it compares `budget` parts and then only lengths.
+        """
+        recorded = {id(value): parts for value, _, parts in self._copies}
+        lengths = {id(value): length for value, length in self._measured}
+        state = self._copies[0][0]
+        todo = [(state, state)]
+        for old, new in todo:
+            cls, parts = type(old), recorded.pop(id(old), None)
+            if parts is None and old is new and id(old) not in lengths:
+                continue
+            if cls is not type(new) or (parts_of := _parts_function(cls)) is None:
+                if _are_different_scalars(old, new):
+                    return False
+                continue
+            if parts is None:
+                if issubclass(cls, _COLLECTIONS):
+                    if len(new) != lengths.get(id(old), len(old)):
+                        return False
+                    if id(old) in lengths or len(old) > budget:
+                        continue
+                if budget <= 0:
+                    continue
+                parts = parts_of(old)
+                budget -= len(parts)
+            if len(now := parts_of(new)) != len(parts):
+                return False
+            if not issubclass(cls, set | frozenset):
+                todo += zip(parts, now, strict=True)
+            elif IMMUTABLE.issuperset(map(type, parts + now)) and set(parts) != set(now):
+                return False
+        return True
 
     def restore(self) -> bool:
         """Undo the changes in place. Returns False, and does nothing, if it may have missed one."""
@@ -100,6 +132,13 @@ class Imprint:
 
 def _are_identical(one: list[Any], other: list[Any]) -> bool:
     return len(one) == len(other) and all(map(is_, one, other))
+
+
+def _are_different_scalars(one: object, other: object) -> bool:
+    """Two distinct objects count as equal if only the application's code could compare them."""
+    if type(one) in IMMUTABLE and type(other) in IMMUTABLE:
+        return one != other
+    return type(one) is not type(other) or issubclass(type(one), Enum)
 
 
 def _attribute_names(cls: type) -> tuple[str, ...]:

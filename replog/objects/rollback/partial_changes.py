@@ -99,6 +99,6 @@ def _has_changed(imprints: list[Imprint]) -> bool:
     """This empties `imprints`, which the traceback would otherwise keep alive."""
     has_changed = False
     with suppress(Exception):  # it would replace the command's own exception
-        has_changed = not all(each.has_equal_values() for each in imprints)
+        has_changed = not all(each.has_equal_values(_VALUES_MAX) for each in imprints)
     imprints.clear()
     return has_changed

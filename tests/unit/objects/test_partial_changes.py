@@ -1,6 +1,7 @@
 """A command that raises after a change which is not rolled back is logged."""
 
 from contextlib import suppress
+from dataclasses import dataclass
 
 import pytest
 
@@ -97,3 +98,47 @@ def test_a_command_that_keeps_failing_is_not_watched_forever(shop, machine, monk
     for _ in range(3):
         apply(machine, shop.stock.take, -1)
     assert not imprints
+
+
+@dataclass
+class Basket:
+    items: list[int]
+
+    def __eq__(self, other):
+        self.items.sort()
+        return self.items == sorted(other.items)
+
+
+class Till(replog.Replicated):
+    def __init__(self) -> None:
+        self.baskets: list[Basket] = []
+
+    @replog.command(undo=False)
+    def replace(self, items: list[int], fails: bool) -> None:
+        self.baskets = [Basket(items)]
+        if fails:
+            raise ValueError
+
+
+@pytest.mark.parametrize(("items", "is_logged"), [([2, 1], False), ([3, 1], True), ([2, 1, 0], True)])
+def test_watching_does_not_run_the_applications_comparison(caplog, items, is_logged):
+    machine = hosting([till := Till()])
+    apply(machine, till.replace, [2, 1], False)
+    apply(machine, till.replace, items, True)
+    assert till.baskets[0].items == items
+    assert bool(caplog.messages) == is_logged
+
+
+class CarefulStock(Stock):
+    @replog.command(undo=False)
+    def empty(self) -> None:
+        saved = dict(self.counts)
+        self.counts.clear()
+        self.counts = saved
+        raise ValueError
+
+
+def test_a_command_that_restores_its_own_copy_is_not_logged(caplog):
+    machine = hosting([stock := CarefulStock()])
+    assert apply(machine, stock.empty).kind == "ValueError"
+    assert not caplog.messages
