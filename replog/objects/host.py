@@ -120,11 +120,25 @@ class ObjectHost:
         self, hosted: Hosted, method: ObjectMethod | None, given: bytes | int, seconds: float, error: BaseException
     ) -> None:
         """Roll back a step that has raised `error`, in every object that it has used."""
-        # A shadow copy that exists only for other objects' commands must follow a failure too.
-        if self.touched or (hosted.shadow is not None and not hosted.rolls_back):
+        if self.touched or (hosted.shadow is not None and self._shadow_follows_failure(hosted, method)):
             JointStep(self, [hosted, *self.touched], method, given, seconds).undo(error)
             self.focus(hosted)
         elif isinstance(given, int):
             hosted.undo(None, b"", error, given)
         else:
             hosted.undo(method, given, error, seconds=seconds)
+
+    def _shadow_follows_failure(self, hosted: Hosted, method: ObjectMethod | None) -> bool:
+        """Whether the shadow copy must repeat a failed step, because its changes are kept.
+
+        A later rollback would otherwise drop them, except on a node that has restored a snapshot.
+        """
+        if not hosted.rolls_back:
+            return True  # the shadow copy exists only for other objects' commands
+        if method is None or method.undo or self.machine.cluster_version < VERSION_15:
+            return False
+        try:
+            hosted.state.check_names(hosted.instance)
+        except TypeError:
+            return False  # the next rollback must still repair the set of attributes
+        return True

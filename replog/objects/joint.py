@@ -77,10 +77,10 @@ class JointStep:
     def undo(self, error: BaseException) -> None:
         """Give every object the state from before the step, unless the step has opted out."""
         owner, method = self._owner, self._method
-        if not (self._knows_previous and (owner.rolls_back if method is None else method.undo)):
-            self.commit(has_failed=True)
-            return
         try:
+            if not (self._knows_previous and (owner.rolls_back if method is None else method.undo)):
+                self.commit(has_failed=True)
+                return
             close_generators(error)
             if method is None or isinstance(self._step, int):
                 self._roll_back()
