@@ -102,8 +102,13 @@ class DatabaseFile:
         elif self._record is None:
             raise StateCorrupt(f"{self.path}: holds no checkpoint")
         if self._warnings is not None:
-            with suppress(sqlite3.Error):  # the next command meets the same fault
-                self._warnings.report({}, self._opened())
+            with as_local_failure(self.path):
+                try:
+                    self._warnings.report({}, self._opened())
+                except sqlite3.Error:
+                    # After an I/O error SQLite rolls back, and each command would commit by itself.
+                    if not self._opened().in_transaction:
+                        raise
         return self._record
 
     def reopen(self, *, verifies: bool) -> None:

@@ -5,6 +5,8 @@ import sqlite3
 import pytest
 
 from replog.cluster_version import NEWEST_VERSION
+from replog.errors import LocalFailure
+from replog.sqlite.schema_warnings import SchemaWarnings
 from tests.unit.sqlite.test_containment import Sql, opened
 from tests.unit.sqlite.test_sqlite_machine import checkpoint, rows, run
 
@@ -96,3 +98,13 @@ def test_a_drop_that_is_rolled_back_is_not_logged(machine, caplog):
         run(machine, f"{REBUILD}; SELECT missing")
     run(machine, "CREATE TABLE other (a)")
     assert not caplog.messages
+
+
+def test_a_start_fails_if_the_search_has_lost_the_transaction(tmp_path, monkeypatch):
+    def fail(_self, _dropped, connection):
+        connection.rollback()  # as SQLite does after an I/O error, even in a SELECT
+        raise sqlite3.OperationalError("disk I/O error")
+
+    monkeypatch.setattr(SchemaWarnings, "report", fail)
+    with pytest.raises(LocalFailure, match="disk I/O error"), opened(tmp_path):
+        pass
