@@ -27,6 +27,8 @@ class SchemaWarnings:
 
     def __init__(self) -> None:
         self._stale: set[str] = set()
+        self._parsed: set[Definition] = set()
+        """The definitions at the last report. Parsing a thousand again would take about 80 ms."""
         self._drops: set[tuple[str, int]] = set()
 
     def report(self, dropped_tables: Mapping[str, int], connection: sqlite3.Connection) -> None:
@@ -49,8 +51,10 @@ class SchemaWarnings:
                 )
 
     def _report_stale(self, connection: sqlite3.Connection) -> None:
-        for each in map(Definition._make, connection.execute(_DATED_DEFINITIONS).fetchall()):
-            if each.name not in self._stale and goes_stale(each):
+        definitions = list(map(Definition._make, connection.execute(_DATED_DEFINITIONS).fetchall()))
+        known, self._parsed = self._parsed, set(definitions)
+        for each in definitions:
+            if each not in known and each.name not in self._stale and goes_stale(each):
                 self._stale.add(each.name)
                 logger.warning(
                     "the %s %s uses 'now' in an index, a CHECK constraint or a generated column. That value goes"

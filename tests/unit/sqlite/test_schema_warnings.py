@@ -108,3 +108,11 @@ def test_a_start_fails_if_the_search_has_lost_the_transaction(tmp_path, monkeypa
     monkeypatch.setattr(SchemaWarnings, "report", fail)
     with pytest.raises(LocalFailure, match="disk I/O error"), opened(tmp_path):
         pass
+
+
+def test_an_unchanged_definition_is_parsed_once(machine, monkeypatch):
+    parsed = []
+    monkeypatch.setattr("replog.sqlite.schema_warnings.goes_stale", parsed.append)
+    for name in "abc":
+        run(machine, f"CREATE TABLE {name} (x DEFAULT (date('now')))")
+    assert [each.name for each in parsed] == ["a", "b", "c"]
