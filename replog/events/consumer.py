@@ -32,6 +32,7 @@ from replog.events.requests import (
     answer_of,
     check_name,
     checked_append,
+    logger,
     outcome_of,
     through_outages,
 )
@@ -204,7 +205,8 @@ class Consumer:
         except RecordsRemoved:
             if self._has_fetched or not await self._renew():
                 raise
-            self._subscribe(None)  # the oldest record was removed between the claim and the read
+            logger.warning("consumer %r skips what has expired between its claim and its first read", self.name)
+            self._subscribe(None)
             page = await self._subscriber.next_page()
         self._has_fetched = True
         return page

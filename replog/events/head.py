@@ -67,6 +67,10 @@ class ConsumerState(Struct, array_like=True):
     def committed(self) -> int:
         return -self.progress - 1 if self.follows_oldest else self.progress
 
+    def move_to(self, number: int) -> None:
+        """Make `number` the next record, without a commit."""
+        self.progress = -number if self.follows_oldest else number - 1
+
 
 class Erasure(NamedTuple):
     """The latest request to overwrite deleted records, with the extent that the log then had."""
@@ -98,7 +102,7 @@ class Extension(Struct, array_like=True):
     kept_versions: dict[str, int] = {}
     """The streams that had a consumer when the horizon last moved, and so are not forgotten."""
     setbacks: dict[str, Setbacks] = {}
-    """By the name of the pool. This and the next field stay empty before version 15."""
+    """By the name of the consumer. This and the next field stay empty before version 15."""
     letter_streams: dict[str, int] = {}
     """The dead-letter streams that workers have chosen, each with its newest letter's position."""
 

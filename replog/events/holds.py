@@ -16,6 +16,7 @@ from replog.events.ledger import Ledger
 from replog.events.pools import Loss, Pools
 from replog.events.protocol import Refusal
 from replog.events.removals import Removals
+from replog.events.setbacks import Setbacks
 from replog.events.streams import Deletion
 from replog.events.values import ConsumerInfo
 
@@ -72,7 +73,9 @@ class Holds:
         elif consumer.holder not in (None, claim.holder):
             return None
         elif consumer.follows_oldest:
-            consumer.progress = -self._ledger.start(consumer.stream)
+            if is_15 and name not in self.pools.by_name and (missed := self._missed(consumer)):
+                self._ledger.extension().setbacks.setdefault(name, Setbacks()).expired += missed
+            consumer.move_to(self._ledger.start(consumer.stream))
         if is_shared:
             self.pools.share(name)
         else:
@@ -119,6 +122,8 @@ class Holds:
             consumer.holder = _NOBODY
         if reset.consumer in self.pools.by_name:
             self.pools.restart(reset.consumer, start)
+        else:
+            self._setbacks.pop(reset.consumer, None)
         return True
 
     def accept_loss(self, name: str) -> bool:
@@ -126,15 +131,17 @@ class Holds:
         if (consumer := self._consumers.get(name)) is None:
             return False
         self.removals.touch(name)
-        oldest = self._ledger.start(consumer.stream)
         if name in self.pools.by_name:
-            self.pools.accept_loss(name, oldest)
-        elif max(consumer.committed, self._ledger.last_deleted(consumer.stream)) + 1 < oldest:
+            self.pools.accept_loss(name, self._ledger.start(consumer.stream))
+        elif self._missed(consumer):
             self.reset(protocol.ResetConsumer(name, None), may_follow_oldest=True)
+        else:
+            self._setbacks.pop(name, None)
         return True
 
     def delete(self, name: str) -> bool:
         self.pools.delete(name)
+        self._setbacks.pop(name, None)
         self._backlogs.forget(name)
         self.removals.forget(name)
         if self._head.extension is not None:
@@ -179,22 +186,23 @@ class Holds:
         return min((each.expires_at for each in self._holders()), default=None)
 
     def survey(self) -> dict[str, Loss]:
-        """Update the lags of prefixes, and return what each shared consumer has lost."""
+        """Update the lags of prefixes, and return what each consumer has lost."""
         self.removals.catch_up()
         for name in self._head.extension.prefixes if self._head.extension is not None else ():
             self._backlogs.refresh(name, max(self._next_unseen(name), self._head.oldest.position))
-        return {name: self.pools.loss(name) for name in self.pools.by_name}
+        return {
+            name: self.pools.loss(name) if name in self.pools.by_name else self._loss(name) for name in self._consumers
+        }
 
     def describe(self, losses: Mapping[str, Loss]) -> list[ConsumerInfo]:
         """Return each consumer's progress from memory, since metrics may run in any thread."""
         found = []
         for name, each in sorted(self._consumers.copy().items()):
             committed, seen, waiting, is_held = each.committed, each.committed, 0, each.holder is not None
-            setbacks = 0, 0
+            expired, letters = losses[name].records if name in losses else 0, 0
             if (pool := self.pools.by_name.get(name)) is not None:
                 committed, seen = pool.first_unfinished - 1, pool.state.next_number - 1
-                waiting, is_held = pool.waiting, pool.is_held
-                setbacks = losses[name].records if name in losses else 0, pool.setbacks.letter_count
+                waiting, is_held, letters = pool.waiting, pool.is_held, pool.setbacks.letter_count
             oldest = self._head.oldest.position
             if name in self.removals.carried:  # this thread may not catch up
                 committed, seen = committed if waiting else oldest - 1, oldest - 1
@@ -206,7 +214,9 @@ class Holds:
             else:
                 unseen = self._ledger.versions.get(each.stream, seen) - max(seen, self._deleted.get(each.stream, 0))
             lag = waiting + unseen
-            found.append(ConsumerInfo(name, each.stream, committed, lag, is_held, prefix, pool is not None, *setbacks))
+            found.append(
+                ConsumerInfo(name, each.stream, committed, lag, is_held, prefix, pool is not None, expired, letters)
+            )
         return found
 
     # -- a consumer with one holder ---------------------------------------------------------------
@@ -220,6 +230,21 @@ class Holds:
 
     def is_free(self, name: str) -> bool:
         return name not in self._consumers or self._consumers[name].holder is None
+
+    @property
+    def _setbacks(self) -> dict[str, Setbacks]:
+        return {} if self._head.extension is None else self._head.extension.setbacks
+
+    def _missed(self, consumer: ConsumerState) -> int:
+        return self._ledger.expired_from(consumer.stream, consumer.committed + 1)
+
+    def _loss(self, name: str) -> Loss:
+        """A holder may have received the expired records, so they count only once it has left."""
+        consumer = self._consumers[name]
+        missed = self._missed(consumer) if consumer.holder is None else 0
+        skipped = self._setbacks[name].expired if name in self._setbacks else 0
+        is_stopped = missed > 0 and not consumer.follows_oldest
+        return Loss(skipped + missed, is_stopped, is_upper_bound=bool(self._head.prefix_of(name)))
 
     def _held(self, name: str, holder: int) -> ConsumerState:
         consumer = self._consumers.get(name)

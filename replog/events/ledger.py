@@ -87,6 +87,12 @@ class Ledger:
         """Return the last deleted version of `stream`, or 0 without a stream."""
         return 0 if stream is None else self.store.view.deletion(stream).version
 
+    def expired_from(self, stream: str | None, number: int) -> int:
+        """Count the records of `stream`, or of the log, that have expired from `number` on."""
+        if self.head.oldest.position == 1 or number > self.newest(stream):
+            return 0
+        return max(0, self.start(stream) - max(number, self.last_deleted(stream) + 1))
+
     def _bounded_versions(self) -> dict[str, int]:
         if len(self.versions) >= _VERSIONS_CACHED_MAX + len(self.head.consumers):
             self._reset_versions()

@@ -44,7 +44,8 @@ class EventsOnNode(BuiltInService):
         pools = sorted(self._log._replog_pools().items())
         dead = _listed(f"{name!r} has {count}" for name, pool in pools if (count := pool.setbacks.letter_count))
         lost = _listed(
-            f"{name!r} has lost {loss.records}{' and cannot continue' if loss.stops_workers else ''}"
+            f"{name!r} has lost {'up to ' if loss.is_upper_bound else ''}{loss.records}"
+            f"{' and cannot continue' if loss.stops_workers else ''}"
             for name, loss in sorted(self._log._replog_survey().items())
             if loss.records
         )
@@ -54,7 +55,8 @@ class EventsOnNode(BuiltInService):
             " If you have appended them again or handled them otherwise, that would repeat their work:"
             " run `replog events discard-dead-letters NAME` instead",
             "event_records_expired": lost
-            and f"retention has removed unfinished records of shared consumers ({lost});"
+            and f"retention has removed unfinished records of consumers ({lost}); raise the retention, or"
+            " delete a consumer that is no longer used."
             " `replog events reset-consumer NAME --keep-commits` accepts the loss",
         }
 

@@ -34,10 +34,11 @@ _NO_ENDINGS: Final = Endings()
 
 
 class Loss(NamedTuple):
-    """What retention has taken from a shared consumer since its last reset."""
+    """What retention has taken from a consumer since its last reset."""
 
     records: int
     stops_workers: bool
+    is_upper_bound: bool = False
 
 
 class Pools:
@@ -160,9 +161,8 @@ class Pools:
         consumer, pool = self._consumers[name], self.by_name[name]
         if self._head.oldest.position == 1:
             return Loss(pool.setbacks.expired, stops_workers=False)
-        oldest, resumes = self._ledger.start(consumer.stream), _resumes(consumer, pool)
-        deleted = self._ledger.last_deleted(consumer.stream)
-        unseen = 0 if resumes else max(0, oldest - max(pool.state.next_number, deleted + 1))
+        oldest = self._ledger.start(consumer.stream)
+        unseen = self._ledger.expired_from(consumer.stream, pool.state.next_number)
         queued = [number for lane in pool.lanes.values() for number in self._lost_in(pool, lane, oldest)]
         has_gap = unseen > 0 or any(number not in pool.setbacks.redelivered for number in queued)
         return Loss(pool.setbacks.expired + unseen + len(queued), has_gap and not _skips_gaps(consumer, pool))
@@ -278,6 +278,7 @@ class Pools:
         if consumer.stream is None:
             self._removals.pass_unseen(take.source.consumer, oldest)
         elif _resumes(consumer, pool):
+            pool.setbacks.expired += self._ledger.expired_from(consumer.stream, pool.state.next_number)
             pool.state.next_number = max(pool.state.next_number, oldest)
         elif pool.state.next_number < oldest:
             self._ledger.start(consumer.stream, pool.state.next_number)  # it refuses if unseen records are gone

@@ -84,7 +84,7 @@ class Removals:
         start = consumer.committed + 1 if pool is None else pool.next_number
         if consumer.stream is not None:
             return
-        if pool is None and (not prefix or consumer.follows_oldest or start < self._head.oldest.position):
+        if pool is None and (not prefix or start < self._head.oldest.position):
             return
         if start >= end:
             self._agenda.add(name, start)
@@ -92,8 +92,8 @@ class Removals:
         if pool is not None:
             self.pass_unseen(name, end)
         else:
-            consumer.progress = self._backlogs.first(name, start, end) - 1
-            if consumer.progress + 1 < end:
+            consumer.move_to(self._backlogs.first(name, start, end))
+            if consumer.committed + 1 < end:
                 return
         self.carried.add(name)
         if pool is None or not self._counts_every_position(name):
@@ -105,7 +105,7 @@ class Removals:
     def _catch_up(self, name: str) -> None:
         oldest = self._head.oldest.position
         if (pool := self._pool(name)) is None:
-            self._head.consumers[name].progress = oldest - 1
+            self._head.consumers[name].move_to(oldest)
         else:
             if self._counts_every_position(name):
                 self._ledger.extension().setbacks[name].expired += oldest - pool.next_number

@@ -1,4 +1,7 @@
-"""What has gone wrong with the records of a shared consumer. Cluster version 15 has added it."""
+"""What has gone wrong with the records of a consumer. Cluster version 15 has added it.
+
+A consumer that is not shared uses only `Setbacks.expired`.
+"""
 
 from __future__ import annotations
 

@@ -109,9 +109,9 @@ class ConsumerInfo(Struct, frozen=True, array_like=True):
     is_shared: bool = False
     """Whether several workers share it."""
     expired: int = 0
-    """The unfinished records that the workers have lost to retention since the last reset.
+    """The unfinished records that the consumer has lost to retention since the last reset.
 
-    It is an upper bound for the whole log, and above 10,000.
+    It is an upper bound for the whole log, for a prefix that is not shared, and above 10,000.
     """
     dead_letters: int = 0
     """The records that the workers have given up, until they are redelivered or discarded."""

@@ -32,7 +32,10 @@ def requests(ask):
     yield protocol.AcceptLoss("pool")
     yield protocol.Join("absent", 1, 60_000, None, None, "order-0", True)
     yield protocol.Join("absent from all", 1, 60_000, None, None, "", True)
+    yield (alone := protocol.Claim("alone", 1, 60_000, "order-0", None))
+    yield from (protocol.Release("alone", 1), protocol.ResetConsumer("alone", None))
     yield protocol.SetRetention(None, 4000)
+    yield alone
     for ticket in (1, 2):
         yield protocol.Assign(SOURCE, 5, ticket, 60_000, None)
     yield protocol.Assign(protocol.Source("absent", None, "order-0"), 6, 1, 60_000, None)

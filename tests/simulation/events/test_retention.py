@@ -167,11 +167,23 @@ class Scene:
         own = {position for position, stream in self.streams.items() if stream.startswith(POOLS[name])}
         return own - set(self.committed[name]) - self.settled
 
+    async def check_a_second_loss(self):
+        """Both consumers stay away after their reset, and only one has a retained record."""
+        for prefix in ("missed", "late"):
+            await self.log.reset_consumer(prefix, keep_commits=True)
+        await asyncio.gather(self.produce(20), self.restart_node())
+        for prefix in ("missed", "late"):
+            assert await self.read_alone(prefix) == []
+        counted = {each.name: each.expired for each in await self.log.consumers()}
+        assert counted["missed"], "a loss is not reported"
+        assert not counted["late"], "a reported loss has not happened"
+
     async def check_end(self):
         await self.append("quiet", "missed")
         for prefix in ("missed", "late"):
             assert await self.read_alone(prefix) is None, "a consumer continues after a gap"
         assert await self.read_alone("quiet") == ["quiet"], "a consumer that has missed nothing is stopped"
+        await self.check_a_second_loss()
         await asyncio.sleep(3)
         digests = {node._group.state_machine.state_digest() for node in self.cluster.nodes.values()}
         assert len(digests) == 1, "the digests differ"
@@ -241,6 +253,16 @@ def an_idle_consumer_is_carried_over_its_new_records(monkeypatch):
     monkeypatch.setattr(Removals, "after_append", lambda *_: None)
 
 
+def a_consumer_that_was_reset_skips_records_without_counting_them(monkeypatch):
+    claim = Holds.claim
+
+    def forgetting(self, command, time, *, is_15):
+        is_reset = command.consumer in self._consumers and self._consumers[command.consumer].follows_oldest
+        return claim(self, command, time, is_15=is_15 and not is_reset)
+
+    monkeypatch.setattr(Holds, "claim", forgetting)
+
+
 def accepting_a_loss_rewinds(monkeypatch):
     monkeypatch.setattr(Pools, "accept_loss", Pools.restart)
 
@@ -273,6 +295,7 @@ def a_release_stores_what_only_its_node_knows(monkeypatch):
         (a_truncation_deletes_all_expired_records, "a dead letter is not redelivered"),
         (deleted_records_stay_in_the_cache, "a reported loss has not happened"),
         (an_idle_consumer_is_carried_over_its_new_records, "a consumer continues after a gap"),
+        (a_consumer_that_was_reset_skips_records_without_counting_them, "a loss is not reported"),
         (accepting_a_loss_rewinds, "a committed record is repeated"),
         (accepting_a_loss_passes_the_retained_records, "a retained record is skipped"),
         (a_release_stores_what_only_its_node_knows, "the digests differ"),

@@ -479,3 +479,78 @@ def test_a_deletion_that_the_log_forgets_is_no_loss(lost, make_driver, monkeypat
         driver.advance(1)
 
     assert (counted_by(driver), take(driver, source, 1)) == (lost, None)
+
+
+async def expire(log, *records):
+    await log.append_batch(records)
+    await log.set_retention(max_age=3)
+    await asyncio.sleep(5)
+    await log.set_retention(max_age=None)
+
+
+each_source = pytest.mark.parametrize("source", [{"stream": "in"}, {"prefix": "in"}, {"stream": None}])
+
+
+@each_source
+@virtual
+async def test_a_consumer_with_one_holder_is_reported_once_it_cannot_continue(source):
+    async with event_log() as (cluster, log):
+        await consume(log, shared=False, **source)
+        await expire(log, *[("in", b"lost")] * 3)
+
+        assert await expired(log) == 3
+        assert "3 and cannot continue" in warning(cluster)
+        await log.reset_consumer("c", keep_commits=True)
+        assert (await expired(log), warning(cluster)) == (0, "")
+
+
+@virtual
+async def test_a_holder_has_not_lost_what_it_has_received():
+    async with event_log() as (cluster, log), log.consumer("c", "in") as consumer:
+        await log.append("in", b"")
+        await anext(consumer)
+        await expire(log, *FILLER)
+
+        assert (await expired(log), warning(cluster)) == (0, "")
+
+
+@each_source
+@pytest.mark.parametrize("shared", [False, True])
+@pytest.mark.parametrize("remedy", ["accept", "rewind", "delete"])
+@virtual
+async def test_accepting_one_loss_does_not_hide_the_next(source, shared, remedy):
+    async with event_log() as (cluster, log):
+        await consume(log, shared=shared, **source)
+        await expire(log, ("in", b"accepted"))
+        await log.append("in", b"lost")
+        await log.reset_consumer("c", keep_commits=True)
+        await expire(log, *[("in", b"lost")] * 2)
+        await log.append("in", b"kept")
+
+        assert await expired(log) == 3
+        assert await consume(log, shared=shared, **source) == [b"kept"]
+        assert await expired(log) == 3
+        assert " 3)" in warning(cluster)
+
+        await (
+            log.delete_consumer("c") if remedy == "delete" else log.reset_consumer("c", keep_commits=remedy == "accept")
+        )
+        await consume(log, shared=shared, **source)
+        assert (await expired(log), warning(cluster)) == (0, "")
+
+
+@pytest.mark.parametrize("source", [{"stream": "in"}, {"prefix": "in"}])
+@pytest.mark.parametrize("shared", [False, True])
+@virtual
+async def test_other_streams_and_deleted_records_are_no_loss_after_a_reset(source, shared):
+    async with event_log() as (cluster, log):
+        await consume(log, shared=shared, **source)
+        await expire(log, ("in", b"accepted"))
+        await log.reset_consumer("c", keep_commits=True)
+        await log.append("in", b"deleted")
+        await log.delete_stream("in")
+        for _ in range(2):
+            await expire(log, *FILLER)
+
+        assert await consume(log, shared=shared, **source) == []
+        assert (await expired(log), warning(cluster)) == (0, "")
