@@ -85,8 +85,9 @@ CONDITIONS: Final = (
     Condition("other code", lambda it: it.application.has_other_code, _RESULTS),
     # The recorded schema is not this code's, until a leader with this code logs its own.
     Condition("other schema", lambda it: it.application.is_switch_due, Use.PROPOSE),
-    # This code may yet fail its migration. The previous one must then find all of its state.
-    Condition("unmigrated", lambda it: it.is_unmigrated and it.application.hooks._replog_would_lose_state(), _WRITES),
+    # This code may yet fail its migration, or be rolled back. The previous one cannot start from a
+    # snapshot that has its schema, but lacks what this code has removed.
+    Condition("removal pending", lambda it: it.is_removal_pending, _WRITES),
     # Other code has applied a command, until a switch confirms the state or a snapshot replaces it.
     Condition("provisional", lambda it: it.provisional.is_provisional, _RESULTS | _CLAIMS),
     # Storing that state would end this node's chance to replay with the previous code. So it waits
@@ -216,6 +217,13 @@ class StateTrust:
     def is_unmigrated(self) -> bool:
         """Whether this code is in force before its migration has run, so that it serves nothing."""
         return self.application.is_unmigrated and not self.application.has_other_code
+
+    @property
+    def is_removal_pending(self) -> bool:
+        """Whether this code is in force, and lacks state that the recorded schema still has."""
+        application = self.application
+        is_between_switches = application.is_switch_due and not application.has_other_code
+        return is_between_switches and application.hooks._replog_would_lose_state()
 
     @property
     def is_partial(self) -> bool:

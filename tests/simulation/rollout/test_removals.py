@@ -1,0 +1,59 @@
+"""A release that removes a field can be rolled back, whenever a snapshot was requested."""
+
+import asyncio
+
+import pytest
+
+from replog.errors import IncompatibleSchema
+from replog.replica.audit.trust import StateTrust
+from replog.replica.rollout.coordinator import Rollout
+from replog.testing.shell import run
+from tests.simulation.rollout.programs import Release, changed
+from tests.simulation.rollout.service import Service
+
+pytestmark = pytest.mark.long
+OLD = Release(can_cancel=True)
+
+
+async def deploy_with_snapshots(service, new, names):
+    """The requests arrive after the switch of the code, and before that of the schema."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Rollout, "_switch_schema", lambda *_: None)
+        for name in names:
+            await service.deploy(new, name)
+            await asyncio.sleep(2)
+        snapshots = asyncio.gather(*(service.nodes[name].take_snapshot() for name in names))
+        await asyncio.sleep(1)
+    await snapshots
+    await service.ready()
+    await service.order()
+
+
+async def a_majority_is_killed_and_rolled_back(changes, *, together=False):
+    new = changed(OLD, changes)
+    async with Service(OLD) as service:
+        await deploy_with_snapshots(service, new, upgraded := service.names[:2])
+        if together:  # the cluster may pause until a node has the new code again
+            for name in upgraded:
+                service.kill(name)
+            await service.deploy(OLD, *upgraded)
+            await asyncio.sleep(10)
+            await service.deploy(new, upgraded[0])
+            await asyncio.sleep(10)
+        for name in upgraded:
+            service.kill(name)
+            await service.roll(OLD, name)
+            await service.order()
+        await service.check()
+
+
+@pytest.mark.parametrize("together", [False, True])
+@pytest.mark.parametrize("changes", [["removed field"], ["removed attribute", "body"]])
+def test_the_old_code_starts_and_every_acknowledged_value_stays(changes, together):
+    run(a_majority_is_killed_and_rolled_back(changes, together=together), seed=1)
+
+
+def test_the_scenario_finds_a_snapshot_between_the_switches(monkeypatch):
+    monkeypatch.setattr(StateTrust, "is_removal_pending", False)
+    with pytest.raises(IncompatibleSchema, match="the snapshot lacks"):
+        run(a_majority_is_killed_and_rolled_back(["removed field"]), seed=1)
