@@ -22,6 +22,7 @@ from replog.events.values import ConsumerInfo
 
 _NOBODY: Final = protocol.NUMBER_MAX
 """A holder's number that no client draws."""
+_SURVEYED_AT_ONCE: Final = 32
 
 
 class Holds:
@@ -35,6 +36,8 @@ class Holds:
         self.pools = Pools(ledger, self.removals)
         self._next_expiry = self._first_expiry()
         """No holder of a whole consumer loses it before this cluster time."""
+        self._losses: dict[str, Loss] = {}
+        self._unsurveyed: list[str] = []
         self._deleted = {each: ledger.store.view.deletion(each).version for each in self._head.consumed_streams()}
         """The last deleted version of each stream that has a consumer.
 
@@ -142,6 +145,7 @@ class Holds:
     def delete(self, name: str) -> bool:
         self.pools.delete(name)
         self._setbacks.pop(name, None)
+        self._losses.pop(name, None)
         self._backlogs.forget(name)
         self.removals.forget(name)
         if self._head.extension is not None:
@@ -185,14 +189,25 @@ class Holds:
     def _first_expiry(self) -> int | None:
         return min((each.expires_at for each in self._holders()), default=None)
 
-    def survey(self) -> dict[str, Loss]:
-        """Update the lags of prefixes, and return what each consumer has lost."""
+    def survey(self, *, is_complete: bool) -> dict[str, Loss]:
+        """Update the lags of prefixes, and return what the consumers have lost.
+
+        Each consumer costs a lookup, and the node asks for its warnings several times a second.
+        Unless `is_complete`, a large number of them is therefore examined in turns.
+        """
         self.removals.catch_up()
         for name in self._head.extension.prefixes if self._head.extension is not None else ():
             self._backlogs.refresh(name, max(self._next_unseen(name), self._head.oldest.position))
-        return {
-            name: self.pools.loss(name) if name in self.pools.by_name else self._loss(name) for name in self._consumers
-        }
+        if is_complete or not self._unsurveyed:
+            self._unsurveyed = list(self._consumers)
+        turn = slice(None if is_complete else _SURVEYED_AT_ONCE)
+        for name in self._consumers.keys() & self._unsurveyed[turn]:
+            if (loss := self.pools.loss(name) if name in self.pools.by_name else self._loss(name)).records:
+                self._losses[name] = loss
+            else:
+                self._losses.pop(name, None)
+        del self._unsurveyed[turn]
+        return self._losses
 
     def describe(self, losses: Mapping[str, Loss]) -> list[ConsumerInfo]:
         """Return each consumer's progress from memory, since metrics may run in any thread."""

@@ -47,7 +47,6 @@ class EventsOnNode(BuiltInService):
             f"{name!r} has lost {'up to ' if loss.is_upper_bound else ''}{loss.records}"
             f"{' and cannot continue' if loss.stops_workers else ''}"
             for name, loss in sorted(self._log._replog_survey().items())
-            if loss.records
         )
         return {
             "event_dead_letters": dead

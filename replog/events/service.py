@@ -250,7 +250,9 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
             case protocol.IsFree(name):
                 return self._holds.is_free(name)
             case protocol.ListConsumers():
-                return [_without_unused_fields(each) for each in self._holds.describe(self._replog_survey())]
+                return [
+                    _without_unused_fields(each) for each in self._holds.describe(self._replog_survey(is_complete=True))
+                ]
             case protocol.GetOffer(source):
                 offer = self._holds.pools.offer(source, is_15=self._cluster_version >= _VERSION_15)
                 return offer if self._waiters.may_answer(source, offer) else False
@@ -312,9 +314,13 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
     def _replog_pools(self) -> Mapping[str, Pool]:
         return self._holds.pools.by_name if self._is_loaded else {}
 
-    def _replog_survey(self) -> Mapping[str, Loss]:
+    def _replog_survey(self, *, is_complete: bool = False) -> Mapping[str, Loss]:
         """See `Holds.survey`. The node asks for its warnings, and so for this, before a scrape."""
-        return self._holds.survey() if self._is_loaded and self._cluster_version >= _VERSION_15 else {}
+        return (
+            self._holds.survey(is_complete=is_complete)
+            if self._is_loaded and self._cluster_version >= _VERSION_15
+            else {}
+        )
 
     def _before_removal(self, end: int) -> None:
         if self._cluster_version >= _VERSION_15:

@@ -11,6 +11,7 @@ from msgspec.msgpack import Decoder
 from replog.errors import AlreadyCommitted, RecordsRemoved, ReplogError
 from replog.events import protocol
 from replog.events.index import Index
+from replog.events.ledger import Ledger
 from replog.events.view import View
 from tests.unit.events.test_client import event_log, virtual
 from tests.unit.events.test_costs import count_calls
@@ -554,3 +555,19 @@ async def test_other_streams_and_deleted_records_are_no_loss_after_a_reset(sourc
 
         assert await consume(log, shared=shared, **source) == []
         assert (await expired(log), warning(cluster)) == (0, "")
+
+
+def test_the_warnings_examine_many_consumers_in_turns(make_driver, monkeypatch):
+    driver, names = make_driver(version=15), [f"c{each}" for each in range(200)]
+    for name in names:
+        join(driver, name, stream=name, is_shared=False)
+        driver.apply(protocol.Release(name, 1))
+    driver.apply(protocol.Append([*((name, b"") for name in names), *FILLER], {}, None))
+    driver.apply(protocol.SetRetention(None, 4000))
+    lookups = count_calls(monkeypatch, Ledger, "start")
+
+    assert 0 < len(driver.service._replog_survey()) == len(lookups) < 100
+    assert [driver.service._replog_survey() for _ in range(9)][-1].keys() == set(names)
+    for name in names:
+        driver.apply(protocol.AcceptLoss(name))
+    assert not any(each[7:] for each in driver.ask(protocol.ListConsumers()))
