@@ -60,6 +60,7 @@ class Condition(NamedTuple):
     forbids: Use
 
 
+_REMOVAL_MS_MAX: Final = 5_000
 _RESULTS: Final = Use.DECIDE | Use.PROPOSE
 _READS: Final = Use.READ | Use.READ_LOCALLY
 _WRITES: Final = Use.STORE | Use.FLUSH
@@ -85,9 +86,12 @@ CONDITIONS: Final = (
     Condition("other code", lambda it: it.application.has_other_code, _RESULTS),
     # The recorded schema is not this code's, until a leader with this code logs its own.
     Condition("other schema", lambda it: it.application.is_switch_due, Use.PROPOSE),
-    # This code may yet fail its migration, or be rolled back. The previous one cannot start from a
-    # snapshot that has its schema, but lacks what this code has removed.
-    Condition("removal pending", lambda it: it.is_removal_pending, _WRITES),
+    # This code may yet fail its migration. The previous one must then find all of its state.
+    Condition("unmigrated", lambda it: it.is_unmigrated and it.application.hooks._replog_would_lose_state(), _WRITES),
+    # After a rollback, the previous code could not start from a snapshot that has its schema but
+    # lacks what this code has removed. The schema usually follows the code at once. The wait is
+    # limited, since a canary with an unchanged `code_version` may stay in between for days.
+    Condition("removal pending", lambda it: it.is_removal_pending and it.removal_ms < _REMOVAL_MS_MAX, _WRITES),
     # Other code has applied a command, until a switch confirms the state or a snapshot replaces it.
     Condition("provisional", lambda it: it.provisional.is_provisional, _RESULTS | _CLAIMS),
     # Storing that state would end this node's chance to replay with the previous code. So it waits
@@ -122,6 +126,7 @@ class StateTrust:
     provisional: ProvisionalState
     has_restarted: bool
     suspension: str
+    removal_ms: int
 
     def __init__(self, context: ReplicaContext, records: AuditRecords, applier: Applier, repair: StateRepair) -> None:
         """Load the audit's records, so that the replay can be checked against them.
@@ -144,6 +149,8 @@ class StateTrust:
         self.suspension = ""
         """Why a node that keeps running cannot apply that entry; empty if it is not suspended."""
         self._logged_cause = ""
+        self.removal_ms = 0
+        """How long `is_removal_pending` has held, without the pauses of the event loop."""
         self.awaits_restart = False
         """This node's code was just replaced, and it leaves the next commands to its successor.
 
@@ -223,7 +230,9 @@ class StateTrust:
         """Whether this code is in force, and lacks state that the recorded schema still has."""
         application = self.application
         is_between_switches = application.is_switch_due and not application.has_other_code
-        return is_between_switches and application.hooks._replog_would_lose_state()
+        return (
+            is_between_switches and not self.provisional.is_provisional and application.hooks._replog_would_lose_state()
+        )
 
     @property
     def is_partial(self) -> bool:

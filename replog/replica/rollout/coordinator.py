@@ -237,6 +237,7 @@ class Rollout:
         provisional.is_awaited = (
             provisional.is_provisional and not provisional.differs and bool(state.reads.highest_index)
         )
+        self._trust.removal_ms = self._trust.removal_ms + self._cluster.tick_ms if self._trust.is_removal_pending else 0
         self._choose_reader(exact)
         self._limit_wait_for_restart(peers)
         self._note_progress(peers)

@@ -57,3 +57,16 @@ def test_the_scenario_finds_a_snapshot_between_the_switches(monkeypatch):
     monkeypatch.setattr(StateTrust, "is_removal_pending", False)
     with pytest.raises(IncompatibleSchema, match="the snapshot lacks"):
         run(a_majority_is_killed_and_rolled_back(["removed field"]), seed=1)
+
+
+def test_a_canary_with_an_unchanged_code_version_still_takes_snapshots():
+    async def main():
+        async with Service(OLD, code_version="1") as service:
+            await service.roll(changed(OLD, ["removed field"]), "n1")
+            await service.order()
+            canary = service.nodes["n1"]
+            index = canary.status().snapshot_index
+            await asyncio.wait_for(canary.take_snapshot(), 20)
+            assert canary.status().snapshot_index > index
+
+    run(main(), seed=1)
