@@ -165,7 +165,9 @@ def test_a_project_with_a_local_library_is_installed_and_changed(servers, tmp_pa
     (tmp_path / "visits.py").write_text(f"import steps\n{module}")
     images.run(sys.executable, "-m", "replog_program", "init", "visits:Visits", "--systemd", directory=tmp_path)
     # The servers have no index from which the library's build could get its backend.
-    images.run(sys.executable, "-m", "pip", "download", "--dest", ".replog/wheels", "setuptools", directory=tmp_path)
+    images.run(
+        sys.executable, "-m", "pip", "download", "--dest", ".replog/wheels", "setuptools", "wheel", directory=tmp_path
+    )
     config = (tmp_path / "replog.toml").read_text()
     config = re.sub(r'(?m)^n(\d) = ".*"', lambda found: f'n{found[1]} = "{servers[int(found[1]) - 1].address}"', config)
     steps = commands("deployment", "Your project under systemd")
