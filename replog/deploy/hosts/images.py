@@ -47,7 +47,11 @@ def in_use(stations: Iterable[Station]) -> tuple[Engine, str] | None:
     if not found:
         return None
     station, container = max(found, key=lambda each: each[1]["State"]["Status"] == "running")
-    return station.engine, of_container(station.engine, container)
+    image, local = of_container(station.engine, container), local_engine(station)
+    # The operator's own copy saves a download from the host. Only an id proves that it is equal.
+    if local is not None and image in local.docker("image", "ls", "--quiet", "--no-trunc").split():
+        return local, image
+    return station.engine, image
 
 
 def of_container(engine: Engine, container: Mapping[str, Any]) -> str:
