@@ -177,7 +177,8 @@ def _describe(deployment: Deployment, report: dict[str, str]) -> list[str]:
         return [
             f"The cluster {listed.project} hosts {what} at {','.join(listed.endpoints)}.",
             *([hint] if deployment.is_provisional else []),
-            "Unless it runs there already, start it with: replog compose up",
+            "To bring the data of a cluster on this machine there, run: replog compose move",
+            "Otherwise, unless it runs there already, start it with: replog compose up",
         ]
     return [
         f"The project {report['project']} hosts {what}.",

@@ -54,6 +54,9 @@ def _copy(cluster: SeveralHosts, source: OneHost) -> None:
         )
     if not is_locked(source) and (down := [node for node in nodes if source.is_down(node)]):
         raise Failure(f"{', '.join(down)} on this machine must be ready first; run: {source.compose_name} up --detach")
+    size = source.inside(nodes[0], "du", "-sm", DATA, streams=Streams.SILENT).output.partition("\t")[0]
+    if size.isdecimal():
+        cluster.host.say(f"Each host gets up to {size} MiB of data. The cluster will be down during those copies.")
     # The nodes keep their code, unless the hosts have another architecture.
     local = images.local_engine(cluster.station(nodes[0]))
     (container,) = json.loads(source.docker("inspect", *source.containers(nodes[0])))
@@ -63,7 +66,7 @@ def _copy(cluster: SeveralHosts, source: OneHost) -> None:
     cluster.with_keys(f"for each in node*; do touch $each/{MOVING}; sync $each; done")
     cluster.host.say("Stopping the nodes on this machine. Calls fail from now on.")
     lock(source)
-    cluster.remedy = "repeat the command; until then, no node can start"
+    cluster.remedy = f"no node can start until you repeat the command, or go back with `{cluster.program} unlock`"
     addresses = ",".join(f"{node}={cluster.address(node)}" for node in nodes)
     for node in nodes:
         station = cluster.station(node)
