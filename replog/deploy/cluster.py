@@ -126,6 +126,9 @@ class Cluster(ABC):
     def check_started(self) -> None:
         """Raise `Failure` if the cluster has no containers."""
 
+    def check_links(self) -> None:  # noqa: B027 - the nodes on one host share a network
+        """Raise `Failure` if a node that restarted could not connect to the others again."""
+
     @abstractmethod
     def restart_count(self, node: str) -> str: ...
 

@@ -24,6 +24,7 @@ def upgrade(cluster: Cluster, *, builds: bool, checks: bool) -> None:
     cluster.claim(needs_all=True)
     cluster.remedy = "no node was changed"
     cluster.check_started()
+    cluster.check_links()
     with cluster.new_image() if builds else nullcontext():
         cluster.issue_certificates(is_quiet=True)
         cluster.offline("node1", "-euc", _CHECK, "check", "yes" if checks else "", program="sh").checked()
@@ -55,8 +56,8 @@ def _replace_nodes(cluster: Cluster) -> None:
     cluster.host.say("Checking which nodes are ready.")
     down = [node for node in nodes if cluster.is_down(node)]
     cluster.remedy = (
-        "some nodes may have the change already. If it has caused this failure, correct or revert it."
-        " Then repeat the command"
+        "some nodes may have the change already, and one may be stopped. If the change has caused this failure,"
+        " correct or revert it. Then repeat the command"
     )
     # Nodes that are down come first and together: replacing them costs nothing, and a majority may
     # need all of them.

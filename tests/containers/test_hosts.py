@@ -153,6 +153,10 @@ def test_the_tutorial(operators, machines):
 
     machines.add("delta")
     with first.traffic():
+        rule = "INPUT ! --in-interface lo --protocol tcp --syn --dport 7001 --jump DROP"
+        machines.shell("beta", f"iptables --append {rule}")  # the open connections keep working
+        assert "cannot connect to beta on port 7001" in first.refusal("replog compose upgrade --no-build")
+        machines.shell("beta", f"iptables --delete {rule}")
         first.follow("Deploy a change")
         machines.power_off("gamma")
         assert "replace OLD NEW" in first.refusal("replog compose upgrade")

@@ -328,6 +328,15 @@ class SeveralHosts(Cluster):
                 f" {self.program} {'up' if missing[0] in THREE else 'scale 5'}"
             )
 
+    def check_links(self) -> None:
+        """A new firewall rule spares the open connections, so the cluster still looks healthy.
+
+        A node that is not ready is left out, since the deployment may be what repairs it.
+        """
+        self.host.say("Checking the ports and the names.")
+        ready = {node: each for node, each in self.stations.items() if self.is_ready(node)}
+        checks.check_network(ready, list(ready))
+
     def show_status(self, contact: str = "node1") -> None:
         """A new node gets the image that the cluster runs, but the settings of this clone."""
         super().show_status(contact)
@@ -443,6 +452,7 @@ class SeveralHosts(Cluster):
             self.offline(
                 contact, "backup", "create", *arguments[:position], there, *arguments[position + 1 :]
             ).checked()
+            self.host.say(f"Copying the backup from {station.machine.ssh} to this machine.", stderr=True)
             saved = backup_files.download(station, mount, target)
         self.host.say(f"The backup is on this machine, in {saved}.", stderr=True)
 
