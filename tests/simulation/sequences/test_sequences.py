@@ -136,7 +136,7 @@ STOPPING_MUTANTS = {
         "dead voter",
     ),
     "a standby is promoted": (
-        partial(edited, edit(Replacement._has_seat, "return not size or count < size", "return True")),
+        partial(edited, edit(Replacement._asks_for_seat, "return not size or count < size", "return True")),
         "3: blue-green n2",
         "surplus voter",
     ),
