@@ -70,3 +70,23 @@ def test_a_canary_with_an_unchanged_code_version_still_takes_snapshots():
             assert canary.status().snapshot_index > index
 
     run(main(), seed=1)
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_a_state_that_is_adopted_after_a_crash_is_stored_once_the_schema_has_followed(count):
+    """No replay can be relied on to build that state again."""
+
+    async def main():
+        async with Service(OLD, count=count) as service:
+            for _ in range(3):
+                await service.order()
+            await asyncio.sleep(3)
+            crash_index = max(node.status().applied_index for node in service.nodes.values())
+            for name in service.names:
+                service.kill(name)
+            await service.deploy(changed(OLD, ["removed field"]), *service.names)
+            await service.ready()
+            await asyncio.sleep(10)
+            assert max(node.status().snapshot_index for node in service.nodes.values()) > crash_index
+
+    run(main(), seed=1)
