@@ -65,8 +65,8 @@ def _copy(cluster: SeveralHosts, source: OneHost) -> None:
     cluster.equip(nodes, is_checked=True)
     cluster.with_keys(f"for each in node*; do touch $each/{MOVING}; sync $each; done")
     cluster.host.say("Stopping the nodes on this machine. Calls fail from now on.")
-    lock(source)
     cluster.remedy = f"no node can start until you repeat the command, or go back with `{cluster.program} unlock`"
+    lock(source)
     addresses = ",".join(f"{node}={cluster.address(node)}" for node in nodes)
     for node in nodes:
         station = cluster.station(node)
@@ -76,6 +76,7 @@ def _copy(cluster: SeveralHosts, source: OneHost) -> None:
         packing = source.shell_command(node, f"tar c -I 'gzip -1' -C {DATA} --sparse --exclude='./discarded-*' .")
         Stream("this machine", packing).pipe_to(station.shell_stream(f"tar xz -C {DATA}; sync -f {DATA}"))
         cluster.offline(node, "moved", DATA, "--addresses", addresses, "--yes", streams=Streams.CAPTURED).checked()
+    cluster.remedy = "repeat the command, which continues"  # without the mark, `unlock` no longer goes back
     cluster.with_keys(_UNMARK)
 
 
