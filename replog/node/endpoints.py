@@ -197,9 +197,7 @@ class Endpoints:
         )
         self.bound_http_address: str | None = None
         self._registry = registry
-        self.collector: NodeCollector = NodeCollector(
-            registry, self._read, self._service_metrics, group.services.conditions
-        )
+        self.collector: NodeCollector = NodeCollector(registry, self._read, self._service_metrics, group.conditions)
         self._health: asyncio.Task[None] | None = None
         self._address_check: asyncio.Task[None] | None = None
         self._owner: Owner | None = None

@@ -28,6 +28,7 @@ from replog.node.driver.inbox import Inbox
 from replog.node.driver.owner import Observer, Owner
 from replog.node.driver.persist_thread import Persister
 from replog.node.driver.ticker import Ticker
+from replog.node.evicted_keys import EvictedKeys
 from replog.node.forwarded_reads import ForwardedReads
 from replog.node.gate import Gate
 from replog.node.local_state import LocalState, OpenStorage
@@ -77,6 +78,7 @@ class Group:
         self._task: asyncio.Task[None] | None = None
         self.loop_affinity = LoopAffinity(config.node_id)
         self.bursts = BurstGuard()
+        self.evicted_keys = EvictedKeys(config.node_id, clock)
         self.local_state = LocalState(self, self._failures)
         self.peers = PeerView(self)
         self.forwarded_reads = ForwardedReads(lambda address: self.peers.new_client([address], follow_leader=False))
@@ -87,6 +89,10 @@ class Group:
     @cached_property
     def feed(self) -> ChangeFeed:
         return ChangeFeed(self, self.reads, self.peers, self.forwarded_reads)
+
+    def conditions(self) -> dict[str, str]:
+        """Return the warnings in the form of `Service.conditions`. Any thread may call this."""
+        return self.evicted_keys.conditions() | self.services.conditions()
 
     # -- lifecycle --------------------------------------------------------------------------------
 

@@ -641,7 +641,7 @@ class Node(EmbeddedAccess):
         status = describe(owner, endpoints.transport, endpoints.certificates)
         troubles = self._host.troubles.current() if self._host is not None else {}
         services = self._group.services
-        if warnings := troubles | {kind: text for kind, text in services.conditions().items() if text}:
+        if warnings := troubles | {kind: text for kind, text in self._group.conditions().items() if text}:
             status = replace(status, warnings=warnings)
         if alarms := services.built_in.alarms():
             status = replace(status, alarms=alarms)

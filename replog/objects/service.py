@@ -13,7 +13,6 @@ from typing import cast
 from replog.bridge.embedded import HostedObjects
 from replog.errors import NodeStopped, QueryFailed
 from replog.node.deadlines import within
-from replog.node.http_api.idempotency import key_conditions
 from replog.node.service_context import NodeContext
 from replog.objects.constructors import local_values
 from replog.objects.machine import ObjectMachine
@@ -45,9 +44,6 @@ class ObjectService(BuiltInService, HostedObjects):
 
     def routes(self) -> dict[str, Callable[[Request], Route]]:
         return {"objects": ObjectRoutes(self._node, self.machine)}
-
-    def conditions(self) -> dict[str, str]:
-        return key_conditions(self._node._group)
 
     def connect(self) -> None:
         self._node.gate.on_poll = self._follow_node  # a snapshot can bring the announcement too

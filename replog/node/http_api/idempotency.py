@@ -8,10 +8,8 @@ other number in such a session (`replog.replica.sessions.table`).
 from __future__ import annotations
 
 import asyncio
-import math
 from hashlib import blake2b
 from typing import Final
-from weakref import WeakKeyDictionary
 
 from replog.cluster_version import VERSION_14
 from replog.errors import CommandFailed, OutcomeUnknown, SessionExpired, UpgradePending
@@ -19,20 +17,11 @@ from replog.net.http1 import HttpRequest
 from replog.node.group import Group
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, KEY_REUSED, KEYED_NUMBER_MIN
 from replog.service.http import HttpError, wrong_argument
-from replog.text.loggers import named_logger
 from replog.types import Numbers, Refusal
 
 KEY_CHARACTERS_MAX: Final = 255
 _VERSION_ATTEMPTS: Final = 20
 _PAUSE_SECONDS: Final = 0.1
-_EVICTED: Final = (
-    "the cluster has run out of client sessions, and forgets idempotency keys before their ten minutes are over, so a"
-    " retry can run its command twice. Send fewer than 160 new keys per second, or retry only within a minute"
-)
-_evicting_until: Final[WeakKeyDictionary[Group, float]] = WeakKeyDictionary()
-"""By each group's clock, the time until which a retry may come for a key that was evicted."""
-
-logger = named_logger("replog")
 
 
 def numbers_for(request: HttpRequest, content: bytes, position: int = 0) -> Numbers | None:
@@ -78,9 +67,7 @@ async def propose_once(group: Group, command: bytes, numbers: Numbers) -> bytes:
             await asyncio.sleep(group.cluster.tick_ms / 1000)
     # An idle cluster keeps its expired sessions until the next command, which then finds room.
     if needs_room and len(sessions) >= sessions.limits.sessions:
-        if not _has_evicted(group):
-            logger.warning("%s: %s", group.config.node_id, _EVICTED)
-        _evicting_until[group] = group.clock() + sessions.limits.idle_ms / 1000
+        group.evicted_keys.note(sessions.limits.idle_ms / 1000)
     if isinstance(result, bytes):
         return result
     if result.kind == KEY_REUSED:
@@ -88,15 +75,6 @@ async def propose_once(group: Group, command: bytes, numbers: Numbers) -> bytes:
     if result.kind == OutcomeUnknown.__name__:
         raise HttpError(410, "ResultNotKept", "the call with this key has run, and its result is no longer kept")
     raise CommandFailed(result.kind, result.message)
-
-
-def key_conditions(group: Group) -> dict[str, str]:
-    """Return the status warning about evicted keys, in the form of `Service.conditions`."""
-    return {"idempotency_keys_evicted": _EVICTED if _has_evicted(group) else ""}
-
-
-def _has_evicted(group: Group) -> bool:
-    return group.clock() < _evicting_until.get(group, -math.inf)
 
 
 async def _until_supported(group: Group) -> None:

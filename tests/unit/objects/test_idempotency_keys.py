@@ -5,6 +5,7 @@ import json
 import pytest
 
 import replog
+from replog.events import EventLogService
 from replog.objects import Counter
 from replog.replica.sessions.table import Limits, Sessions
 
@@ -32,3 +33,16 @@ def test_keys_that_are_forgotten_early_are_reported_until_that_is_over(at_leader
         cluster.advance(21)
         assert add("e") == 6
         assert not node.status().warnings
+
+
+def test_the_nodes_of_another_service_report_it_too(monkeypatch):
+    def append(key):
+        body = b'{"stream": "orders", "data": "paid"}'
+        assert cluster.http("POST", "/v1/events/append", body, headers={"Idempotency-Key": key})[0] == 200
+
+    monkeypatch.setattr(Sessions.__init__, "__defaults__", (Limits(idle_ms=20_000, sessions=1, idle_ms_min=1_000),))
+    with replog.testing.cluster(EventLogService, size=1) as cluster:
+        append("a")
+        cluster.advance(2)
+        append("b")
+        assert "idempotency_keys_evicted" in cluster.nodes[cluster.leader()].status().warnings
