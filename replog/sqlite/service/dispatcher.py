@@ -50,6 +50,7 @@ class Dispatcher:
         query = protocol.unpack(protocol.QUERIES, request)
         connection = protocol.public_name(connection_of(request))
         self.writers.lock.touch(connection)
+        self.reads.snapshots.touch(connection)
         is_small_read = isinstance(query, protocol.Read) and len(request) <= BYTES_MAX
         if is_small_read and (done := self.reads.try_inline(connection, query)):
             return encode(done)

@@ -1,5 +1,7 @@
 """The reads of a transaction see one version of the database."""
 
+import gc
+import math
 import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -7,8 +9,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from replog.blocking import ReplogClient
 from replog.sqlite import dbapi
-from replog.sqlite.dbapi import transaction
+from replog.sqlite.dbapi import keepalive, transaction
 from replog.sqlite.service import (
     commands,
     read_jobs,
@@ -142,6 +145,62 @@ def test_a_forgotten_snapshot_does_not_let_the_wal_grow(service, auto, connect, 
     assert service._file.wal_bytes == 0
     with pytest.raises(dbapi.SerializationError):
         column(forgotten)
+
+
+@pytest.fixture
+def silence(service, monkeypatch):
+    """A function that lets a minute pass on the node, in steps that a keepalive can bridge."""
+    subject, clock = service._dispatcher.reads.snapshots, SimpleNamespace(monotonic=lambda: now)
+    now = 1.0
+    monkeypatch.setattr(snapshots, "time", clock)
+    monkeypatch.setattr(keepalive, "INTERVAL_SECONDS", 0.01)
+
+    def pass_a_minute(*, awaits_keepalives=False):
+        nonlocal now
+        for _ in range(6):
+            now += 10
+            if awaits_keepalives:
+                wait_until(lambda: all(each.heard_at == clock.monotonic() for each in [*subject._by_owner.values()]))
+
+    return pass_a_minute
+
+
+@pytest.mark.parametrize("fate", ["killed", "dropped"])
+def test_the_snapshot_of_a_client_that_has_gone_ends(fate, node, service, auto, silence, monkeypatch):
+    monkeypatch.setattr(snapshots, "SECONDS_MAX", math.inf)
+    with ReplogClient([node.bound_address], tls="") as client:
+        db = dbapi.connect(client)
+        assert column(db) == []
+        auto.execute(INSERT, [1])
+        assert [each.is_pinned for each in service._dispatcher.reads.snapshots._by_owner.values()] == [True]
+        if fate == "killed":
+            client.close()
+        else:
+            del db
+            gc.collect()
+        wait_until(lambda: silence() or not service._dispatcher.reads.snapshots._by_owner)
+
+
+def test_an_idle_client_keeps_its_snapshot(auto, connect, silence):
+    db = connect()
+    for value in (1, 2):
+        with db:
+            seen = column(db)
+            auto.execute(INSERT, [value])
+            silence(awaits_keepalives=True)
+            assert column(db) == seen
+        wait_until(lambda: not db._channel.snapshot_keepalive._is_running)
+
+
+def test_an_earlier_driver_keeps_its_snapshot_without_keepalives(tmp_path, monkeypatch):
+    now = 1
+    monkeypatch.setattr(snapshots, "time", SimpleNamespace(monotonic=lambda: now))
+    subject = snapshots.Snapshots(tmp_path)
+    subject.use(b"earlier", b"name")
+    subject.use(b"current", b"name", has_keepalives=True)
+    now = 60
+    subject.expire(snapshots.SECONDS_MAX)
+    assert (subject.has(b"earlier", b"name"), subject.has(b"current", b"name")) == (True, False)
 
 
 @pytest.mark.long
