@@ -269,10 +269,7 @@ class Rollout:
             self._application.has_discarded, self._snapshot_due = False, self._applier.applied_index
         if self._application.has_accepted_mismatch and self._trust.decides and self._trust.allows(Use.STORE):
             self._application.has_accepted_mismatch, self._snapshot_due = False, self._applier.applied_index
-        is_due = state.snapshots.index < self._snapshot_due <= self._applier.applied_index
-        if is_due and not state.snapshots.is_writing and self._trust.allows(Use.STORE):
-            self._snapshot_due = 0
-            yield from state.snapshots.take_soon(may_be_empty=False)
+        yield from state.snapshots.cover(self._snapshot_due)
 
     def _poll(self) -> None:
         self._polled_tick = self._now_ticks

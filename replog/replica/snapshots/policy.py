@@ -270,6 +270,16 @@ class Snapshots:
         if self._now_ticks >= self._not_before_ticks:
             yield from self.take(may_be_empty=may_be_empty)
 
+    def cover(self, index: Index) -> Iterator[Effect]:
+        """Begin a snapshot unless one includes `index`. Each tick calls it, so it retries."""
+        is_missing = self.index < index <= self._applier.applied_index
+        if is_missing and self._trust.allows(Use.STORE) and not self._has_refused(index):
+            yield from self.take_soon(may_be_empty=False)
+
+    def _has_refused(self, index: Index) -> bool:
+        """A state machine whose `snapshot` is a stub would be reported again at every retry."""
+        return self._taken_index >= index and isinstance(self.last_error, StateMachineFailed)
+
     def take(self, *, is_early: bool = False, may_be_empty: bool = True) -> Iterator[Effect]:
         """Begin a snapshot of the state, unless one is being written or there is nothing new."""
         if self.is_writing:

@@ -4,9 +4,11 @@ import asyncio
 
 import pytest
 
-from replog.errors import IncompatibleSchema
+from replog.errors import DiskFull, IncompatibleSchema, StateMachineFailed
 from replog.replica.audit.trust import StateTrust
 from replog.replica.rollout.coordinator import Rollout
+from replog.replica.snapshots.policy import Snapshots
+from replog.storage.data_directory import DiskStorage
 from replog.testing.shell import run
 from tests.simulation.rollout.programs import Release, changed
 from tests.simulation.rollout.service import Service
@@ -72,21 +74,49 @@ def test_a_canary_with_an_unchanged_code_version_still_takes_snapshots():
     run(main(), seed=1)
 
 
+async def an_adopted_state_is_stored(count, changes):
+    """No replay can be relied on to build that state again."""
+    async with Service(OLD, count=count) as service:
+        for _ in range(3):
+            await service.order()
+        await asyncio.sleep(3)
+        crash_index = max(node.status().applied_index for node in service.nodes.values())
+        for name in service.names:
+            service.kill(name)
+        await service.deploy(changed(OLD, changes), *service.names)
+        await service.ready()
+        await asyncio.sleep(30)
+        return max(node.status().snapshot_index for node in service.nodes.values()) > crash_index
+
+
 @pytest.mark.parametrize("count", [1, 3])
 def test_a_state_that_is_adopted_after_a_crash_is_stored_once_the_schema_has_followed(count):
-    """No replay can be relied on to build that state again."""
+    assert run(an_adopted_state_is_stored(count, ["removed field"]), seed=1)
 
-    async def main():
-        async with Service(OLD, count=count) as service:
-            for _ in range(3):
-                await service.order()
-            await asyncio.sleep(3)
-            crash_index = max(node.status().applied_index for node in service.nodes.values())
-            for name in service.names:
-                service.kill(name)
-            await service.deploy(changed(OLD, ["removed field"]), *service.names)
-            await service.ready()
-            await asyncio.sleep(10)
-            assert max(node.status().snapshot_index for node in service.nodes.values()) > crash_index
 
-    run(main(), seed=1)
+def fail_first_snapshots(monkeypatch, errors):
+    """Returns the list of attempts."""
+    write, attempts = DiskStorage.write_snapshot, []
+
+    def write_or_fail(storage, meta, writer):
+        attempts.append(meta.index)
+        if errors:
+            raise errors.pop()
+        return write(storage, meta, writer)
+
+    monkeypatch.setattr(DiskStorage, "write_snapshot", write_or_fail)
+    return attempts
+
+
+@pytest.mark.parametrize("is_mutant", [False, True])
+def test_an_adopted_state_is_stored_although_the_disk_is_full_at_first(is_mutant, monkeypatch):
+    fail_first_snapshots(monkeypatch, [DiskFull("no space") for _ in range(2)])
+    if is_mutant:  # any failure ends the attempts
+        monkeypatch.setattr(Snapshots, "_has_refused", lambda self, _: self.last_error is not None)
+    assert run(an_adopted_state_is_stored(1, ["removed field"]), seed=1) != is_mutant
+
+
+def test_a_state_machine_that_cannot_write_an_adopted_state_is_asked_once(monkeypatch):
+    attempts = fail_first_snapshots(monkeypatch, [StateMachineFailed("snapshot", 1, "it wrote nothing")])
+    assert not run(an_adopted_state_is_stored(1, ["removed field"]), seed=1)
+    assert len(attempts) == 1
