@@ -466,6 +466,11 @@ class FrameStream:
         """Whether a write would not have to wait."""
         return not self._is_over and not self.frames.is_blocked
 
+    @property
+    def has_timed_out(self) -> bool:
+        """Whether the stream has ended because the other end was silent."""
+        return isinstance(self._error, TimeoutError)
+
     def write_if_free(self, messages: Sequence[bytes]) -> bool:
         if not self.is_free:
             return False

@@ -136,8 +136,6 @@ class Read(Query, tag=0):
     """The client accepts `Status.PARTIAL`."""
     client: str = ""
     """Describes the client to operators."""
-    has_keepalives: bool = False
-    """The snapshot may end once its connection is silent. Drivers before 0.17.0 do not send it."""
 
 
 class Speculate(Query, tag=1):

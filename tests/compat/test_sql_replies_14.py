@@ -16,6 +16,10 @@ COLUMNS = b"\x97\xa2id\xa5state\xa7seconds\xaaholds_lock\xaablocked_by\xa6client
 @pytest.mark.parametrize(
     ("message", "encoded"),
     [
+        (
+            protocol.Read(7, [STEP], streams=True, client="c"),
+            b"\x96\0\x07\x91\x96\0\xc0\0\xc4\0\xa0\x09\xc4\0\xc3\xa1c",
+        ),
         (protocol.Share(7, "s", "c"), b"\x94\x02\x07\xa1s\xa1c"),
         (protocol.Fetch(7, b"", protocol.KEEPALIVE), b"\x94\x05\x07\xc4\0\xff"),
         (protocol.Fetch(7, b"", protocol.RUN_TO_END), b"\x94\x05\x07\xc4\0\xfe"),
@@ -45,11 +49,6 @@ def test_the_new_replies_wait_for_version_14_and_a_kill_is_always_a_hello(versio
     ("query", "released", "added"),
     [
         (protocol.Speculate(7, [], None, resumes=True, client="c"), b"\x96\x01\x07\x90\xc0\xc3\xa1c", b"\0"),
-        (
-            protocol.Read(7, [STEP], streams=True, client="c"),
-            b"\x96\0\x07\x91\x96\0\xc0\0\xc4\0\xa0\x09\xc4\0\xc3\xa1c",
-            b"\xc2",
-        ),
         (protocol.Unlock(7), b"\x92\x03\x07", b"\xc2"),
     ],
 )

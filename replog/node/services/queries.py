@@ -15,6 +15,7 @@ from types import GeneratorType
 from typing import Final
 
 from replog.client.client import ReplogClient
+from replog.client_link import ClientLink, current_link
 from replog.config import KIB, MIB
 from replog.errors import CallerError, DeadlineExceeded, QueryFailed, RepairPending, ReplogError, UnknownCall
 from replog.net.scheduling import TaskBudget
@@ -44,6 +45,7 @@ class SessionQueries:
 
     def __init__(self, group: Group, time: TaskBudget, until_drained: Callable[[], Awaitable[bool]]) -> None:
         """`until_drained` waits while the client is not reading, and returns whether it waited."""
+        self.link = ClientLink()
         self._group = group
         self._pass_gate = partial(group.gate.enter, GATE_SECONDS_MAX)
         self._clock = asyncio.get_running_loop().time
@@ -71,6 +73,7 @@ class SessionQueries:
 
         Raises `DeadlineExceeded` once the client has stopped waiting.
         """
+        current_link.set(self.link)  # each request has its own task, and so its own context
         clock = self._clock
         requests = list(query.requests)
         answers: list[bytes | Exception] = []

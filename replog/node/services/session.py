@@ -158,6 +158,7 @@ class ServedStream:
             if broken is not None:
                 raise broken
         finally:
+            self._queries.link.is_closed = isinstance(self._stream, FrameStream) and not self._stream.has_timed_out
             self._replies.close()
             leftover = [task for task in (reading, writing, *self._tasks, *self._proposals.tasks) if not task.done()]
             await cancel_and_wait(*leftover)

@@ -23,7 +23,6 @@ from replog.blocking.client import ReplogClient
 from replog.client.requests import Affinity, Consistency
 from replog.service_check import is_machine_error, wrong_service
 from replog.sqlite import protocol
-from replog.sqlite.dbapi.keepalive import SnapshotKeepalive
 from replog.sqlite.dbapi.parsing import is_update_or_delete, needs_dry_run
 from replog.sqlite.dbapi.renewal import LockRenewal
 from replog.sqlite.dbapi.results import PagedReply, RemoteResult
@@ -118,7 +117,6 @@ class SQLChannel:
         """Held during each call of the program, so that overlapping calls run one after another."""
         self.serial = count(1).__next__
         self.renewal = LockRenewal(self._client, self._secret, self.serial)
-        self.snapshot_keepalive = SnapshotKeepalive(self)
         self._handover_seconds = 0.0
         """How long new leaders have held this connection back."""
         self._holder = ""

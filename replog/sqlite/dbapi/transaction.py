@@ -208,24 +208,27 @@ class ClientTransaction:
         """
         channel = self._channel
         if self._snapshot:
-            reply = channel.query(self._read_of([step]), "stale", node=self._snapshot_node)
+            reply = channel.query(
+                Read(channel.serial(), [step], self._snapshot, streams=True), "stale", node=self._snapshot_node
+            )
             if reply.version == self._version:
                 return reply
             channel.rows(reply).close()
         self._complete_digests()
         reads = [each for each in self._steps if each.kind is StepKind.READ]
         self._snapshot, self._snapshot_node = os.urandom(16), Affinity()
-        channel.snapshot_keepalive.start(self, self._snapshot_node)
         try:
-            reply = channel.query(self._read_of([*reads, step]), node=self._snapshot_node)
+            reply = channel.query(
+                Read(channel.serial(), [*reads, step], self._snapshot, streams=True), node=self._snapshot_node
+            )
         except BaseException:
             self._end_snapshot()
             raise
         if reply.status is Status.CONFLICT:
             self._fail(
                 "the transaction's snapshot is gone, and a result has changed; a snapshot ends at a failover, after ten"
-                " minutes, after about 128 MiB of writes, when 128 newer ones are open, or when its client is"
-                " unreachable for 30 seconds;"
+                " minutes, after about 128 MiB of writes, when 128 newer ones are open, or 30 seconds after a"
+                " disconnection;"
                 " a connection that polls needs isolation_level='READ COMMITTED'"
             )
         self._version = reply.version
@@ -233,15 +236,10 @@ class ClientTransaction:
             each.version = reply.version
         return reply
 
-    def _read_of(self, steps: list[SQLStep]) -> Read:
-        return Read(self._channel.serial(), steps, self._snapshot, streams=True, has_keepalives=True)
-
-    def _end_snapshot(self, *, is_on_node: bool = True) -> None:
+    def _end_snapshot(self) -> None:
         if name := self._snapshot:
             self._snapshot = b""
-            self._channel.snapshot_keepalive.stop()
-            if is_on_node:
-                self._channel.end_snapshot(name, self._snapshot_node)
+            self._channel.end_snapshot(name, self._snapshot_node)
 
     def _forget_reads(self, example: SQLStep) -> None:
         """Replace them by one that conflicts with any write since the first."""
@@ -275,9 +273,9 @@ class ClientTransaction:
                     break
                 after = query.serial, reply.version
             else:
-                # The node that has run the steps has ended its snapshot.
-                self._end_snapshot(is_on_node=node.address != self._snapshot_node.address)
-                self._after = after
+                if node.address != self._snapshot_node.address:
+                    self._end_snapshot()
+                self._after, self._snapshot = after, b""  # the node has ended it
                 self._has_had_lock = True
                 self._channel.renewal.start(self, self._number)
                 self._seconds += time.monotonic() - began

@@ -25,7 +25,7 @@ from replog.sqlite.service.jobs import JOBS_MAX, SMALL_READ_BYTES, Job, Jobs, en
 from replog.sqlite.service.readers import IsolatedRead, ReaderPool
 from replog.sqlite.service.reads import WAL_BYTES_MAX, SlowRead
 from replog.sqlite.service.results import Results
-from replog.sqlite.service.snapshots import Snapshot, SnapshotRead, Snapshots
+from replog.sqlite.service.snapshots import SnapshotRead, Snapshots
 from replog.sqlite.service.speculator import Speculator
 from replog.sqlite.service.worker import Worker
 
@@ -80,14 +80,11 @@ class ReadJobs:
             or not self._inline.accepts(step)
         ):
             return None
-        if query.snapshot and self._snapshot_of(connection, query).is_pinned:
+        if query.snapshot and self.snapshots.use(connection, query.snapshot).is_pinned:
             return None
         if (reply := self._inline.select(step)) is None:
             return None
         return reads.run_steps(query.steps, version_of(self._worker.file.engine), lambda _: reply)
-
-    def _snapshot_of(self, connection: bytes, query: protocol.Read) -> Snapshot:
-        return self.snapshots.use(connection, query.snapshot, has_keepalives=query.has_keepalives)
 
     def start(self, connection: bytes, query: protocol.Read) -> Job:
         job, path = Job(None, changes=self._flushes.changes, origin=Origin(connection)), self._worker.file.path
@@ -95,7 +92,7 @@ class ReadJobs:
         job.limit = self._worker.limit_for(query)
         job.may_stream = query.streams and self._worker.cluster_version >= VERSION_14
         if query.snapshot:
-            job.snapshot = self._snapshot_of(connection, query)
+            job.snapshot = self.snapshots.use(connection, query.snapshot)
             job.reader = SnapshotRead(path, query.steps, self._children, job.snapshot)
             job.changes += self._worker.has_batch  # a snapshot that is not pinned includes that batch
         else:

@@ -21,6 +21,7 @@ from pathlib import Path
 from threading import Lock
 from typing import Final
 
+from replog.client_link import ClientLink, current_link
 from replog.sqlite.engine import Engine
 from replog.sqlite.protocol import SQLReply, SQLStep
 from replog.sqlite.service.commands import version_of
@@ -28,8 +29,8 @@ from replog.sqlite.service.readers import IsolatedRead, ReaderPool, RunAgain
 from replog.sqlite.service.reads import WAL_BYTES_MAX
 
 SECONDS_MAX: Final = 600.0
-_SILENT_SECONDS_MAX: Final = 30.0
-"""The driver sends a keepalive every few seconds. This leaves room for a stalled program."""
+_RECONNECT_SECONDS: Final = 30.0
+"""A snapshot outlasts its client's connection by this long, since a proxy may have closed that."""
 _COUNT_MAX: Final = 128
 """Each pinned one takes two file descriptors, and a cache of up to 2 MiB."""
 _WAL_BYTES_MAX: Final = WAL_BYTES_MAX // 2
@@ -104,9 +105,11 @@ class _ConnectionPool:
 
 
 class Snapshot:
-    def __init__(self, name: bytes, pool: _ConnectionPool, *, has_keepalives: bool) -> None:
-        self.name, self._pool, self._has_keepalives = name, pool, has_keepalives
-        self.began_at = self.used_at = self.heard_at = time.monotonic()
+    def __init__(self, name: bytes, pool: _ConnectionPool) -> None:
+        self.name, self._pool = name, pool
+        self.began_at = self.used_at = self.connected_at = time.monotonic()
+        self.link: ClientLink | None = current_link.get()
+        """The network connection of its owner's last query."""
         self._connection: _Connection | None = None
         self._reading = Lock()
         self._is_dropped = False
@@ -120,10 +123,6 @@ class Snapshot:
     def is_contended(self) -> bool:
         """Whether a read waits for another one to release the connection."""
         return len(self._users) > 1
-
-    def is_abandoned(self, now: float) -> bool:
-        """Whether its client has gone. A killed program cannot end its transaction."""
-        return self._has_keepalives and now - self.heard_at > _SILENT_SECONDS_MAX
 
     def pin(self) -> None:
         """Keep the last checkpoint."""
@@ -171,21 +170,21 @@ class Snapshots:
         self.need_checkpoint = False
         """A write is waiting for one."""
 
-    def use(self, owner: bytes, name: bytes, *, has_keepalives: bool = False) -> Snapshot:
+    def use(self, owner: bytes, name: bytes) -> Snapshot:
         """Return the snapshot with this name. An unknown one begins at the newest version."""
         snapshot = self._by_owner.get(owner)
         if snapshot is None or snapshot.name != name:
             self.release(owner)
             if len(self._by_owner) >= _COUNT_MAX:
                 self.release(min(self._by_owner, key=lambda each: self._by_owner[each].used_at))
-            snapshot = self._by_owner[owner] = Snapshot(name, self._pool, has_keepalives=has_keepalives)
+            snapshot = self._by_owner[owner] = Snapshot(name, self._pool)
         snapshot.used_at = time.monotonic()
         return snapshot
 
     def touch(self, owner: bytes) -> None:
-        """Any query of a connection shows that its client is still there."""
+        """Call this for each query, since its client may have reconnected."""
         if snapshot := self._by_owner.get(owner):
-            snapshot.heard_at = time.monotonic()
+            snapshot.link = current_link.get()
 
     def has(self, owner: bytes, name: bytes) -> bool:
         return owner in self._by_owner and self._by_owner[owner].name == name
@@ -200,9 +199,12 @@ class Snapshots:
         return is_found
 
     def expire(self, seconds: float) -> None:
+        """End the snapshots of this age, and those whose client has gone without ending them."""
         now = time.monotonic()
         for owner, snapshot in [*self._by_owner.items()]:
-            if now - snapshot.began_at >= seconds or snapshot.is_abandoned(now):
+            if snapshot.link is None or not snapshot.link.is_closed:
+                snapshot.connected_at = now
+            if now - snapshot.began_at >= seconds or now - snapshot.connected_at >= _RECONNECT_SECONDS:
                 self.release(owner)
         self._pool.expire(_REUSE_SECONDS)
 

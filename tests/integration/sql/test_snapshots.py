@@ -1,7 +1,5 @@
 """The reads of a transaction see one version of the database."""
 
-import gc
-import math
 import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -10,8 +8,9 @@ from types import SimpleNamespace
 import pytest
 
 from replog.blocking import ReplogClient
+from replog.node.services.session import ServedStream
 from replog.sqlite import dbapi
-from replog.sqlite.dbapi import keepalive, transaction
+from replog.sqlite.dbapi import transaction
 from replog.sqlite.service import (
     commands,
     read_jobs,
@@ -148,59 +147,67 @@ def test_a_forgotten_snapshot_does_not_let_the_wal_grow(service, auto, connect, 
 
 
 @pytest.fixture
-def silence(service, monkeypatch):
-    """A function that lets a minute pass on the node, in steps that a keepalive can bridge."""
-    subject, clock = service._dispatcher.reads.snapshots, SimpleNamespace(monotonic=lambda: now)
-    now = 1.0
-    monkeypatch.setattr(snapshots, "time", clock)
-    monkeypatch.setattr(keepalive, "INTERVAL_SECONDS", 0.01)
+def pass_seconds(monkeypatch):
+    """A function that advances the clock of the snapshots, and waits until the node has noticed."""
+    now, checked_at, expire = 1.0, set(), snapshots.Snapshots.expire
 
-    def pass_a_minute(*, awaits_keepalives=False):
+    def expire_and_note(subject, seconds):
+        moment = now
+        expire(subject, seconds)
+        checked_at.add(moment)
+
+    def advance(seconds):
         nonlocal now
-        for _ in range(6):
-            now += 10
-            if awaits_keepalives:
-                wait_until(lambda: all(each.heard_at == clock.monotonic() for each in [*subject._by_owner.values()]))
+        now += seconds
+        wait_until(lambda: now in checked_at)
 
-    return pass_a_minute
+    monkeypatch.setattr(snapshots, "time", SimpleNamespace(monotonic=lambda: now))
+    monkeypatch.setattr(snapshots.Snapshots, "expire", expire_and_note)
+    return advance
 
 
-@pytest.mark.parametrize("fate", ["killed", "dropped"])
-def test_the_snapshot_of_a_client_that_has_gone_ends(fate, node, service, auto, silence, monkeypatch):
-    monkeypatch.setattr(snapshots, "SECONDS_MAX", math.inf)
+def test_the_snapshot_of_a_client_that_has_gone_ends_soon(node, service, auto, pass_seconds):
     with ReplogClient([node.bound_address], tls="") as client:
         db = dbapi.connect(client)
         assert column(db) == []
         auto.execute(INSERT, [1])
-        assert [each.is_pinned for each in service._dispatcher.reads.snapshots._by_owner.values()] == [True]
-        if fate == "killed":
-            client.close()
-        else:
-            del db
-            gc.collect()
-        wait_until(lambda: silence() or not service._dispatcher.reads.snapshots._by_owner)
+        (snapshot,) = (held := service._dispatcher.reads.snapshots._by_owner).values()
+    wait_until(lambda: snapshot.link.is_closed)
+    pass_seconds(20)
+    assert snapshot.is_pinned
+    pass_seconds(20)
+    assert not held
+    assert not snapshot.is_pinned
 
 
-def test_an_idle_client_keeps_its_snapshot(auto, connect, silence):
-    db = connect()
-    for value in (1, 2):
-        with db:
-            seen = column(db)
-            auto.execute(INSERT, [value])
-            silence(awaits_keepalives=True)
-            assert column(db) == seen
-        wait_until(lambda: not db._channel.snapshot_keepalive._is_running)
+@pytest.mark.parametrize("fate", ["idle", "embedded", "stalled", "reconnected"])
+def test_a_live_client_keeps_its_snapshot(fate, node, auto, pass_seconds, monkeypatch):
+    sessions, ended, serve = [], [], ServedStream.run
 
+    async def serve_and_note(session):
+        sessions.append(session)
+        try:
+            await serve(session)
+        finally:
+            ended.append(session)
 
-def test_an_earlier_driver_keeps_its_snapshot_without_keepalives(tmp_path, monkeypatch):
-    now = 1
-    monkeypatch.setattr(snapshots, "time", SimpleNamespace(monotonic=lambda: now))
-    subject = snapshots.Snapshots(tmp_path)
-    subject.use(b"earlier", b"name")
-    subject.use(b"current", b"name", has_keepalives=True)
-    now = 60
-    subject.expire(snapshots.SECONDS_MAX)
-    assert (subject.has(b"earlier", b"name"), subject.has(b"current", b"name")) == (True, False)
+    def disconnect(error):
+        node._loop_thread._loop.call_soon_threadsafe(sessions[0]._stream.frames.abort, error)
+        wait_until(lambda: ended)
+
+    monkeypatch.setattr(ServedStream, "run", serve_and_note)
+    with ReplogClient([node.bound_address], tls="") as client:
+        db = dbapi.connect(node if fate == "embedded" else client)
+        assert column(db) == []
+        auto.execute(INSERT, [1])
+        if fate == "stalled":
+            disconnect(TimeoutError())
+        elif fate == "reconnected":
+            disconnect(ConnectionResetError())
+            pass_seconds(20)
+            assert column(db) == []
+        pass_seconds(500)
+        assert column(db) == []
 
 
 @pytest.mark.long
