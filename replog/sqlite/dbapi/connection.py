@@ -59,6 +59,11 @@ _SNAPSHOT_IS_OUTDATED: Final = (
     " open; to see newer data, call rollback() between reads, or connect with isolation_level='READ COMMITTED';"
     " if you want the snapshot, run BEGIN first"
 )
+_READS_ARE_NOT_INHERITED: Final = (
+    "a forked child writes on a SQL connection whose transaction began before the fork; that transaction does not"
+    " continue here, so a value that is computed from its reads can overwrite newer data;"
+    " call rollback() before the fork, and read in the child"
+)
 _LEGACY_CONTROL: Final = -1
 """The value of `sqlite3.LEGACY_TRANSACTION_CONTROL`, which Python 3.11 lacks."""
 _log: Final = named_logger("replog")
@@ -185,6 +190,8 @@ class Connection:
         """The schema changes that have not been checked for objects that will fail."""
         self._is_in_script = False
         self._has_warned_of_snapshot = False
+        self._has_lost_reads = False
+        """A fork has ended a transaction that had only read, and the program may not know."""
         self._statement_timeout: float | None = None
         self._trace: Callable[[str], object] | None = None
 
@@ -359,7 +366,7 @@ class Connection:
         After any `sqlite3.Error` but `CommitUnknown`, nothing was committed.
         """
         self._open()
-        self._was_ended_by_sql = False
+        self._was_ended_by_sql = self._has_lost_reads = False
         if self._transaction is not None:
             with self._open().time_limit(math.inf):
                 self._transaction.commit()
@@ -370,7 +377,8 @@ class Connection:
     def rollback(self) -> None:
         """Drop the transaction. This succeeds even if the cluster is unreachable."""
         channel = self._open()
-        transaction, self._transaction, self._was_ended_by_sql = self._transaction, None, False
+        transaction, self._transaction = self._transaction, None
+        self._was_ended_by_sql = self._has_lost_reads = False
         if not self._is_in_script:
             self._definitions = []
         if transaction is not None:
@@ -429,7 +437,8 @@ class Connection:
             raise sqlite3.ProgrammingError("Cannot operate on a closed database.")
         if (channel := self._channel.in_this_process()) is not self._channel:
             self._channel = channel
-            self._transaction = self._transaction and self._transaction.after_fork(self._channel)
+            if (inherited := self._transaction) is not None:
+                self._transaction, self._has_lost_reads = inherited.after_fork(channel), inherited.has_only_read
         return self._channel
 
     def _begin(self, level: str | None) -> ClientTransaction:
@@ -458,6 +467,9 @@ class Connection:
 
     def _prepared(self, sql: str, kind: str) -> str:
         """Return the SQL to send under this connection's settings, or raise if it must not run."""
+        if self._has_lost_reads and kind != "read":
+            self._has_lost_reads = False
+            _log.warning(_READS_ARE_NOT_INHERITED)
         self._settings.check_against_schema(sql, kind, self._schema)
         return self._settings.applied_to(sql, kind)
 

@@ -97,11 +97,17 @@ class ClientTransaction:
         return self._channel.query(probe, "stale").version != self._version
 
     def after_fork(self, channel: SQLChannel) -> ClientTransaction | None:
-        """The child's copy. Only the parent may commit the writes, or they would apply twice."""
+        """The child's copy. Only the parent may commit the writes, or they would apply twice.
+
+        Reads are dropped. Most are a query of a program's start-up, and would fail its workers.
+        """
         if self.has_only_read:
             return None
         inherited = ClientTransaction(channel, locks=False)
-        inherited._failure = SerializationError
+        inherited._failure, inherited._cause = (
+            SerializationError,
+            "it began before a fork, so only the parent can commit",
+        )
         return inherited
 
     def execute(self, kind: StepKind, statement: Statement) -> SQLReply:

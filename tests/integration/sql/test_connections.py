@@ -26,12 +26,33 @@ writing.execute("INSERT INTO t (v) VALUES ('parent')")
 if not os.fork():
     try:
         writing.commit()
-    except dbapi.SerializationError:
+    except dbapi.SerializationError as error:
+        assert "fork" in str(error)
         writing.rollback()
         print(idle.execute("SELECT count(*) FROM t").fetchone(), writing.execute("SELECT 1").fetchone(), flush=True)
     os._exit(0)
 os.wait()
 writing.commit()
+"""
+READS_AND_FORKS = """
+import logging, os, sys
+from replog.sqlite import dbapi
+
+logging.basicConfig(stream=sys.stdout, format="%(message)s")
+db = dbapi.connect(sys.argv[1], tls="")
+db.execute("SELECT count(*) FROM t")
+for name, action in {
+    "reads": lambda: db.execute("SELECT 1"),
+    "rolls back and writes": lambda: (db.rollback(), db.execute("DELETE FROM t")),
+    "writes": lambda: (db.execute("SELECT 1"), db.execute("DELETE FROM t"), db.execute("DELETE FROM t")),
+    "writes many": lambda: db.executemany("DELETE FROM t WHERE v = ?", [(1,), (2,)]),
+}.items():
+    print(name, flush=True)
+    if not os.fork():
+        action()
+        db.commit()
+        os._exit(0)
+    assert os.wait()[1] == 0
 """
 
 
@@ -54,6 +75,14 @@ def test_read_committed_begins_at_the_first_write(first, auto, connect):
 def test_a_forked_child_reconnects_and_leaves_open_writes_to_its_parent(node, auto):
     assert subprocess.check_output([sys.executable, "-c", FORKS, node.bound_address], timeout=120) == b"(0,) (1,)\n"
     assert column(auto) == ["parent"]
+
+
+@pytest.mark.long
+def test_a_forked_child_is_warned_that_its_write_is_not_checked_against_inherited_reads(node, auto):
+    command = [sys.executable, "-c", READS_AND_FORKS, node.bound_address]
+    lines = subprocess.check_output(command, timeout=120, text=True).splitlines()
+    found = ["warning" if "before the fork" in line else line for line in lines]
+    assert found == ["reads", "rolls back and writes", "writes", "warning", "writes many", "warning"]
 
 
 @pytest.mark.long
