@@ -106,6 +106,10 @@ def init(
             lines.append(
                 f"This has replaced {replaced}. To run both, use: {_BOTH.format(quote(replaced), quote(each.app))}"
             )
+    if systemd:
+        lines.append(
+            'To run it under systemd instead, edit replog.toml, and follow "Servers with systemd" in the manual.'
+        )
     if len(layout.homes(host)) > 1:
         lines.append("To start all services, run: replog compose up")
     # The fields of the first service are at the top too, where a project with one service has them.

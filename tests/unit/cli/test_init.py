@@ -90,6 +90,13 @@ def test_git_takes_nothing_that_belongs_to_one_clone(init):
     assert set(git("ls-files", "--others", "--exclude-standard").split()) == COMMITTED
 
 
+def test_the_next_step_under_systemd_is_named(init, replog):
+    init("sql")
+    assert "systemd" not in replog("init").out
+    assert 'follow "Servers with systemd"' in replog("init", "--systemd").out
+    assert "\n## Servers with systemd\n" in (ROOT / "docs/deployment.md").read_text()
+
+
 def test_a_repetition_keeps_every_edit(init, replog):
     init("sql", "--systemd")
     for name in (*COMMITTED, "replog.service", ".replog/secrets.env"):
