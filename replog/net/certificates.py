@@ -195,10 +195,11 @@ def _check_files_of(node: NodeId, files: CertificateFiles) -> None:
     found = f"{identity.kind} {identity.name}" if identity is not None else "nobody"
     if found != f"node {node}":
         where = dir_option(root_of(os.path.dirname(files.certificate)))
+        remedy = f"`replog cert node {node}{where}` creates one"
+        if found.startswith("client "):  # an operator's shell has that variable for the client commands
+            remedy = f"if REPLOG_CERTIFICATES is set, unset it, since it overrides the file; otherwise {remedy}"
         raise ConfigError(
-            "certificates",
-            files.certificate,
-            f"the certificate of node {node}; this one is for {found} (`replog cert node {node}{where}` creates one)",
+            "certificates", files.certificate, f"the certificate of node {node}; this one is for {found} ({remedy})"
         )
     if not description.is_signed(files):
         raise ConfigError(

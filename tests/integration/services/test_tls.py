@@ -149,6 +149,13 @@ async def test_a_node_does_not_start_with_the_certificate_of_another_one(tmp_pat
             pass
 
 
+async def test_a_node_with_a_client_certificate_names_the_variable_that_may_have_chosen_it(tmp_path: Path) -> None:
+    theirs = os.path.dirname(Authority(tmp_path).client("ops").certificate)
+    with pytest.raises(ConfigError, match=r"this one is for client ops .if REPLOG_CERTIFICATES is set"):
+        async with nodes(1, certificates=theirs):
+            pass
+
+
 async def test_without_tls_the_probes_answer_and_on_this_machine_the_status_page(tmp_path: Path) -> None:
     async with nodes(1, authority=Authority(tmp_path)) as cluster:
         address = cluster.nodes["n1"].bound_address
