@@ -377,7 +377,8 @@ def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_n
                 continue
             is_refusal = "refused this node" in error or error.startswith("refused ")
             if node == best["node_id"] and peer not in best["membership"]["members"] and not is_refusal:
-                notes.append(f"{node}: {peer} was removed, but is unreachable and cannot be notified: {_cause(error)}")
+                text = f"{peer} was removed, but is unreachable and cannot be notified: {_cause(error)}"
+                notes.append(f"{node}: {text}; if its process has stopped, there is nothing to do")
             else:
                 notes.append(f"{node}: not connected to {peer}: {_cause(error)}")
     return notes
