@@ -175,7 +175,7 @@ def test_a_removed_node_that_cannot_be_told_is_no_broken_connection() -> None:
 
     (note,) = notes
     assert note.startswith(
-        "n1: n9 was removed, but is unreachable and cannot be notified: n9 at 10.0.0.9:7000: UNAVAILABLE;"
+        "n1: n9 was removed, but is unreachable and cannot be notified: n9 at 10.0.0.9:7000: UNAVAILABLE: Connection refused;"
         " if its process has stopped, there is nothing to do"
     )
 
