@@ -182,7 +182,7 @@ def test_commands_for_a_running_cluster(name, cluster, lines, run, monkeypatch):
             r"(10|127)\.0\.0\.1:700\d|ADDRESS": cluster.addresses[0],
             r"10\.0\.0\.2:7000": cluster.addresses[1],
             r"(s3:/|/mnt)?/backups/\S*|SOURCE|DEST": "backups/",
-            r"age1\.\.\.": recipient,
+            r"age1\.\.\.|\$\(age-keygen -y backup\.key\)": recipient,
             r"/etc/replog/node\.toml|replog\.toml": "node.toml",
             r"orders-\d+T\d+Z-\w+": "first.rbk",
             r"\[NODE\]|NODE": "n1",
@@ -192,10 +192,14 @@ def test_commands_for_a_running_cluster(name, cluster, lines, run, monkeypatch):
         if name.startswith("backup"):
             for variable, value in configure().items():
                 monkeypatch.setenv(variable, value)
-            values[r"(a|n1)=10\.1\.0\.1:7000,\S+"] = os.environ["REPLOG_INITIAL_MEMBERS"]
+            values = {r"(a|n1)=10\.[01]\.0\.1:7000,\S+|NODE=ADDRESS": os.environ["REPLOG_INITIAL_MEMBERS"]} | values
             encrypted = f"--recipient {recipient}" if "--identity" in line else ""
+            if name != "backup create":
+                values["encrypted/"] = "backups/"
             run("kv put key value")
-            values["48211"] = json.loads(run(f"backup create backups/first.rbk --json {encrypted}"))["index"]
+            made = json.loads(run(f"backup create backups/first.rbk --json {encrypted}"))
+            values["48211"] = made["index"]
+            values["2026-03-01T14:30:00Z"] = re.sub("[-:]", "", made["ranges"][-1]["last_time"])
         elif name == "status":
             run("kv put key value")  # waits for the election
         elif name == "kv get":
@@ -236,7 +240,10 @@ def test_certificate_commands(name, lines, run):
             run("cert ca")
         if name == "cert revoke":
             run("cert client anna")
-        run(line, {"CERT_DIR": "data/certificates/client"})
+            run("cert client web")
+        if ".replog/hosts" in line:
+            shutil.copytree("data/certificates", ".replog/hosts/certificates")
+        run(line, {"CERT_DIR": "data/certificates/client", "(?<=revoke )NAME": "anna"})
         run("cert show")
 
 
@@ -275,10 +282,10 @@ def test_servers_start(name, backup, lines, run):
         values = {
             r"\S+\.toml|FILE": "node.toml",
             "/etc/replog/certificates|CERT_DIR": "own",
-            "/backups/orders|SOURCE": "saved.rbk",
+            "(/mnt)?/backups/orders|SOURCE": "saved.rbk",
             r"\S+/diverged\.snap": "diverged.snap",
             "48211": backup[1],
-            "7001": free_ports(1)[0],
+            "700[01]": free_ports(1)[0],
         }
         with serving(localized(line + (" --nodes 1" if name == "up" else ""), values), variables):
             pass
@@ -337,13 +344,19 @@ def test_membership_commands(cluster, lines, run):
 
     for name, (before, after) in MEMBERSHIP.items():
         values = {
-            "NODE|NEW": "n2",
+            "NODE|NEW|n4|n5|(?<=add-learner )n3": "n2",
             "OLD": "n3",
-            r"\[ADDRESS\]|ADDRESS|10\.0\.0\.2:7000": n2.replace("127.0.0.1", "localhost") if "update" in name else n2,
+            r"\[ADDRESS\]|ADDRESS|10\.0\.0\.[2-5]:7000": n2.replace("127.0.0.1", "localhost")
+            if "update" in name
+            else n2,
             r"10\.0\.0\.1:7000": n1,
             "MEMBERS": " ".join(f"{node.node_id}={node.address}" for node in cluster.nodes.values()),
         }
+        done = []
         for line in lines(name):
+            if (words := localized(line, values)) in done:  # n3 can be replaced only once
+                continue
+            done.append(words)
             os.symlink(cluster.directory, "data")
             if role() != before:
                 run({None: "member remove n2", "learner": "member demote n2", "voter": "member promote n2"}[before])
