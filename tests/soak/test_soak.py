@@ -90,7 +90,7 @@ class Soak:
     async def _freeze(self, leader):
         self.cluster.pause(leader)
         try:
-            await self.cluster.wait_leader(60, other_than=leader)
+            await self.cluster.wait_leader(60, among=[name for name in self.cluster.nodes if name != leader])
         finally:
             self.cluster.resume(leader)
 
@@ -131,6 +131,8 @@ class Soak:
 @pytest.mark.timeout(SECONDS + 600)
 async def test_memory_descriptors_threads_and_disk_use_level_off(tmp_path, monkeypatch):
     monkeypatch.chdir(ROOT)  # the nodes and the traffic import this package
+    # Twelve busy nodes share two cores, so a TLS handshake can take more than the usual second.
+    monkeypatch.setattr("replog.server.local._STATUS_SECONDS", 30)
     soaks = [Soak(service, tmp_path / service) for service in APPS]
     with ExitStack() as clusters:
         for soak in soaks:
