@@ -52,7 +52,7 @@ def check(machine, directory, count):
 
 def check_space_taken_during_a_rollback(root):
     """The rollback reopens the database, and the other program takes whatever that frees."""
-    other, run = root / "other", DatabaseFile._run
+    other, run = root / "other", DatabaseFile.run
 
     def fill_and_run(file, sql, *parameters):
         if "journal_mode" in sql:  # the first statement of the new connection
@@ -60,7 +60,7 @@ def check_space_taken_during_a_rollback(root):
                 growing.write(bytes(64 * MIB))
         return run(file, sql, *parameters)
 
-    with patch.object(DatabaseFile, "_run", fill_and_run):
+    with patch.object(DatabaseFile, "run", fill_and_run):
         check(Table(), root / "reopened", lambda table: int(table.query(b"")))
 
 
