@@ -54,7 +54,7 @@ _FINAL_OPERATIONS: Final = 10
 _NEWS_SECONDS: Final = 5.0
 _ALARMS: Final = re.compile(
     r"Traceback \(most recent call last\)| CRITICAL |AssertionError|[Dd]iverge"
-    r"| ERROR (?!\S+: (?:this node has failed, and |cannot repair .*no answer from ))"
+    r"| ERROR (?!\S+: (?:this node has failed, and |cannot repair .*(?:no answer from |waiting for an election)))"
 )
 """Log messages that no injected fault justifies. A failing disk may stop a node."""
 

@@ -36,6 +36,8 @@ from replog.storage.repairs import RepairKind, name_entries
 from replog.types import INDEX_MAX, TERM_MAX, EntryFrames, EntryId, Index, NodeId
 
 _NOTHING: Final = EntryId(0, 0)
+_ELECTIONS_AWAITED: Final = 5
+"""Members that have just returned get this many election timeouts before a recovery is advised."""
 
 
 class Rebuild:
@@ -62,6 +64,9 @@ class Rebuild:
         self._sources: Counter[NodeId] = Counter()
         """The number of restored entries, by where they came from."""
         self._is_tail_given_up = False
+        self._hopeful_tick = 0
+        """The last tick at which there was a leader, or a peer that might have the next entry."""
+        self._election_ticks = _ELECTIONS_AWAITED * context.cluster.election_timeout_ticks_max
         self._is_corrupt = any(
             each.plan.certain.index > each.plan.last_kept for each in (*salvages, *repairer.replaced)
         )
@@ -72,6 +77,8 @@ class Rebuild:
         """Append what is available, and ask for more. The core must have no `Ready`."""
         core, inquiry = self._core, self.inquiry
         self.has_progressed = False
+        if self._has_leader or not inquiry.is_refused_by(inquiry.peers, core.last_index + 1):
+            self._hopeful_tick = now_ticks
         self._note_ends(replies)
         yield from self._close_superseded()
         if self._salvages:
@@ -200,9 +207,11 @@ class Rebuild:
             return ""
         first = core.last_index + 1
         missing = name_entries(first, max(first, self._last_missing(self._salvages[-1])))
-        return f"cannot repair {missing} of the log: {self.inquiry.outcome()}{self._remedy(first)}"
+        return f"cannot repair {missing} of the log: {self.inquiry.outcome()}{self._remedy(first, now_ticks)}"
 
-    def _remedy(self, first: Index) -> str:
+    def _remedy(self, first: Index, now_ticks: int) -> str:
         if not self.inquiry.is_refused_by(self.inquiry.peers, first) or self.inquiry.with_snapshot(first):
             return ""
+        if now_ticks - self._hopeful_tick < self._election_ticks:
+            return "; waiting for an election, which may show that nothing committed is missing"
         return "; to continue without what may be lost, see `replog recover DATA_DIR`"

@@ -10,7 +10,7 @@ from contextlib import suppress
 import pytest
 
 from replog.config import NodeConfig
-from replog.errors import Unavailable, WalCorrupt
+from replog.errors import ReplogError, Unavailable, WalCorrupt
 from replog.replica.replica import ReplicaConfig
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
 from replog.testing.disks.memory_files import MemoryFile
@@ -20,7 +20,7 @@ from replog.testing.shell.hosts import HOST
 from replog.testing.simulator.corruption import intact_entries
 from replog.transport.transport import PeerTransport
 from tests.simulation.disks.support import until
-from tests.simulation.repair.scene import CORRUPTIONS, OPTIONS, Commands, Scene, scene_with
+from tests.simulation.repair.scene import CORRUPTIONS, OPTIONS, Commands, Scene, command, scene_with
 from tests.sweeps import sweep
 
 
@@ -169,6 +169,34 @@ def test_a_corrupt_entry_that_was_never_committed_is_overwritten():
             await scene.check_everything_is_served()
 
     run(main())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_mutant", [False, True])
+def test_recovery_is_not_advised_before_the_members_had_time_to_elect_a_leader(is_mutant, caplog, monkeypatch):
+    """The corrupt entry was never committed, and its node is the first to return."""
+
+    async def main():
+        async with scene_with() as scene:
+            cluster, (leader, *followers) = scene.cluster, await scene.roles()
+            for name in followers:
+                cluster.kill(name)
+            with suppress(ReplogError):
+                await cluster.nodes[leader].propose_many([command(998), command(999)], timeout=0.5)
+            cluster.kill(leader)
+            scene.flip(leader, 998)
+
+            await cluster.start(leader)
+            await asyncio.sleep(30)
+            await cluster.start(*followers)
+
+            await scene.check_everything_is_served(may_keep=True)
+
+    if is_mutant:
+        monkeypatch.setattr("replog.replica.repair.rebuild._ELECTIONS_AWAITED", 0)
+    run(main())
+    assert "no good copy on" in caplog.text
+    assert ("replog recover" in caplog.text) == is_mutant
 
 
 @pytest.mark.long
