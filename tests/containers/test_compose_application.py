@@ -36,7 +36,7 @@ def fetch(url, method="GET"):
 
 def in_checkout(heading, replacements=None):
     """Commands of docs/compose.md, changed as cluster/README.md says for a checkout."""
-    block = commands("compose", heading, replacements)
+    block = commands("compose", heading, replacements).replace("~/visits-backup.key", "backup.key")
     return block.replace("replog compose", "cluster/compose.sh").replace("replog.env", ".env")
 
 
