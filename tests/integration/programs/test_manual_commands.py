@@ -283,6 +283,7 @@ def test_servers_start(name, backup, lines, run):
             r"\S+\.toml|FILE": "node.toml",
             "/etc/replog/certificates|CERT_DIR": "own",
             "(/mnt)?/backups/orders|SOURCE": "saved.rbk",
+            "manual_app:Shop(?= --restore)": "kv",  # the backup is of the key-value store
             r"\S+/diverged\.snap": "diverged.snap",
             "48211": backup[1],
             "700[01]": free_ports(1)[0],
