@@ -71,6 +71,13 @@ class ClientTransaction:
         """All further calls raise it, so that no retry commits only a part, or nothing."""
         self._cause = ""
 
+    def __del__(self) -> None:
+        """Programs drop connections without closing them, and an open snapshot lets the WAL grow.
+
+        This never blocks. In a forked child it sends nothing, since the client is the parent's.
+        """
+        self._end_snapshot()
+
     @property
     def _is_killed(self) -> bool:
         return self._cause == KILLED or self._channel.renewal.killed_number == self._number

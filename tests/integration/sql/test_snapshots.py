@@ -1,5 +1,6 @@
 """The reads of a transaction see one version of the database."""
 
+import gc
 import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -178,6 +179,18 @@ def test_the_snapshot_of_a_client_that_has_gone_ends_soon(node, service, auto, p
     pass_seconds(20)
     assert not held
     assert not snapshot.is_pinned
+
+
+@pytest.mark.parametrize("is_embedded", [False, True])
+def test_the_snapshot_of_a_connection_that_is_dropped_unclosed_ends(is_embedded, node, service, auto, pass_seconds):
+    held = service._dispatcher.reads.snapshots._by_owner
+    cursor = dbapi.connect(node if is_embedded else node.bound_address, tls="").execute("SELECT v FROM t")
+    auto.execute(INSERT, [1])  # this connection keeps the process's client open
+    gc.collect()
+    assert [each.is_pinned for each in held.values()] == [True]
+    del cursor
+    gc.collect()
+    wait_until(lambda: not held)
 
 
 @pytest.mark.parametrize("fate", ["idle", "embedded", "stalled", "reconnected"])
