@@ -563,6 +563,7 @@ class Connection:
     def _control(self, kind: str, argument: str) -> SQLReply:
         match kind:
             case "begin":
+                self._has_lost_reads = False  # earlier reads are not meant to be part of this transaction
                 if self._transaction is not None and self._level is not None and self._transaction.has_only_read:
                     self.rollback()  # in `sqlite3`, reads would not have begun one
                 if self._transaction is not None:

@@ -44,6 +44,7 @@ db.execute("SELECT count(*) FROM t")
 for name, action in {
     "reads": lambda: db.execute("SELECT 1"),
     "rolls back and writes": lambda: (db.rollback(), db.execute("DELETE FROM t")),
+    "begins and writes": lambda: (db.execute("BEGIN"), db.execute("DELETE FROM t")),
     "writes": lambda: (db.execute("SELECT 1"), db.execute("DELETE FROM t"), db.execute("DELETE FROM t")),
     "writes many": lambda: db.executemany("DELETE FROM t WHERE v = ?", [(1,), (2,)]),
 }.items():
@@ -53,6 +54,21 @@ for name, action in {
         db.commit()
         os._exit(0)
     assert os.wait()[1] == 0
+"""
+OUTLIVES_A_CHILD = """
+import gc, os, sys
+from replog.sqlite import dbapi
+
+db, writer = dbapi.connect(sys.argv[1], tls=""), dbapi.connect(sys.argv[1], tls="", isolation_level=None)
+before = db.execute("SELECT count(*) FROM t").fetchone()
+writer.execute("INSERT INTO t (v) VALUES (1)")
+if not os.fork():
+    del db
+    gc.collect()
+    writer.execute("INSERT INTO t (v) VALUES (2)")
+    os._exit(0)
+assert os.wait()[1] == 0
+assert db.execute("SELECT count(*) FROM t").fetchone() == before
 """
 
 
@@ -82,7 +98,21 @@ def test_a_forked_child_is_warned_that_its_write_is_not_checked_against_inherite
     command = [sys.executable, "-c", READS_AND_FORKS, node.bound_address]
     lines = subprocess.check_output(command, timeout=120, text=True).splitlines()
     found = ["warning" if "before the fork" in line else line for line in lines]
-    assert found == ["reads", "rolls back and writes", "writes", "warning", "writes many", "warning"]
+    assert found == [
+        "reads",
+        "rolls back and writes",
+        "begins and writes",
+        "writes",
+        "warning",
+        "writes many",
+        "warning",
+    ]
+
+
+@pytest.mark.long
+def test_a_forked_child_does_not_end_the_snapshot_of_its_parent(node, auto):
+    command = [sys.executable, "-c", OUTLIVES_A_CHILD, node.bound_address]
+    assert subprocess.check_output(command, stderr=subprocess.STDOUT, timeout=120) == b""
 
 
 @pytest.mark.long
