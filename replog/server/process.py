@@ -55,7 +55,7 @@ from replog.server.state_machine import KEY_VALUE, SQL, make_machine, module_nam
 from replog.server.traces import check_installed, exporting_traces
 from replog.statemachine import StateMachine
 from replog.system import platform
-from replog.system.memory import MemoryMeter
+from replog.system.memory import MemoryMeter, share_one_heap
 from replog.system.memory_budget import fitted_bytes
 from replog.text.escaping import quote
 from replog.text.loggers import named_logger
@@ -177,6 +177,7 @@ def run(
     With `stop_with_stdin` configured, the end of standard input stops it too. With `reload`, SIGHUP
     reloads the configuration.
     """
+    share_one_heap()
     log_to_stderr(configuration)
     platform.raise_descriptor_limit(_DESCRIPTORS_MAX)  # it bounds the connection slots
     for warning in ignored_variables(configuration):

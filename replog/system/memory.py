@@ -9,6 +9,7 @@ from __future__ import annotations
 import gc
 import math
 import mmap
+import os
 import re
 import sys
 from collections.abc import Iterator
@@ -23,6 +24,7 @@ _UNLIMITED: Final = 2**60
 _INHERITED: Final = "hierarchical_memory_limit"
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
+_M_ARENA_MAX: Final = -8
 _REST_FACTOR: Final = 50
 """Releasing memory walks the heap, so it may take only 1/n of the time."""
 
@@ -89,6 +91,21 @@ class MemoryMeter:
         blocks = sys.getallocatedblocks()
         self._rests_until = began + _REST_FACTOR * (monotonic() - began)
         return blocks
+
+
+def share_one_heap() -> None:
+    """Make all later threads allocate from one heap, unless the environment sets another number.
+
+    glibc gives each thread an arena, whose free memory no other thread can reuse. Snapshots and
+    backups pass large buffers through a pool of threads, so each arena would grow to their peak.
+    """
+    if "MALLOC_ARENA_MAX" in os.environ or "arena_max" in os.environ.get("GLIBC_TUNABLES", ""):
+        return
+    if sys.platform == "linux":
+        with suppress(ImportError, OSError, AttributeError):
+            import ctypes
+
+            ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
 
 
 def trim_heap() -> None:

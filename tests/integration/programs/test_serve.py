@@ -1,6 +1,7 @@
 """`replog serve MACHINE`: a state machine out of the current directory, as a process."""
 
 import os
+import platform
 import signal
 import subprocess
 import sys
@@ -101,3 +102,36 @@ def test_a_wrong_name_is_one_line_and_exit_code_2(tmp_path: Path, machine: str, 
     assert said.startswith(says)
     assert said.count("\n") == 1
     assert list(tmp_path.iterdir()) == []
+
+
+PRINTS_ITS_HEAPS = """
+import ctypes, threading
+
+class Heaps(Tally):
+    def apply(self, entry):
+        thread = threading.Thread(target=lambda: (bytearray(10_000), ctypes.CDLL(None).malloc_stats()))
+        thread.start()
+        thread.join()
+        return b""
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other allocators have no arenas")
+@pytest.mark.parametrize("setting", ["", "MALLOC_ARENA_MAX=2", "GLIBC_TUNABLES=glibc.malloc.arena_max=2"])
+async def test_the_threads_share_one_heap_unless_the_operator_has_chosen(setting, tmp_path, monkeypatch):
+    for name in ("MALLOC_ARENA_MAX", "GLIBC_TUNABLES"):
+        monkeypatch.delenv(name, raising=False)
+    if setting:
+        monkeypatch.setenv(*setting.split("=", 1))
+    (tmp_path / "heaps.py").write_text(TALLY + PRINTS_ITS_HEAPS)
+    port = free_ports(1)[0]
+
+    with serve(tmp_path, "heaps:Heaps", port) as process:
+        try:
+            async with ReplogClient([f"127.0.0.1:{port}"]) as client:
+                await client.propose(b"", timeout=40)
+        finally:
+            process.send_signal(signal.SIGTERM)
+        _, said = process.communicate(timeout=20)
+
+    assert len({line for line in said.splitlines() if line.startswith("Arena ")}) == (2 if setting else 1), said
