@@ -20,7 +20,7 @@ from tests.soak import traffic, usage
 from tests.soak.usage import MIB, Usage
 
 SECONDS = float(os.environ.get("SOAK_SECONDS", 1800))
-APPS = {"kv": "kv", "sql": "sql", "events": "events", "objects": "tests.soak.shop:objects"}
+APPS = {"kv": "kv", "sql": "sql", "events": "tests.soak.short_buckets:event_log", "objects": "tests.soak.shop:objects"}
 SHORT_CYCLES = {
     "snapshot_bytes": 4 * MIB,
     "segment_bytes_max": 2 * MIB,

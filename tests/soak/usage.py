@@ -35,9 +35,13 @@ def _entries(pid, name):
 
 def measure(cluster, backup_directory):
     nodes = [cluster.process(name).pid for name in cluster.nodes]
-    pids = [*nodes, *(child for pid in nodes for child in platform.descendants(pid))]
+    readers = [child for pid in nodes for child in platform.descendants(pid)]
+    pids = [*nodes, *readers]
+    # SQL's reader processes come and go with the leadership, and each outweighs the tolerance.
+    # The largest would show a leak in them, and their threads would show a growing number.
+    reader_bytes = max((rss_bytes(pid, "RssAnon") for pid in readers), default=0)
     return Usage(
-        memory=sum(rss_bytes(pid, "RssAnon") for pid in pids),
+        memory=sum(rss_bytes(pid, "RssAnon") for pid in nodes) + reader_bytes,
         descriptors=sum(_entries(pid, "fd") for pid in pids),
         threads=sum(_entries(pid, "task") for pid in pids),
         # The folders beside the data directories have the nodes' text logs, which only grow.
