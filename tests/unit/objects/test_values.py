@@ -156,6 +156,7 @@ def _cycle():
     [
         (str, type("Markup", (str,), {})("a"), "Expected `str`, got `Markup`; it would arrive as `str`"),
         (Any, Word.YES, "`Word` cannot be encoded as `Any`"),
+        (Word | Any, Word.YES, "`Word` cannot be encoded as `Any`"),
         (Any, {"a": [Box(1)]}, r"`Box` cannot be encoded as `Any`; name its type .* in `x\['a'\]\[0\]`"),
         (Box[int], {"held": 1}, "Expected `Box`, got `dict`"),
         (Box[int], _with_attribute(), "`note` is not a field of Box"),

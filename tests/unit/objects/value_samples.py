@@ -11,7 +11,7 @@ from decimal import Decimal
 from enum import Enum, IntFlag
 from fractions import Fraction
 from pathlib import Path, PurePath, PurePosixPath, PureWindowsPath
-from typing import Any, Generic, Literal, NamedTuple, NotRequired, TypedDict, TypeVar
+from typing import Any, Generic, Literal, NamedTuple, NotRequired, TypedDict, TypeVar, get_args
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -197,6 +197,7 @@ def _containing(inner):
 
     def wrappers(one, other, key):
         (hint, values), (other_hint, others), (key_hint, keys) = one, other, key
+        union = hint | other_hint
         return st.sampled_from(
             [
                 (list[hint], st.lists(values, max_size=3)),
@@ -208,7 +209,7 @@ def _containing(inner):
                 (dict[key_hint, hint], st.dictionaries(keys, values, max_size=3)),
                 (Mapping[key_hint, hint], _mappings(keys, values)),
                 (hint | None if hint is not type(None) else hint, values | st.none()),
-                (hint | other_hint, values | others),
+                (union, anything if Any in get_args(union) else values | others),  # Any absorbs the others
                 *((cls[hint], st.builds(cls, values, small)) for cls in (Box, Crate, Packet, Pair)),
                 (Row[hint], st.builds(Row, values)),
                 (Options[hint], st.fixed_dictionaries({"held": values}, optional={"count": small})),
