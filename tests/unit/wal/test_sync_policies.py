@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable
 from dataclasses import replace
 from threading import Event, Thread
-from time import monotonic
+from time import get_clock_info, monotonic
 
 import pytest
 
@@ -92,7 +92,7 @@ def test_a_window_gathers_for_that_long_and_no_window_does_not() -> None:
     started = monotonic()
     log.append(b"gathered")
 
-    assert monotonic() - started >= 0.05
+    assert monotonic() - started >= 0.05 - get_clock_info("monotonic").resolution  # 16 ms on Windows
 
 
 def test_closing_ends_a_window_and_every_thread() -> None:
