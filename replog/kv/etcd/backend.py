@@ -43,6 +43,7 @@ from replog.rpc.etcd import api_pb2 as pb
 from replog.security.audit import GIVEN_UP, AuditLog
 from replog.security.callers import Principal
 from replog.security.identity import ClientRole
+from replog.system.memory import trim_heap
 from replog.text.loggers import named_logger
 from replog.tracing import spans
 
@@ -297,7 +298,9 @@ class Backend:
         """Raise `Refused`, which clients do not retry, if a large response cannot grow further."""
         is_due = held_bytes >= MIB and held_bytes % MIB + added_bytes >= MIB  # once per MiB
         if is_due and not self.can_grow(_PART_COPIES * added_bytes):
-            raise Refused(*errors.NO_MEMORY)
+            trim_heap()  # what earlier responses have freed counts as used until the next release
+            if not self.can_grow(_PART_COPIES * added_bytes):
+                raise Refused(*errors.NO_MEMORY)
 
     async def assemble(self, call: CallContext, steps: Generator[Message, None, None]) -> Encoded:
         """Encode what `steps` yields as one response. Raises `Busy` if it exceeds the quota."""

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import platform
 from contextlib import contextmanager
 from unittest.mock import patch
 
 import pytest
 
+from replog.config import KIB, MIB
 from replog.kv.commands import Compact, Grant, Put, encode_command
 from replog.rpc.etcd import api_pb2 as pb
+from replog.system.memory import resident_bytes, trim_heap
+from tests.integration.etcd.etcd_caller import Refusal
 from tests.integration.etcd.test_etcd_json import first_lines, page, text
 
 KEYS = [b"k/%04d" % each for each in range(2500)]
@@ -86,3 +90,19 @@ async def test_large_responses_arrive_whole_by_grpc_and_json(etcd):
     body = {"create_request": everything | since}
     lines = await asyncio.to_thread(first_lines, etcd.api.node.config.bind_address, "/v3/watch", body, 2)
     assert [each["prev_kv"]["key"] for each in lines[1]["result"]["events"]] == expected
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc's heap")
+async def test_only_memory_that_is_in_use_refuses_a_response(etcd):
+    for key in KEYS[:3]:
+        await etcd.api.execute(Put(key, bytes(MIB)))
+    trim_heap()
+    limit_bytes = resident_bytes() + 64 * MIB
+    blocks = [b"x" * (64 * KIB) for _ in range(2048)]
+
+    with patch.object(etcd.api, "can_grow", lambda size_bytes: resident_bytes() + size_bytes <= limit_bytes):
+        with pytest.raises(Refusal, match="does not fit"):
+            await etcd.range(b"k/", b"k0")
+        blocks[:] = blocks[::-64]  # the remaining ones keep the heap from shrinking
+        assert resident_bytes() > limit_bytes
+        assert len((await etcd.range(b"k/", b"k0")).kvs) == 3
