@@ -39,7 +39,9 @@ VERSION_14: Final = 14
 """A schema takes effect together with its code (`replog.objects.evolution.switches`)."""
 VERSION_15: Final = 15
 """A node's objects form one state, and shared consumers retry and redeliver records."""
-NEWEST_VERSION: Final = VERSION_15
+VERSION_16: Final = 16
+"""The format of release 0.18.0, whose rules may change until that release."""
+NEWEST_VERSION: Final = VERSION_16
 """The newest one that this release supports."""
 
 

@@ -25,17 +25,9 @@ FOLDERS = ("integration", *(f"unit/{name}" for name in ("backup", "client", "kv"
 
 FAKES = ("tests/integration/served_node.py",)
 """Fakes of internal interfaces. They must match the new wheel, so the present ones are used."""
-MOVED: dict[str, str] = {
-    '(machine, "QUICK_SECONDS"': '("replog.sqlite.service.read_jobs.QUICK_SECONDS"',
-    '(service, "_ABANDONED_WRITE_SECONDS"': '("replog.sqlite.service.jobs._ABANDONED_WRITE_SECONDS"',
-    "from replog.node import objects": "from replog.objects import waiters as objects",
-}
+MOVED: dict[str, str] = {}
 """Text to replace in the release's files, when an internal name that they import has moved."""
-EXCLUDED: dict[str, str] = {
-    "tests/integration/objects/test_blocking.py::test_an_upgraded_node_in_a_thread_calls": (
-        "a new signature now works as soon as its code is in force, as it is if that node wins the first election"
-    ),
-}
+EXCLUDED: dict[str, str] = {}
 """Id prefixes of tests that expect a result that has since been corrected, each with the reason."""
 
 

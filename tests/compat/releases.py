@@ -31,6 +31,7 @@ RELEASES = (
     "b4bb88dc",
     "270eda3a",
     "5fd111be",
+    "09975a15",
 )
 """Add each numbered version here."""
 
