@@ -19,7 +19,7 @@ from hypothesis.internal.conjecture import providers
 from pytest_asyncio import is_async_test
 
 from replog.errors import ConfigError
-from replog.text import loggers
+from replog.text import advice, loggers
 from tests import ROOT, steps
 from tests.own_clock import own_the_clock
 from tests.stall_free_clock import StallFreeClock
@@ -52,6 +52,7 @@ _LONG = tuple(Path(__file__).parent / "simulation" / name for name in ("audit", 
 def lines_of_one_test(monkeypatch: pytest.MonkeyPatch) -> None:
     """How many lines of a kind are written is counted for a process, which runs many tests."""
     monkeypatch.setattr(loggers, "quota", loggers.LineQuota())
+    monkeypatch.setattr(advice, "_advised", set())
 
 
 @pytest.fixture(autouse=True, scope="session")

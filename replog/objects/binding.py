@@ -7,14 +7,13 @@ other instance is a stub for the hosted object of the same name, which lets a cl
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Sequence
 from typing import TypeVar
 
 from replog.errors import WrongClass
 from replog.objects.calls import ObjectMethod, methods_of
-from replog.objects.moments import current
-from replog.objects.replicated import Binding, Replicated
+from replog.objects.replicated import Binding, Replicated, step
+from replog.text.advice import advise
 from replog.validation.arguments import WrongArgument
 
 _T = TypeVar("_T", bound=Replicated)
@@ -71,13 +70,10 @@ def method_of(method: object, *, is_for_caller: bool = False) -> ObjectMethod:
 
 
 def _warn_of_direct_call(binding: Binding, command: str) -> None:
-    """Warn once for a stub, at the line that has called its command."""
-    if current.source is not None:  # the outcome of a step must not depend on the warning filters
-        return
-    binding.on_direct_call = None
-    warnings.warn(
-        f"{binding.name}.{command} changes only this local instance, and not the cluster's object; "
-        f"use `client.call({binding.name.lower()}.{command}, ...)`, or another instance for local state",
-        RuntimeWarning,
-        stacklevel=3,
-    )
+    if not step.is_running:  # a step has its own message for an object that is not hosted
+        advise(
+            "%s changes only this local instance, and not the cluster's object; use `client.call(%s, ...)`, or another"
+            " instance for local state",
+            f"{binding.name}.{command}",
+            f"{binding.name.lower()}.{command}",
+        )

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import warnings
 from typing import NamedTuple
 
 from msgspec import Struct
 
 from replog.kv.commands.requests import Item
+from replog.text.advice import advise
 
 
 class Found(Struct, frozen=True, array_like=True, tag=1):
@@ -83,7 +83,7 @@ class CasResult(NamedTuple):
     """The new revision if swapped, otherwise the key's current revision (0 if absent)."""
 
     def __bool__(self) -> bool:
-        """A result is always true, as released programs may expect. Testing a failed one warns."""
+        """A result is always true, as released programs may expect. A failed one is logged."""
         if not self.swapped:
-            warnings.warn("compare_and_set has failed, but its result is true; test `.swapped`", RuntimeWarning, 2)
+            advise("compare_and_set has failed, but its result is true; test `.swapped`")
         return True

@@ -19,21 +19,22 @@ from tests.unit.objects.samples import alone
     ],
     ids=["call", "read"],
 )
-def test_a_direct_command_on_the_instance_of_a_client_warns_once_and_still_runs(use):
+def test_a_direct_command_on_the_instance_of_a_client_is_logged_once_and_still_runs(use, caplog):
     store = Store()
     with replog.testing.cluster(Store, size=1) as cluster:
         use(cluster, store)
-        with pytest.warns(RuntimeWarning, match=r"Store\.put changes only.*client\.call\(store\.put, ") as caught:
-            store.put("tea", 2.0)
-        store.put("milk", 3.0)
+        with warnings.catch_warnings(action="error"):
+            for name, price in ("tea", 2.0), ("milk", 3.0):
+                store.put(name, price)
 
-        assert [each.filename for each in caught] == [__file__]
+        (message,) = (each for each in caplog.messages if "Store.put changes only" in each)
+        assert message.startswith(__file__)
+        assert "client.call(store.put, " in message
         assert store.prices == {"tea": 2.0, "milk": 3.0}
         assert cluster.read(store.price, "tea") == 1.0
-        store.put("rice", 4.0)
 
 
-def test_instances_that_no_client_has_used_stay_ordinary_objects():
+def test_instances_that_no_client_has_used_stay_ordinary_objects(caplog):
     plain, named, encoded = Store(), replog.named("other", Store()), Store()
     encode_call(encoded.put, "tea", 1.0)
     with replog.testing.cluster(Store, size=1) as cluster, warnings.catch_warnings(action="error"):
@@ -41,6 +42,7 @@ def test_instances_that_no_client_has_used_stay_ordinary_objects():
         for each in (plain, named, encoded):
             each.put("tea", 2.0)
             assert each.price("tea") == 2.0
+    assert "changes only" not in caplog.text
 
 
 def test_the_warning_filters_do_not_decide_the_outcome_of_a_command():
@@ -54,6 +56,6 @@ def test_the_warning_filters_do_not_decide_the_outcome_of_a_command():
             prices.set("tea", 2)
 
     machine = alone(till := Till())
-    machine.set_cluster_version(14)  # later versions refuse the call
+    machine.set_cluster_version(14)
     with warnings.catch_warnings(action="error"):
         assert machine.apply_batch(1, 1, 0, [encode_call(till.sell)]) == [b"\xc0"]
