@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from threading import get_ident
 from typing import Any, Protocol
 
-from replog.cluster_version import VERSION_15
+import msgspec
+
+from replog.cluster_version import VERSION_15, VERSION_16
 from replog.objects.calls import ObjectMethod
 from replog.objects.evolution.lineage import ObjectLineage
 from replog.objects.evolution.versions import Versions
@@ -15,6 +17,9 @@ from replog.objects.joint import JointStep
 from replog.objects.replicated import Applying, Replicated, live_view, step
 from replog.objects.rollback.undo import ScratchCopies
 from replog.objects.routing import Router
+from replog.objects.sharing import Crossings, separate_all
+
+Call = msgspec.Struct | None
 
 
 class Machine(Applying, Protocol):
@@ -24,11 +29,18 @@ class Machine(Applying, Protocol):
 class ObjectHost:
     """A step is an encoded call of a method, or else the time of an `advance`."""
 
-    def __init__(self, machine: Machine, on_shadow: Callable[[Hosted], None]) -> None:
-        """`on_shadow` is called for an object that has just got its first shadow copy."""
+    def __init__(
+        self, machine: Machine, checked: Callable[[], dict[str, int]], on_shadow: Callable[[Hosted], None]
+    ) -> None:
+        """`checked` returns the replicated counts of the calls that have been checked.
+
+        `on_shadow` is called for an object that has just got its first shadow copy.
+        """
+        self._checked = checked
         self.machine: Applying = machine
         self._versions: Callable[[], Versions] = lambda: machine.versions
-        self.router = Router(self._touch)
+        self.router = Router(self._touch, lambda values: self._crossings.note(values))
+        self._crossings = Crossings()
         self.focused: Hosted | None = None
         """The object whose steps may run now."""
         self.touched: list[Hosted] = []
@@ -45,9 +57,11 @@ class ObjectHost:
 
     def focus(self, hosted: Hosted) -> None:
         self.focused = hosted
-        step.is_running = not hosted.is_built_in and self.machine.cluster_version >= VERSION_15
+        version = self.machine.cluster_version
+        step.is_running = not hosted.is_built_in and version >= VERSION_15
+        step.refuses_unhosted = version == VERSION_15
         self.touched.clear()
-        self.router.focus(hosted.instance, may_touch=not hosted.is_built_in)
+        self.router.focus(hosted.instance, may_touch=not hosted.is_built_in, collects=version >= VERSION_16)
 
     def begin_read(self, hosted: Hosted, on_touch: Callable[[Hosted], object]) -> None:
         self._on_read = on_touch
@@ -64,7 +78,6 @@ class ObjectHost:
             return
         assert self.focused is not None
         self.touched.append(hosted)
-        hosted.may_share = self.focused.may_share = True
         hosted.watch.failed = ""
         if (imprints := self.focused.watch.running) is not None:
             imprints += hosted.watch.imprints()
@@ -93,17 +106,30 @@ class ObjectHost:
         else:
             hosted.shadow.reset()
 
+    def separate(self, objects: Sequence[Hosted]) -> None:
+        """Copy the values that the steps of earlier cluster versions have left in two objects."""
+        if len(objects) > 1:
+            shadows = [each.shadow for each in objects if each.shadow is not None and each.shadow.catch_up()]
+            separate_all([vars(each.instance) for each in objects] + [vars(each.instance) for each in shadows])
+
+    def _end_step(self) -> Crossings:
+        self.router.end_step()
+        crossings, self._crossings = self._crossings, Crossings()
+        return crossings
+
     def commit(
-        self, hosted: Hosted, method: ObjectMethod | None, given: bytes | int, seconds: float, checked: dict[str, int]
+        self, hosted: Hosted, method: ObjectMethod | None, given: bytes | int, seconds: float, call: Call = None
     ) -> None:
-        """End a step that has touched other objects. `checked` counts the calls that are checked.
+        """End a step that has touched other objects. `call` is the decoded form of `given`.
 
         Raises `TypeError` if the step has violated a rule. The caller must then undo it.
         """
+        crossings, checked = self._end_step(), self._checked()
         for each in self.touched:
             if len(vars(each.instance)) != each.attributes_count:
                 each.check_attributes()
-        joint = JointStep(self, [hosted, *self.touched], method, given, seconds)
+        joint = JointStep(self, [hosted, *self.touched], method, given, seconds, crossings)
+        joint.separate(call, checked)
         if method is not None and method.undo:
             # Earlier calls must not use up the checks of a release in which the command uses more.
             key = f"{method.name} with {self.touched[0].name if len(self.touched) == 1 else len(self.touched)}"
@@ -117,11 +143,18 @@ class ObjectHost:
         self.focus(hosted)
 
     def undo(
-        self, hosted: Hosted, method: ObjectMethod | None, given: bytes | int, seconds: float, error: BaseException
+        self,
+        hosted: Hosted,
+        method: ObjectMethod | None,
+        given: bytes | int,
+        seconds: float,
+        error: BaseException,
+        call: Call = None,
     ) -> None:
         """Roll back a step that has raised `error`, in every object that it has used."""
         if self.touched or (hosted.shadow is not None and self._shadow_follows_failure(hosted, method)):
-            JointStep(self, [hosted, *self.touched], method, given, seconds).undo(error)
+            joint = JointStep(self, [hosted, *self.touched], method, given, seconds, self._end_step())
+            joint.undo(error, call, self._checked())
             self.focus(hosted)
         elif isinstance(given, int):
             hosted.undo(None, b"", error, given)

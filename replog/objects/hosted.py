@@ -117,8 +117,6 @@ class Hosted:
         self.rolls_back = any(method.kind == "command" and method.undo for method in self.methods.values())
         self._decode = CallDecoder(method for method in self.methods.values() if method.kind == "command")
         self.shadow = self.new_shadow() if self.rolls_back else None
-        self.may_share = False
-        """A step has used this object together with another, so they may share a value."""
         self._dry_run = DryRun()
         self._judged: dict[tuple[frozenset[type], frozenset[str], bool], SpecialMethods] = {}
         self.attributes_count = len(vars(instance))

@@ -7,22 +7,31 @@ any shadow copy can be replayed or renewed by itself, and untouched objects cost
 
 from __future__ import annotations
 
+import traceback
 from collections.abc import Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Final
+
+import msgspec
 
 from replog.cluster_version import VERSION_15
 from replog.objects.calls import ObjectMethod
 from replog.objects.encoding.survey import check_disjoint, has_more_values
-from replog.objects.hosted import ADVICE, REPEATED_CALLS, SLOW_SECONDS, Host, Hosted
+from replog.objects.hosted import ADVICE, CHECKED_CALLS, REPEATED_CALLS, SLOW_SECONDS, Host, Hosted
 from replog.objects.moments import current, source_of
 from replog.objects.rollback.dry_run import close_generators
 from replog.objects.rollback.muting import muted_logging
 from replog.objects.rollback.undo import ScratchCopies
 from replog.objects.routing import CopyOf
+from replog.objects.sharing import Crossings, Place, copy_at, separate_all
 from replog.objects.state import SMALL, TINY
 from replog.system.interrupts import reraise_if_interrupt
 from replog.text.loggers import named_logger
+
+SHARES: Final = " shares"
+"""With this suffix, a step's name is a key in the replicated counts of checked calls."""
+_ALWAYS: Final = CHECKED_CALLS + 1
+"""In place of that count: the step has shared a value that only a pass over the states finds."""
 
 logger = named_logger("replog")
 
@@ -31,7 +40,13 @@ class JointStep:
     """A step that has just run on the live objects. End it with `commit` or `undo`."""
 
     def __init__(
-        self, host: Host, members: Sequence[Hosted], method: ObjectMethod | None, step: bytes | int, seconds: float
+        self,
+        host: Host,
+        members: Sequence[Hosted],
+        method: ObjectMethod | None,
+        step: bytes | int,
+        seconds: float,
+        crossings: Crossings,
     ) -> None:
         """The step belongs to the first of `members`, and has taken at most `seconds`.
 
@@ -39,6 +54,9 @@ class JointStep:
         """
         self._host, self._members, self._method, self._step, self._seconds = host, members, method, step, seconds
         self._owner = members[0]
+        self._crossings = crossings
+        self._copied: list[Place] = []
+        """Where `separate` has put copies. The shadow copies need them too."""
         self._shadows = [each.shadow for each in members if each.shadow is not None and each.shadow.catch_up()]
         self._knows_previous = len(self._shadows) == len(members)
         self._previous = ScratchCopies(host.previous_state, self._shadows)
@@ -62,11 +80,47 @@ class JointStep:
             current.source = outer
         return None
 
+    def separate(self, call: msgspec.Struct | None, checked: dict[str, int]) -> None:
+        """Give each object its own copy of the values that the step has left in several.
+
+        If the step has reached into a large value of another object, only a pass over the states
+        can tell. Most such steps only read, so the first ones show whether the later ones need it.
+        """
+        if not self._crossings.is_used:
+            return
+        states = [vars(each.instance) for each in self._members]
+        self._copied += self._crossings.separate(states, call, 0 if isinstance(self._step, int) else len(self._step))
+        if not self._crossings.is_partial:
+            return
+        name = f"{self._owner.name}.advance" if self._method is None else self._method.name
+        if (count := checked.get(name + SHARES, 0)) == CHECKED_CALLS:
+            return
+        is_known = count == _ALWAYS
+        checked[name + SHARES] = count = min(count + 1, _ALWAYS)
+        if is_known or count == 1 or not any(has_more_values(each, SMALL // count) for each in states):
+            self._copied += (copied := separate_all(states))
+            if copied and not is_known:
+                checked[name + SHARES] = _ALWAYS
+                logger.warning(
+                    "%s stores one value in two objects by way of a large container, so each such call now searches"
+                    " their whole states. Pass the value itself to a method of the other object, or store a copy",
+                    name,
+                )
+
+    def _separate_shadows(self) -> None:
+        states = [vars(each.instance) for each in self._shadows]
+        try:
+            copy_at(states, self._copied)
+        except (LookupError, AttributeError, TypeError):  # the step is nondeterministic
+            separate_all(states)
+
     def commit(self, *, has_failed: bool = False) -> None:
         """Bring the shadow copies to the state after the step."""
         members, seconds = self._members, self._seconds
         is_copy_faster = seconds >= SLOW_SECONDS and all(each.is_copy_faster(seconds) for each in members)
         if self._knows_previous and not is_copy_faster and (self._repeat(self._previous) is not None) == has_failed:
+            if self._copied:
+                self._separate_shadows()
             if any(each.suspects for each in members) or any(each.may_differ for each in self._shadows):
                 for shadow in self._shadows:
                     shadow.may_differ = True
@@ -74,11 +128,14 @@ class JointStep:
             for each in members:
                 self._host.renew_shadow(each)
 
-    def undo(self, error: BaseException) -> None:
+    def undo(self, error: BaseException, call: msgspec.Struct | None, checked: dict[str, int]) -> None:
         """Give every object the state from before the step, unless the step has opted out."""
         owner, method = self._owner, self._method
         try:
             if not (self._knows_previous and (owner.rolls_back if method is None else method.undo)):
+                if self._crossings.is_used:
+                    traceback.clear_frames(error.__traceback__)  # their variables would count as holders
+                    self.separate(call, checked)
                 self.commit(has_failed=True)
                 return
             close_generators(error)
@@ -94,12 +151,14 @@ class JointStep:
             shadow.moment = self._shadows[0].moment
             each.roll_back(shadow, self._run, shadow.undo)
             each.attributes_count = len(vars(each.instance))
+        if self._crossings.is_used:  # a value that was replaced by an equal one is not copied back
+            separate_all([vars(each.instance) for each in self._members])
 
     def check(self, name: str, count: int) -> None:
         """Raise `TypeError` if the `count`th such call of `name` has violated a rule.
 
         A pass over a large state blocks the node, so only a first call that may use a clock or
-        randomness gets one. A snapshot finds the values that large objects share.
+        randomness gets one.
         """
         if not self._knows_previous:
             return
@@ -119,7 +178,7 @@ class JointStep:
         """The copies share no value beforehand, so every node finds the same ones afterwards."""
         rerun = partial(self._states_after_rerun, name)
         states = rerun()
-        if self._host.machine.cluster_version >= VERSION_15 and not is_large:
+        if self._host.machine.cluster_version == VERSION_15 and not is_large:
             check_disjoint(states)
         tiny = [
             each for each in self._members if count <= REPEATED_CALLS and each.state.encode_small(each.instance, TINY)

@@ -15,7 +15,7 @@ from typing import Any, BinaryIO, Final
 
 import msgspec
 
-from replog.cluster_version import VERSION_2, VERSION_4, VERSION_10, VERSION_14, VERSION_15
+from replog.cluster_version import VERSION_2, VERSION_4, VERSION_10, VERSION_14, VERSION_15, VERSION_16
 from replog.errors import (
     IncompatibleSchema,
     LocalFailure,
@@ -51,6 +51,7 @@ from replog.objects.exceptions import with_details, without_details
 from replog.objects.global_aliases import report_global_aliases
 from replog.objects.host import ObjectHost
 from replog.objects.hosted import ADVICE, CHECKED_CALLS, SLOW_SECONDS, Hosted, NotRepeatable, Runner
+from replog.objects.joint import SHARES
 from replog.objects.moments import NEEDS_CLOCK, LoggedClock, NoClock, current
 from replog.objects.position import Position
 from replog.objects.recipes.barriers import BARRIERS_NAME, Barriers
@@ -130,7 +131,7 @@ class ObjectMachine(VersionedStateMachine):
         removed: list[str] = []
         everything = {**dict(_named(objects, removed)), LOCKS_NAME: Locks(), BARRIERS_NAME: Barriers()}
         link(everything.values())
-        self.__host = host = ObjectHost(self, self.__renew_runners)
+        self.__host = host = ObjectHost(self, lambda: self._checked, self.__renew_runners)
         self.code = Code([ObjectLineage(name, instance, host) for name, instance in everything.items()], removed)
         self.own_objects = [instance for name, instance in everything.items() if name not in _BUILT_IN]
         """The application's objects, without the built-in ones."""
@@ -244,7 +245,7 @@ class ObjectMachine(VersionedStateMachine):
                     hosted.check_attributes()
                 if host.touched:
                     seconds = self._step_clock() - self.__call_began
-                    host.commit(hosted, self._methods[type(call)][1], payload, seconds, self._checked)
+                    host.commit(hosted, self._methods[type(call)][1], payload, seconds, call)
                     self.__call_began = self._step_clock()
                 elif note is not None:
                     note(payload)
@@ -279,7 +280,7 @@ class ObjectMachine(VersionedStateMachine):
             return self._apply_foreign(payload, is_decoded=call is not None, exact=exact)
         hosted, method = self._methods[type(call)]
         if self._checked.get(method.name) != _REFUSED:  # otherwise the state is restored, or was not touched
-            self.__host.undo(hosted, method, payload, self._step_clock() - self.__call_began, error)
+            self.__host.undo(hosted, method, payload, self._step_clock() - self.__call_began, error, call)
             self.__call_began = self._step_clock()
         if not (method.undo or hosted.is_built_in) and hosted.watch.renew(_attribute_of(method)):
             self.__renew_runners(hosted)
@@ -398,6 +399,8 @@ class ObjectMachine(VersionedStateMachine):
         if self.cluster_version < VERSION_4 <= version and self.versions.admitted:
             for each in self.hosted.values():
                 each.normalize_numbers()
+        if self.cluster_version < VERSION_16 <= version:
+            self.__host.separate(self.own_hosted)
         self.cluster_version = version
         # A new cluster is at version 2 until all members are up. No earlier release had references.
         has_references = any(each._replog_references for each in self.own_objects)
@@ -589,6 +592,7 @@ class ObjectMachine(VersionedStateMachine):
     def _replog_code_changed(self) -> None:
         """The refused commands may have been fixed, so their checks begin again."""
         self.__switches.retry_failed()
+        self._checked = {name: count for name, count in self._checked.items() if not name.endswith(SHARES)}
         if _REFUSED in self._checked.values():
             self._checked = {name: count for name, count in self._checked.items() if count != _REFUSED}
             self._admit()
@@ -625,7 +629,7 @@ class ObjectMachine(VersionedStateMachine):
             if len(vars(hosted.instance)) != hosted.attributes_count:
                 hosted.check_attributes()
             if self.__host.touched:
-                self.__host.commit(hosted, None, time, 0.0, self._checked)
+                self.__host.commit(hosted, None, time, 0.0)
             else:
                 hosted.note_advance(time)
         except BaseException as error:

@@ -18,7 +18,7 @@
 
 Without a cluster it is an ordinary object: `Flags().put("dark", True)`. Once a node hosts it, its
 commands run only through `Node.call`. A direct call raises, because it would change one replica.
-On an instance that a client has used, a direct call warns, because it reaches no replica.
+On an instance that a client has used, a direct call is logged, because it reaches no replica.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, Protocol, Self, TypeVar, get_origin, overload
 
 from replog.errors import WrongClass
+from replog.text.advice import advise
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 MARK: Final = "__replog__"
@@ -47,6 +48,8 @@ HOW_TO_REFER: Final = (
 class _Step(local):
     is_running = False
     """Whether this thread applies a step of the application's class, from cluster version 15 on."""
+    refuses_unhosted = False
+    """Cluster version 15 refuses a step's command on an object that the node does not host."""
 
 
 step: Final = _Step()
@@ -99,7 +102,7 @@ class Binding:
         self.has_caller = False
         """Whether a method of the instance has been passed to a client or a node."""
         self.on_direct_call: Callable[[Binding, str], None] | None = None
-        """Warns of a stub's command that is called directly; see `replog.objects.binding`."""
+        """Logs a stub's command that is called directly; see `replog.objects.binding`."""
         self.watch: _Watch | None = None
         """Watches the calls that other commands make to a hosted object."""
         self._by = by
@@ -187,6 +190,16 @@ def _check_method(kind: str, function: object) -> None:
         raise WrongClass(f"{function.__name__}: found two decorators; use either @command or @query")
 
 
+def _report_unhosted(command: str) -> None:
+    if step.refuses_unhosted:
+        raise TypeError(f"{command} would change an object that this node does not host. {HOW_TO_REFER}")
+    advise(
+        "%s changes an object that this node does not host. The change is not replicated, and may be repeated. %s",
+        command,
+        HOW_TO_REFER,
+    )
+
+
 def _may_annotate(value: object) -> bool:
     return isinstance(value, type | ModuleType | TypeVar) or get_origin(value) is not None
 
@@ -223,9 +236,7 @@ def command(function: Any = None, /, *, since: int = 1, undo: bool = True, frees
             is_here = binding is not None and binding.is_applying
             if not (is_here or self._replog_is_scratch) and step.is_running and not self._replog_is_value:
                 name = type(self).__name__ if binding is None else binding.name
-                raise TypeError(
-                    f"{name}.{function.__name__} would change an object that this node does not host. {HOW_TO_REFER}"
-                )
+                _report_unhosted(f"{name}.{function.__name__}")
             if not is_here and binding is not None:
                 name = function.__name__
                 if binding.is_hosted:

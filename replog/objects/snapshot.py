@@ -141,11 +141,9 @@ class Writer:
         self._checked = dict(checked)
         self._clock = clock
         self._states = []
-        shared: dict[int, str] = {}
         for lineage in code.lineages.values():
             codec, instance = lineage.active.hosted.state, lineage.active.hosted.instance
-            survey = codec.survey(instance, shared if lineage.active.hosted.may_share else None)
-            self._states.append((lineage.names, lineage.active, survey, codec.encode(instance)))
+            self._states.append((lineage.names, lineage.active, codec.survey(instance), codec.encode(instance)))
 
     def write(self, sink: BinaryIO) -> None:
         """Raises `SnapshotCorrupt` or `TypeError` if the snapshot would restore a different state.

@@ -192,9 +192,9 @@ class StateCodec:
             self.codecs[name].store_defaults(value)
         return attributes
 
-    def survey(self, instance: Replicated, shared: dict[int, str] | None = None) -> Survey:
+    def survey(self, instance: Replicated) -> Survey:
         """The input of `check_restored`. Raises `TypeError` if a value is aliased."""
-        found = survey(self._class, vars(instance), shared=shared)
+        found = survey(self._class, vars(instance))
         return {} if self._may_tag() else found or {}  # a codec keeps the types
 
     def check_restored(self, now: Survey, encoded: Attributes) -> None:

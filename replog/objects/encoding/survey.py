@@ -41,17 +41,15 @@ For a million values, this cuts the time from a second to a tenth.
 """
 
 
-def survey(
-    name: str, attributes: Mapping[str, object], values_max: int | None = None, shared: dict[int, str] | None = None
-) -> Survey | None:
+def survey(name: str, attributes: Mapping[str, object], values_max: int | None = None) -> Survey | None:
     """Survey the attributes of class `name`; None if there are more than `values_max` values.
 
-    Raises `TypeError` if a mutable value is aliased. `shared` has the `id` of each possibly aliased
-    value, and the first path where it was seen. It may come from the survey of another object.
+    Raises `TypeError` if a mutable value is aliased.
     """
     found: Survey = {}
     seen: Counter[str] = Counter()
-    shared = {} if shared is None else shared
+    shared: dict[int, str] = {}
+    """The `id` of each possibly aliased value, and the first path where it was seen."""
     todo: list[tuple[str, int, type, Iterator[Any]]] = [
         (f"{name}.{attribute}", 0, dict, iter([value])) for attribute, value in attributes.items()
     ]
@@ -72,16 +70,16 @@ def survey(
             todo.pop()
         for kind in kinds - PLAIN:
             same = values if len(kinds) == 1 else [value for value in values if type(value) is kind]
-            if _can_change(kind):
+            if can_change(kind):
                 # An immutable container may itself be aliased, so its items' counts prove nothing.
-                _check_shared(path, same, UNSHARED + (same is not values) if _can_change(holder) else 0, shared)
+                _check_shared(path, same, UNSHARED + (same is not values) if can_change(holder) else 0, shared)
                 if seen[path] <= _PLAIN_ENOUGH:
                     _check_fields(path, kind, same)
             if issubclass(kind, _ZONED):
                 types.update(getattr(value.tzinfo, "key", value.tzinfo) for value in same)
             if depth == _DEPTH_MAX:
                 raise TypeError(f"{path[:80]}...: values are nested more than {_DEPTH_MAX} deep")
-            for part, inside in _parts(kind, same):
+            for part, inside in parts(kind, same):
                 if seen[path + part] < _PLAIN_ENOUGH or not found[path + part] <= PLAIN or kind in _UNORDERED:
                     todo.append((path + part, depth + 1, kind, inside))
     return found
@@ -92,8 +90,8 @@ def has_more_values(attributes: Mapping[str, object], values_max: int) -> bool:
     values = list(attributes.values())
     while values and (values_max := values_max - len(values)) >= 0:
         by_kind = ((kind, [each for each in values if type(each) is kind]) for kind in set(map(type, values)) - PLAIN)
-        parts = (inside for kind, same in by_kind for _, inside in _parts(kind, same))
-        values = list(islice(chain.from_iterable(parts), values_max + 1))
+        contents = (inside for kind, same in by_kind for _, inside in parts(kind, same))
+        values = list(islice(chain.from_iterable(contents), values_max + 1))
     return values_max < 0
 
 
@@ -152,12 +150,12 @@ def check_disjoint(states: Mapping[str, Mapping[str, object]]) -> None:
             path, values = todo.pop()
             for kind in set(map(type, values)) - PLAIN:
                 same = [each for each in values if type(each) is kind and id(each) not in own]
-                for each in same if _can_change(kind) else ():
+                for each in same if can_change(kind) else ():
                     if id(each) in earlier:
                         raise _aliased(each, earlier[id(each)], path)
                 own.update(dict.fromkeys(map(id, same), path))
                 with suppress(AttributeError):  # a field is unset, which a snapshot reports
-                    todo += [(path + part, list(inside)) for part, inside in _parts(kind, same)]
+                    todo += [(path + part, list(inside)) for part, inside in parts(kind, same)]
         earlier |= own
 
 
@@ -172,7 +170,7 @@ def _check_fields(path: str, kind: Any, values: list[Any]) -> None:
             )
 
 
-def _parts(kind: Any, values: Sequence[Any]) -> Iterator[tuple[str, Iterator[Any]]]:
+def parts(kind: Any, values: Sequence[Any]) -> Iterator[tuple[str, Iterator[Any]]]:
     """What is inside of `values`, which all are of type `kind`."""
     if issubclass(kind, dict):
         yield " (a key)", chain.from_iterable(values)
@@ -185,7 +183,7 @@ def _parts(kind: Any, values: Sequence[Any]) -> Iterator[tuple[str, Iterator[Any
 
 
 @cached_per_class
-def _can_change(kind: Any) -> bool:
+def can_change(kind: Any) -> bool:
     if issubclass(kind, list | dict | set | bytearray | deque):
         return True
     if is_record(kind):

@@ -616,8 +616,9 @@ class DryRun:
 
 
 def _class_attribute(bases: tuple[type, ...], name: str) -> Any:
+    """A guard's methods only wrap those of the class, so they are skipped."""
     for base in bases:
-        if name in base.__dict__:
+        if name in base.__dict__ and not issubclass(base, routing.Guard):
             return base.__dict__[name]
     return _ABSENT
 

@@ -243,11 +243,9 @@ class Careless(replog.Replicated):
 @pytest.mark.parametrize(
     ("mistake", "size", "says"),
     [
-        ("alias", 0, "the same Item is stored in Careless.items[...] and in Dict.data[...]"),
         ("chance", 6_000, "does not do the same on every node"),
         ("type", 0, "Dict.data cannot be encoded"),
         ("chance", 0, "does not do the same on every node"),
-        ("stub", 0, "does not host. To use another object"),
     ],
 )
 def test_a_mistake_fails_at_its_first_use_and_changes_nothing(mistake, size, says):
@@ -259,10 +257,36 @@ def test_a_mistake_fails_at_its_first_use_and_changes_nothing(mistake, size, say
     assert (len(careless.items), len(index), len(WIRED["stub"])) == (size, 0, 0)
 
 
-def test_a_command_may_use_an_object_that_it_has_created():
+@pytest.mark.parametrize(
+    ("mistake", "says"),
+    [
+        ("alias", "the same Item is stored in Careless.items[...] and in Dict.data[...]"),
+        ("stub", "does not host. To use another object"),
+    ],
+)
+def test_cluster_version_15_refuses_what_later_ones_allow(mistake, says):
+    careless, WIRED["stub"] = Careless(index := Dict[int, Item]()), Dict()
+
+    assert says in apply(hosting([careless, index], version=15), careless.add, mistake).message
+
+    assert (len(careless.items), len(index), len(WIRED["stub"])) == (0, 0, 0)
+
+
+def test_a_command_on_an_object_that_is_not_hosted_is_logged_once(caplog):
+    careless, WIRED["stub"] = Careless(index := Dict[int, Item]()), Dict()
+    machine = hosting([careless, index])
+
+    assert [apply(machine, careless.add, "stub") for _ in range(2)] == [None, None]
+
+    assert (len(careless.items), len(WIRED["stub"])) == (2, 1)
+    assert caplog.text.count("Dict.set changes an object that this node does not host") == 1
+
+
+def test_a_command_may_use_an_object_that_it_has_created(caplog):
     careless = Careless(index := Dict[int, Item]())
 
     assert apply(hosting([careless, index]), careless.add, "scratch") is None
+    assert not caplog.text
 
 
 @pytest.mark.parametrize("held", [Queue[int](), [Queue[int]()]])
@@ -330,17 +354,6 @@ def test_a_queue_takes_a_copy_of_the_item_that_another_object_puts():
 
     assert mails.jobs[1].item == desk.items[0]
     assert mails.jobs[1].item is not desk.items[0]
-
-
-def test_no_snapshot_separates_a_value_that_two_objects_share():
-    desk = Desk(index := Dict[int, Item]())
-    apply(machine := hosting([desk, index]), desk.share)
-
-    with pytest.raises(TypeError, match="the same Item is stored in Desk"):
-        snapshot(machine)
-
-    apply(machine, index.clear)
-    assert snapshot(machine)
 
 
 def test_the_first_call_that_uses_another_object_copies_no_large_state(monkeypatch):
