@@ -7,6 +7,7 @@ a node took checkpoints or began files are its own, and must not influence these
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections.abc import Mapping
 from operator import attrgetter
 from typing import Final, NamedTuple
 
@@ -14,6 +15,7 @@ from msgspec import Struct
 from msgspec.structs import astuple
 
 from replog.errors import PositionUnknown
+from replog.events.former_holders import FormerHolders
 from replog.events.pool import PoolState
 from replog.events.protocol import UNCHANGED, Anchor, Refusal, encode
 from replog.events.setbacks import Setbacks
@@ -105,6 +107,8 @@ class Extension(Struct, array_like=True):
     """By the name of the consumer. This and the next field stay empty before version 15."""
     letter_streams: dict[str, int] = {}
     """The dead-letter streams that workers have chosen, each with its newest letter's position."""
+    former_holders: dict[str, FormerHolders] = {}
+    """By the name of the shared consumer. They stay empty before version 16."""
 
 
 class Head(Struct, array_like=True):
@@ -129,8 +133,10 @@ class Head(Struct, array_like=True):
         """Trailing fields that are unused are left out, which gives earlier releases' bytes."""
         if (extension := self.extension) is None:
             return encode(astuple(self)[:-1])
-        added = {name: each for name, each in sorted(extension.setbacks.items()) if each}, extension.letter_streams
-        return encode((*astuple(self)[:-1], astuple(extension)[:-2] + (added if any(added) else ())))
+        setbacks, former_holders = _used(extension.setbacks), _used(extension.former_holders)
+        added = setbacks, extension.letter_streams, former_holders
+        count = 3 if former_holders else 2 if any(added) else 0
+        return encode((*astuple(self)[:-1], astuple(extension)[:-3] + added[:count]))
 
     def prefix_of(self, consumer: str) -> str:
         return self.extension.prefixes.get(consumer, "") if self.extension is not None else ""
@@ -146,6 +152,12 @@ class Head(Struct, array_like=True):
     def size_bytes(self) -> int:
         return self.end_offset - self.oldest.offset
 
+    def unix_ms_at(self, cluster_time: int) -> int:
+        """Convert a cluster time. Without a leader's clock, the newest block has the offset."""
+        if self.clock_offset_ms is None:
+            return cluster_time + self.newest.time_ms - self.newest.cluster_time
+        return cluster_time + self.clock_offset_ms
+
     def anchor_at(self, position: int) -> Anchor:
         """Return the anchor of a position that the log has, or has had."""
         return Anchor(
@@ -159,3 +171,7 @@ class Head(Struct, array_like=True):
         """Refuse a record that this history does not have, and never had."""
         if not self.has(anchor):
             raise Refusal(PositionUnknown, f"the record that was read at position {anchor.position} is not in this log")
+
+
+def _used(by_name: Mapping[str, object]) -> dict[str, object]:
+    return {name: each for name, each in sorted(by_name.items()) if each}

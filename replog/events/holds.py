@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Final
 
 from replog.errors import AlreadyCommitted, ConfigError, LeaseLost
@@ -13,7 +13,7 @@ from replog.events import protocol
 from replog.events.backlogs import Backlogs
 from replog.events.head import ConsumerState
 from replog.events.ledger import Ledger
-from replog.events.pools import Loss, Pools
+from replog.events.pools import Loss, Output, Pools
 from replog.events.protocol import Refusal
 from replog.events.removals import Removals
 from replog.events.setbacks import Setbacks
@@ -93,19 +93,17 @@ class Holds:
         pool = self.pools.by_name.get(name)
         return self._consumers[name].committed + 1 if pool is None else pool.state.next_number
 
-    def check_commit(self, commit: protocol.Commit, *, has_output: bool) -> None:
+    def check_commit(self, commit: protocol.Commit, output: Output) -> None:
         self.removals.touch(commit.consumer)
-        if (pool := self.pools.by_name.get(commit.consumer)) is None:
-            is_repeat = commit.number <= self._held(commit.consumer, commit.holder).committed and has_output
-        elif (key := pool.lane_at(commit.number)) is None or pool.lanes[key].holder == commit.holder:
-            is_repeat = key is None
-        else:
-            raise Refusal(LeaseLost, protocol.describe_hold(commit))
+        if commit.consumer in self.pools.by_name:
+            self.pools.check_commit(commit, output)
+            return
+        consumer = self._held(commit.consumer, commit.holder)
         self._head.check_anchor(commit.anchor)
-        if is_repeat:
+        if commit.number <= consumer.committed and output:
             raise Refusal(AlreadyCommitted, commit.consumer, commit.anchor.position)
 
-    def commit(self, commit: protocol.Commit, output: Sequence[protocol.PlainRecord | protocol.FullRecord]) -> None:
+    def commit(self, commit: protocol.Commit, output: Output) -> None:
         """Store a commit that has passed `check_commit`. `output` is searched for a dead letter."""
         if commit.consumer in self.pools.by_name:
             self.pools.commit(commit, output)
@@ -215,9 +213,11 @@ class Holds:
         for name, each in sorted(self._consumers.copy().items()):
             committed, seen, waiting, is_held = each.committed, each.committed, 0, each.holder is not None
             expired, letters = losses[name].records if name in losses else 0, 0
+            backoffs: list[int] = []
             if (pool := self.pools.by_name.get(name)) is not None:
                 committed, seen = pool.first_unfinished - 1, pool.state.next_number - 1
                 waiting, is_held, letters = pool.waiting, pool.is_held, pool.setbacks.letter_count
+                backoffs = pool.backoff_deadlines
             oldest = self._head.oldest.position
             if name in self.removals.carried:  # this thread may not catch up
                 committed, seen = committed if waiting else oldest - 1, oldest - 1
@@ -228,10 +228,9 @@ class Holds:
                 unseen = self._head.last_position - seen
             else:
                 unseen = self._ledger.versions.get(each.stream, seen) - max(seen, self._deleted.get(each.stream, 0))
-            lag = waiting + unseen
-            found.append(
-                ConsumerInfo(name, each.stream, committed, lag, is_held, prefix, pool is not None, expired, letters)
-            )
+            progress = name, each.stream, committed, waiting + unseen, is_held, prefix, pool is not None
+            next_attempt_ms = self._head.unix_ms_at(min(backoffs)) if backoffs else None
+            found.append(ConsumerInfo(*progress, expired, letters, len(backoffs), next_attempt_ms))
         return found
 
     # -- a consumer with one holder ---------------------------------------------------------------

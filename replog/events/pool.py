@@ -13,12 +13,13 @@ from typing import Final
 
 from msgspec import Struct
 
+from replog.events.former_holders import FormerHolders
 from replog.events.setbacks import Endings, Setbacks
 
 WAITING_MAX: Final = 65_536
 """A pool looks no further ahead once this many records wait behind unfinished ones."""
 STOPS_MAX: Final = 20
-"""Further stops count as failures, since a record may be what makes its worker stop."""
+"""A record's further stops are not counted. The number is part of the format."""
 _STALE_DEADLINES_MIN: Final = 64
 
 
@@ -29,7 +30,7 @@ class Lane(Struct, array_like=True):
     """The record numbers, ascending, except that a redelivered one follows an attempted one."""
     attempts: int = 0
     holder: int | None = None
-    """The worker that may commit it. That lasts beyond the deadline, until another one takes it."""
+    """The worker that has taken it. That lasts beyond the deadline, until another one takes it."""
     ticket: int = 0
     """Identifies that worker's request, so that a repeat of it costs no attempt."""
     deadline: int | None = None
@@ -39,6 +40,11 @@ class Lane(Struct, array_like=True):
     def is_in_work(self) -> bool:
         """Whether a worker has the first record, and its deadline has not passed."""
         return self.holder is not None and self.deadline is not None
+
+    @property
+    def is_in_backoff(self) -> bool:
+        """Whether an attempt has ended, and the next one waits for the deadline."""
+        return self.holder is None and self.deadline is not None
 
 
 class PoolState(Struct, array_like=True):
@@ -54,8 +60,8 @@ class Pool:
     The indexes are not stored, so no result may depend on their order or their stale items.
     """
 
-    def __init__(self, state: PoolState, setbacks: Setbacks) -> None:
-        self.state, self.lanes, self.setbacks = state, state.lanes, setbacks
+    def __init__(self, state: PoolState, setbacks: Setbacks, former_holders: FormerHolders) -> None:
+        self.state, self.lanes, self.setbacks, self.former_holders = state, state.lanes, setbacks, former_holders
         self.waiting = sum(len(lane.numbers) for lane in self.lanes.values())
         self._by_first: dict[int, bytes] = {}
         self._by_holder: dict[int, dict[int, bytes]] = {}
@@ -81,6 +87,12 @@ class Pool:
     def is_held(self) -> bool:
         """Whether a worker has a record whose deadline has not passed. Any thread may use it."""
         return any(lane.is_in_work for lane in self.lanes.copy().values())
+
+    @property
+    def backoff_deadlines(self) -> list[int]:
+        """The cluster time of the next attempt of each record in backoff. Any thread may use it."""
+        lanes = self.lanes.copy().values()
+        return [deadline for lane in lanes if (deadline := lane.deadline) is not None and lane.holder is None]
 
     @property
     def first_free(self) -> bytes | None:
@@ -139,7 +151,7 @@ class Pool:
             self._begin(key, sorted(numbers))
         elif lane.attempts:
             lane.numbers[1:] = sorted(lane.numbers[1:] + numbers)
-            if lane.holder is None and lane.deadline is not None:
+            if lane.is_in_backoff:
                 self._set_deadline(key, None)  # the cause is fixed, so its backoff ends
         else:
             self._end_first(key)
@@ -179,15 +191,19 @@ class Pool:
         self._release(lane)
         self._by_first.pop(lane.numbers[0], None)
         self.setbacks.endings.pop(lane.numbers[0], None)
+        self.former_holders.of_lanes.pop(lane.numbers[0], None)
 
     # -- attempts ---------------------------------------------------------------------------------
 
-    def take(self, holder: int, ticket: int, deadline: int) -> Lane | None:
+    def take(self, holder: int, ticket: int, deadline: int, *, is_16: bool) -> Lane | None:
         """Give the oldest free record to a worker, and return its lane."""
         if (key := self.lane_of(holder, ticket)) is None:
             if (key := self.first_free) is None:
                 return None
-            self._release(lane := self.lanes[key])
+            lane = self.lanes[key]
+            if lane.holder is not None and is_16:
+                self.former_holders.add(lane.numbers[0], lane.holder)
+            self._release(lane)
             lane.holder, lane.ticket, lane.attempts = holder, ticket, lane.attempts + 1
             self._by_holder.setdefault(holder, {})[ticket] = key
         self._set_deadline(key, deadline)
@@ -209,6 +225,12 @@ class Pool:
             self._endings_of(lane).retries += 1
             self._set_deadline(key, deadline)
 
+    def end_backoffs(self) -> int:
+        keys = [key for key, lane in self.lanes.items() if lane.is_in_backoff]
+        for key in keys:
+            self._set_deadline(key, None)
+        return len(keys)
+
     def leave(self, holder: int, unused_ticket: int, *, has_failed: bool) -> None:
         """Take back a worker's records. After a failure, the deadline delays the next attempt."""
         for ticket, key in list(self._by_holder.get(holder, {}).items()):
@@ -218,7 +240,7 @@ class Pool:
                 self._set_deadline(key, None)
 
     def note_stop(self, holder: int, unused_ticket: int) -> None:
-        """Excuse the attempts that a worker's orderly stop interrupts."""
+        """Count the attempts that the cancellation of a worker interrupts."""
         for lane in self._in_work(holder, unused_ticket):
             if (endings := self._endings_of(lane)).stops < STOPS_MAX:
                 endings.stops += 1
@@ -241,6 +263,7 @@ class Pool:
             self._set_deadline(key, None)
 
     def void(self) -> None:
+        self.former_holders.clear()
         for lane in self.lanes.values():
             self._release(lane)
 

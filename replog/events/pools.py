@@ -10,13 +10,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import partial
+from heapq import nsmallest
 from typing import Final, NamedTuple
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
-from replog.errors import LeaseLost
+from replog.errors import AlreadyCommitted, LeaseLost
 from replog.events import protocol
 from replog.events.agenda import Agenda
+from replog.events.former_holders import FormerHolders
 from replog.events.head import ConsumerState
 from replog.events.ledger import Ledger
 from replog.events.pages import RECORD
@@ -29,8 +31,11 @@ from replog.events.streams import NO_DELETION, Deletion, key_of
 OFFER_RECORDS: Final = 128
 LETTERS_AT_ONCE = 4096
 """One command redelivers this many dead letters. The number is part of the format."""
+BACKOFFS_PER_PAGE = 1024
 _OFFER_PAGES_MAX: Final = 8
 _NO_ENDINGS: Final = Endings()
+Output = Sequence[protocol.PlainRecord | protocol.FullRecord]
+"""The records that are appended together with a commit."""
 
 
 class Loss(NamedTuple):
@@ -42,7 +47,7 @@ class Loss(NamedTuple):
 
 
 class Pools:
-    """The shared consumers of one `Ledger`. `is_15` selects the rules of cluster version 15."""
+    """The shared consumers of one `Ledger`. `is_15` and `is_16` select a version's rules."""
 
     def __init__(self, ledger: Ledger, removals: Removals) -> None:
         self._removals = removals
@@ -60,7 +65,8 @@ class Pools:
     def _adopt(self, name: str, state: PoolState) -> None:
         extension = self._ledger.extension()
         extension.pools[name] = state
-        self.by_name[name] = Pool(state, extension.setbacks.setdefault(name, Setbacks()))
+        setbacks = extension.setbacks.setdefault(name, Setbacks())
+        self.by_name[name] = Pool(state, setbacks, extension.former_holders.setdefault(name, FormerHolders()))
         self._watch_letters(name)
         self._note_change(name)
 
@@ -93,12 +99,13 @@ class Pools:
         setbacks = self.by_name[name].setbacks
         setbacks.drop_letters(lambda letter: letter.number >= start)
         setbacks.expired, setbacks.endings, setbacks.redelivered, setbacks.is_resuming = 0, {}, {}, False
+        self.by_name[name].former_holders.clear()
         self._adopt(name, PoolState(start))
 
     def delete(self, name: str) -> None:
         if self.by_name.pop(name, None) is not None:
             extension = self._ledger.extension()
-            del extension.pools[name], extension.setbacks[name]
+            del extension.pools[name], extension.setbacks[name], extension.former_holders[name]
             self._note_change(name)
 
     def losses_in(self, stream: str) -> dict[str, int]:
@@ -144,6 +151,7 @@ class Pools:
             self._add_losses(name, expired_letters - setbacks.count_before(oldest))
             for letter in list(filter(is_gone, setbacks.redelivered.values())):
                 del setbacks.redelivered[letter.number]
+            pool.former_holders.drop_settled(setbacks.has_letter)
             self._note_change(name)
         if deletion.version == deletion.newest:
             self._ledger.extension().letter_streams.pop(stream, None)
@@ -228,7 +236,7 @@ class Pools:
 
     # -- attempts ---------------------------------------------------------------------------------
 
-    def take(self, take: protocol.Take, time: int, *, is_15: bool) -> protocol.Delivery | int | None:
+    def take(self, take: protocol.Take, time: int, *, is_15: bool, is_16: bool) -> protocol.Delivery | int | None:
         (consumer, pool), head = self._shared(take.source), self._head
         self._removals.touch(take.source.consumer)
         try:
@@ -238,18 +246,23 @@ class Pools:
                 self._check_retention_before_15(consumer, pool)
             if take.offer is not None:
                 self._accept(take.offer, consumer, pool, is_15=is_15)
-            lane = pool.take(take.holder, take.ticket, time + take.ttl_ms)
+            lane = pool.take(take.holder, take.ticket, time + take.ttl_ms, is_16=is_16)
         finally:
             self._note_change(take.source.consumer)
         if lane is None:
             self._end_resuming_if_idle(pool, consumer.stream)
             return pool.setbacks.expired if isinstance(take, protocol.Assign) else None
-        delivery = protocol.Delivery(number := lane.numbers[0], lane.attempts, head.anchor_at(head.last_position))
-        if not isinstance(take, protocol.Assign):
-            return delivery
+        if isinstance(take, protocol.Assign):
+            return self._assignment(pool, lane)
+        return protocol.Delivery(lane.numbers[0], lane.attempts, head.anchor_at(head.last_position))
+
+    def _assignment(self, pool: Pool, lane: Lane) -> protocol.Assignment:
+        head, number = self._head, lane.numbers[0]
         endings, letter = pool.setbacks.endings.get(number, _NO_ENDINGS), pool.setbacks.redelivered.get(number)
         return protocol.Assignment(
-            **asdict(delivery),
+            number,
+            lane.attempts,
+            head.anchor_at(head.last_position),
             retries=endings.retries,
             stops=endings.stops,
             is_suspect=endings.shared_attempt == lane.attempts - 1 > 0,
@@ -319,24 +332,60 @@ class Pools:
             pool.leave(leave.holder, leave.unused_ticket, has_failed=leave.has_failed)
             self._note_change(leave.consumer)
 
-    def commit(self, commit: protocol.Commit, output: Sequence[protocol.PlainRecord | protocol.FullRecord]) -> None:
+    def check_commit(self, commit: protocol.Commit, output: Output) -> None:
+        """Refuse a commit unless its worker has the record, or had it until its claim expired."""
+        pool = self.by_name[commit.consumer]
+        if (key := pool.lane_at(commit.number)) is None:
+            self._head.check_anchor(commit.anchor)
+            letter = pool.former_holders.letter_for(commit.number, commit.holder)
+            if letter is None or not pool.setbacks.has_letter(letter) or _letter_in(output, commit):
+                raise Refusal(AlreadyCommitted, commit.consumer, commit.anchor.position)
+            return
+        if pool.lanes[key].holder != commit.holder:
+            # Only the present holder knows that the attempts are used up, so only it may give up.
+            is_late = commit.holder in pool.former_holders.of_lanes.get(commit.number, ())
+            if not is_late or _letter_in(output, commit):
+                raise Refusal(LeaseLost, protocol.describe_hold(commit))
+        self._head.check_anchor(commit.anchor)
+
+    def commit(self, commit: protocol.Commit, output: Output) -> None:
         """Finish a record, and note its dead letter if that is the `output` to be appended."""
         pool = self.by_name[commit.consumer]
         if (key := pool.lane_at(commit.number)) is None:
+            if (settled := pool.former_holders.of_letters.pop(commit.number, None)) is not None:
+                pool.setbacks.drop_letter(settled[0])
+                pool.former_holders.drop_settled(pool.setbacks.has_letter)
             return
+        if (letter := _letter_in(output, commit)) is not None:
+            (stream, headers), position = letter, self._head.last_position + 1
+            pool.former_holders.note_letter(commit.number, position)
+            pool.setbacks.add_letter(Letter(position, commit.number, commit.anchor.position, key_of(stream), key))
+            self._watch_letters(commit.consumer)
+            if stream != protocol.dead_letters_of(commit.consumer, headers.get(protocol.STREAM_HEADER, "")):
+                self._ledger.extension().letter_streams[stream] = position
         pool.finish(key)
         pool.setbacks.is_resuming = False
         self._consumers[commit.consumer].progress = 0  # the pool has it, and no longer follows the oldest record
         self._note_change(commit.consumer)
-        match output:
-            case [(str(stream), _, _, dict(headers))] if (
-                headers.get(CONSUMER_HEADER) == commit.consumer and headers.get(DEAD_LETTERS_HEADER) == stream
-            ):
-                position = self._head.last_position + 1
-                pool.setbacks.add_letter(Letter(position, commit.number, commit.anchor.position, key_of(stream), key))
-                self._watch_letters(commit.consumer)
-                if stream != protocol.dead_letters_of(commit.consumer, headers.get(protocol.STREAM_HEADER, "")):
-                    self._ledger.extension().letter_streams[stream] = position
+
+    # -- backoff ----------------------------------------------------------------------------------
+
+    def backoffs(self, query: protocol.ListBackoffs) -> protocol.Backoffs | None:
+        if (consumer := self._consumers.get(query.consumer)) is None:
+            return None
+        if (pool := self.by_name.get(query.consumer)) is None:
+            return protocol.Backoffs(consumer.stream, [])
+        lanes = (each for each in pool.lanes.values() if each.is_in_backoff and each.numbers[0] > query.after)
+        page = nsmallest(BACKOFFS_PER_PAGE, lanes, key=lambda lane: lane.numbers[0])
+        found = [(self._assignment(pool, lane), self._head.unix_ms_at(lane.deadline or 0)) for lane in page]
+        return protocol.Backoffs(consumer.stream, found)
+
+    def end_backoffs(self, name: str) -> int | None:
+        if (pool := self.by_name.get(name)) is None:
+            return 0 if name in self._consumers else None
+        count = pool.end_backoffs()
+        self._note_change(name)
+        return count
 
     # -- dead letters -----------------------------------------------------------------------------
 
@@ -355,6 +404,7 @@ class Pools:
                 pool.add_again(key, of_stream)
             self._note_change(settle.consumer)
         setbacks.drop_first_letters(count)
+        pool.former_holders.drop_settled(setbacks.has_letter)
         return count
 
     def drop_expired_letters(self) -> None:
@@ -363,12 +413,23 @@ class Pools:
             if (pool := self.by_name.get(name)) is not None:
                 count = pool.setbacks.count_before(oldest)
                 pool.setbacks.drop_first_letters(count)
+                pool.former_holders.drop_settled(pool.setbacks.has_letter)
                 self._add_losses(name, count)
                 self._watch_letters(name)
 
     def _watch_letters(self, name: str) -> None:
         if (setbacks := self.by_name[name].setbacks).letters:
             self._letters.add(name, setbacks.first_letters(1)[0].position)
+
+
+def _letter_in(output: Output, commit: protocol.Commit) -> tuple[str, dict[str, str]] | None:
+    """Return the stream and the headers of `output`, if it is the dead letter of `commit`."""
+    match output:
+        case [(str(stream), _, _, dict(headers))] if (
+            headers.get(CONSUMER_HEADER) == commit.consumer and headers.get(DEAD_LETTERS_HEADER) == stream
+        ):
+            return stream, headers
+    return None
 
 
 def _resumes(consumer: ConsumerState, pool: Pool) -> bool:

@@ -5,7 +5,7 @@ tag of its class. A response is a MessagePack value, or `_REFUSED` and an array 
 error. A *number* is a version if the request names a stream, and otherwise a position.
 
 Release 0.16 has added requests, and has changed none. Its commands need cluster version 14.
-Those of release 0.17 need version 15.
+Those of release 0.17 need version 15, and those of release 0.18 version 16.
 """
 
 from __future__ import annotations
@@ -118,6 +118,15 @@ class Assignment(Delivery, frozen=True):
     """For a redelivered record: the position of its dead letter, and its own anchor."""
     expired: Number = 0
     """The records that the consumer has skipped since its last reset, because they had expired."""
+
+
+class Backoffs(Message, frozen=True):
+    """A page of the records of a shared consumer that wait for their next attempt."""
+
+    stream: Name | None
+    """The consumer's stream, which says whether the numbers are versions or positions."""
+    records: list[tuple[Assignment, int]]
+    """The last attempt of each record, and the Unix time of the next one in milliseconds."""
 
 
 class ErasureStatus(Message, frozen=True):
@@ -262,7 +271,7 @@ class Retry(Message, frozen=True, tag=34):
 
 
 class Stop(Leave, frozen=True, tag=35):
-    """As `Leave`, but the interrupted attempts are no failures of their records."""
+    """As `Leave`, for a worker that was cancelled. `Assignment.stops` counts those attempts."""
 
 
 class SettleLetters(Message, frozen=True, tag=36):
@@ -278,6 +287,15 @@ class SettleLetters(Message, frozen=True, tag=36):
 
 class AcceptLoss(Message, frozen=True, tag=37):
     """Move a consumer past the expired records, and never back. Returns whether it exists."""
+
+    consumer: Name
+
+
+# -- Commands of cluster version 16 --
+
+
+class EndBackoffs(Message, frozen=True, tag=38):
+    """Free the records in backoff. Returns their number, or None if there is no such consumer."""
 
     consumer: Name
 
@@ -363,13 +381,22 @@ class Follow(Scan, frozen=True, tag=27):
     searched: Anchor | None
 
 
+class ListBackoffs(Message, frozen=True, tag=28):
+    """Returns the next `Backoffs` after a number, or None if the consumer does not exist."""
+
+    consumer: Name
+    after: Number
+
+
 _CommandBefore14 = Append | Claim | Renew | Release | DeleteConsumer | SetRetention | ResetConsumer
 _CommandBefore15 = _CommandBefore14 | AppendFull | Join | Take | Leave | DeleteStream | Erase | LimitExpiredStreams
-Command = _CommandBefore15 | Assign | Extend | Retry | Stop | SettleLetters | AcceptLoss
+_CommandBefore16 = _CommandBefore15 | Assign | Extend | Retry | Stop | SettleLetters | AcceptLoss
+Command = _CommandBefore16 | EndBackoffs
 _LogQuery = Read | Scan | Follow | GetVersion | ListStreams | GetInfo | GetDetails | GetErasure | GetClusterVersion
-Query = _LogQuery | ListConsumers | IsFree | GetOffer
+Query = _LogQuery | ListConsumers | IsFree | GetOffer | ListBackoffs
 COMMANDS_BEFORE_14: Final[Decoder[Command]] = Decoder(_CommandBefore14)
 COMMANDS_BEFORE_15: Final[Decoder[Command]] = Decoder(_CommandBefore15)
+COMMANDS_BEFORE_16: Final[Decoder[Command]] = Decoder(_CommandBefore16)
 COMMANDS: Final[Decoder[Command]] = Decoder(Command)
 QUERIES: Final[Decoder[Query]] = Decoder(Query)
 

@@ -47,6 +47,8 @@ _VERSION_14: Final = 14
 """The cluster version that has added the files' hashes, and the commands of the `Extension`."""
 _VERSION_15: Final = 15
 """The cluster version that has added the `Setbacks` of shared consumers, and their commands."""
+_VERSION_16: Final = 16
+"""The cluster version that has added `FormerHolders`, and the view and the end of backoffs."""
 
 
 @HasServices.register  # as a base, it would conflict with a subclass that lists the mixin first
@@ -79,9 +81,12 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
     def set_cluster_version(self, version: int) -> None:
         """Select the rules for the following entries."""
         self._cluster_version, self._waiters.is_15 = version, version >= _VERSION_15
-        self._commands = protocol.COMMANDS if version >= _VERSION_15 else protocol.COMMANDS_BEFORE_15
         if version < _VERSION_14:
             self._commands = protocol.COMMANDS_BEFORE_14
+        elif version < _VERSION_15:
+            self._commands = protocol.COMMANDS_BEFORE_15
+        else:
+            self._commands = protocol.COMMANDS_BEFORE_16 if version < _VERSION_16 else protocol.COMMANDS
         if self._opened is not None:
             self._opened.keeps_hashes = version >= _VERSION_14
 
@@ -137,7 +142,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
                 case protocol.Release():
                     holds.release(command)
                 case protocol.Take():
-                    result = pools.take(command, entry.time, is_15=is_15)
+                    result = pools.take(command, entry.time, is_15=is_15, is_16=self._cluster_version >= _VERSION_16)
                 case protocol.Extend():
                     result = pools.extend(command, entry.time)
                 case protocol.Retry():
@@ -146,6 +151,8 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
                     pools.leave(command, is_15=is_15)
                 case protocol.SettleLetters():
                     result = pools.settle(command)
+                case protocol.EndBackoffs():
+                    result = pools.end_backoffs(command.consumer)
                 case protocol.DeleteConsumer():
                     result = holds.delete(command.consumer)
                 case protocol.ResetConsumer():
@@ -168,7 +175,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
 
     def _append(self, command: protocol.Append | protocol.AppendFull, entry: Entry) -> int | list[int]:
         if command.commit is not None:
-            self._holds.check_commit(command.commit, has_output=bool(command.records))
+            self._holds.check_commit(command.commit, command.records)
         result = self._ledger.accept(command, batch := Batch())
         if command.commit is not None:
             self._holds.commit(command.commit, batch.records if self._cluster_version >= _VERSION_15 else ())
@@ -250,9 +257,10 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
             case protocol.IsFree(name):
                 return self._holds.is_free(name)
             case protocol.ListConsumers():
-                return [
-                    _without_unused_fields(each) for each in self._holds.describe(self._replog_survey(is_complete=True))
-                ]
+                consumers = self._holds.describe(self._replog_survey(is_complete=True))
+                return [_without_unused_fields(each, self._cluster_version) for each in consumers]
+            case protocol.ListBackoffs():
+                return self._holds.pools.backoffs(query)
             case protocol.GetOffer(source):
                 offer = self._holds.pools.offer(source, is_15=self._cluster_version >= _VERSION_15)
                 return offer if self._waiters.may_answer(source, offer) else False
@@ -305,11 +313,17 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
             "Event log: records that a shared consumer has given up, until they are redelivered or discarded",
             labels=["consumer"],
         )
+        backoff = GaugeMetricFamily(
+            "replog_events_consumer_backoff_records",
+            "Event log: records of a shared consumer that wait for their next attempt",
+            labels=["consumer"],
+        )
         for consumer in self._holds.describe({}) if self._is_loaded else ():
             lag.add_metric([consumer.name], consumer.lag)
             if consumer.is_shared:
                 dead.add_metric([consumer.name], consumer.dead_letters)
-        yield from (lag, dead)
+                backoff.add_metric([consumer.name], consumer.in_backoff)
+        yield from (lag, dead, backoff)
 
     def _replog_pools(self) -> Mapping[str, Pool]:
         return self._holds.pools.by_name if self._is_loaded else {}
@@ -423,6 +437,8 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
             self._opened.close()
 
 
-def _without_unused_fields(info: ConsumerInfo) -> tuple[object, ...]:
+def _without_unused_fields(info: ConsumerInfo, cluster_version: int) -> tuple[object, ...]:
     """Give the response of the earliest release that can express it."""
-    return astuple(info)[: None if info.expired or info.dead_letters else 7 if info.prefix or info.is_shared else 5]
+    if info.in_backoff and cluster_version >= _VERSION_16:
+        return astuple(info)
+    return astuple(info)[: 9 if info.expired or info.dead_letters else 7 if info.prefix or info.is_shared else 5]

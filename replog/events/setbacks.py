@@ -68,6 +68,14 @@ class Setbacks(Struct, array_like=True):
     def count_before(self, position: int) -> int:
         return bisect_left(range(self.letter_count), position, key=lambda index: self._letter(index).position)
 
+    def has_letter(self, position: int) -> bool:
+        index = self.count_before(position)
+        return index < self.letter_count and self._letter(index).position == position
+
+    def drop_letter(self, position: int) -> None:
+        index = self.count_before(position)
+        del self.letters[index * _LETTER.size : (index + 1) * _LETTER.size]
+
     def first_letters(self, count: int) -> list[Letter]:
         return [self._letter(index) for index in range(count)]
 

@@ -115,3 +115,17 @@ class ConsumerInfo(Struct, frozen=True, array_like=True):
     """
     dead_letters: int = 0
     """The records that the workers have given up, until they are redelivered or discarded."""
+    in_backoff: int = 0
+    """The records that wait for their next attempt. They are a part of `lag`."""
+    next_attempt_ms: int | None = None
+    """The Unix time of the earliest of those attempts, in milliseconds."""
+
+    # Programs compare the results with instances that have at most nine fields.
+    def __eq__(self, other: object) -> bool:
+        return astuple(self)[:9] == astuple(other)[:9] if isinstance(other, ConsumerInfo) else NotImplemented
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    def __hash__(self) -> int:
+        return hash(astuple(self)[:9])

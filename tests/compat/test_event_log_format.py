@@ -12,7 +12,19 @@ from contextlib import closing, nullcontext
 import pytest
 
 from replog.errors import RecordsRemoved
-from replog.events import EventLogService, Record, head, ids, index, ledger, pool, pools, protocol, removals
+from replog.events import (
+    EventLogService,
+    Record,
+    former_holders,
+    head,
+    ids,
+    index,
+    ledger,
+    pool,
+    pools,
+    protocol,
+    removals,
+)
 from replog.types import Entry, EntryKind
 from tests import ROOT
 from tests.unit.events.support import Checkpoint, Driver
@@ -31,7 +43,7 @@ def perform(service, step):
 
 
 @pytest.mark.parametrize("source", ["commands", "snapshot", "files"])
-@pytest.mark.parametrize(("number", "version"), [(1, 13), (2, 14), (3, 15)])
+@pytest.mark.parametrize(("number", "version"), [(1, 13), (2, 14), (3, 15), (4, 16)])
 def test_a_format(number, version, source, tmp_path):
     fixture = ROOT / f"tests/data/compat/event-log-{number}"
     steps = [json.loads(line) for line in (fixture / "steps.jsonl").read_text(encoding="utf-8").splitlines()]
@@ -76,6 +88,7 @@ def test_the_numbers_that_shape_the_state_and_the_index_stay():
     assert (head.BLOCK_BYTES, head.BLOCK_MS, index.BUCKET_RECORDS) == (4096, 1000, 524_288)
     assert (ids.WINDOW, ledger.STREAMS_PER_MARK, pool.WAITING_MAX) == (1_000_000, 1000, 65_536)
     assert (pool.STOPS_MAX, pools.LETTERS_AT_ONCE, removals.EXACT_LOSSES_MAX) == (20, 4096, 10_000)
+    assert (former_holders.HOLDERS_MAX, former_holders.LETTERS_MAX) == (64, 10_000)
 
 
 def test_the_commands_that_the_fixture_lacks_keep_their_bytes():
@@ -139,3 +152,8 @@ def test_a_pool_passes_and_counts_an_expired_record_from_cluster_version_15_on(v
 def test_cluster_version_14_refuses_the_later_commands_as_its_release_does(command, tmp_path):
     with closing((driver := Driver(tmp_path, 14)).service), pytest.raises(ValueError, match=protocol.UNKNOWN_REQUEST):
         driver.apply(command)
+
+
+def test_cluster_version_15_refuses_the_later_command_as_its_release_does(tmp_path):
+    with closing((driver := Driver(tmp_path, 15)).service), pytest.raises(ValueError, match=protocol.UNKNOWN_REQUEST):
+        driver.apply(protocol.EndBackoffs("c"))

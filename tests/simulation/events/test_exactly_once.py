@@ -224,7 +224,7 @@ def the_last_commit_is_lost_with_its_holder(monkeypatch):
 def a_worker_commits_without_its_hold(monkeypatch):
     check = Holds.check_commit
     monkeypatch.setattr(
-        Holds, "check_commit", lambda self, commit, **more: commit.consumer == "pool" or check(self, commit, **more)
+        Holds, "check_commit", lambda self, commit, output: commit.consumer == "pool" or check(self, commit, output)
     )
 
 

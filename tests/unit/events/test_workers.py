@@ -45,11 +45,9 @@ async def test_a_hung_handler_loses_its_record_but_not_the_consumer(stream):
 
         assert await anext(other) == record
         assert now() - began > 1.9
-        for _ in range(2):
-            with pytest.raises(LeaseLost, match="position 1"):
-                await slow.commit(record, append=[("out", b"twice")])
-            with suppress(LeaseLost):
-                await other.commit(record)
+        await other.commit(record)
+        with pytest.raises(LeaseLost, match="position 1"):
+            await slow.commit(record, append=[("out", b"twice")])
         second = await anext(slow)
         await asyncio.sleep(5)
         await slow.commit(second)  # late, but nobody else has taken it
