@@ -13,6 +13,7 @@ from replog import events
 from replog.blocking.access import BlockingAccess
 from replog.blocking.wrappers import Proxy, blocking, proxying
 from replog.events import Record
+from replog.events.backoffs import Backoffs
 from replog.events.reader import Reader, Subscriber, first_read
 from replog.types import Consistency
 from replog.validation.arguments import WrongArgument
@@ -91,6 +92,7 @@ class EventLog(Proxy[events.EventLog]):
     reset_consumer = blocking(events.EventLog.reset_consumer)
     redeliver_dead_letters = blocking(events.EventLog.redeliver_dead_letters)
     discard_dead_letters = blocking(events.EventLog.discard_dead_letters)
+    retry_now = blocking(events.EventLog.retry_now)
     delete_consumer = blocking(events.EventLog.delete_consumer)
     set_retention = blocking(events.EventLog.set_retention)
 
@@ -130,6 +132,12 @@ class EventLog(Proxy[events.EventLog]):
     def _records(self, reader: Reader) -> Iterator[Record]:
         while page := self._loop_thread.run(reader.next_page):
             yield from page
+
+    def in_backoff(self, name: str) -> Iterator[tuple[Record, int, datetime]]:
+        """Iterate over a consumer's records in backoff. See `replog.events.EventLog.in_backoff`."""
+        backoffs = Backoffs(self._inner._replog_gate.access, name)
+        while (item := self._loop_thread.run(backoffs.next)) is not None:
+            yield item
 
     def streams(self, prefix: str = "") -> Iterator[tuple[str, int]]:
         """Iterate over the name and version of each stream that begins with `prefix`, by name."""

@@ -12,20 +12,22 @@ from msgspec.msgpack import Decoder
 
 from replog.errors import ConfigError, PositionUnknown, UpgradePending
 from replog.events import protocol
+from replog.events.backoffs import Backoffs
 from replog.events.consumer import Consumer
 from replog.events.gate import Gate
 from replog.events.protocol import NAME_LENGTH_MAX, pack, result_of
 from replog.events.reader import Reader, Subscriber, first_read
 from replog.events.requests import (
-    NEEDS_VERSION_15,
     Access,
     answer_of,
     check_name,
     check_optional,
     checked_append,
     checked_record,
-    has_version_15,
+    has_version,
     outcome_of,
+    unknown_consumer,
+    upgrade_pending,
 )
 from replog.events.values import ConsumerInfo, LogInfo, NewRecord, Record
 from replog.events.worker import ATTEMPTS_DEFAULT, Worker
@@ -252,7 +254,8 @@ class EventLog:
         With `shared`, several clients work at once, each stream's records in order. A record that
         is not committed within `ttl` is delivered again; time in the worker's own queue does not
         count. After `max_attempts` deliveries it is copied to `dead_letter_stream`, by default
-        `dead/NAME/STREAM`, and its stream continues. The default is 5, or 20 with `Consumer.retry`.
+        `dead/NAME/STREAM`, and its stream continues. The default is 20 deliveries, or five that end
+        without a commit, a retry or the cancellation of the worker.
 
         The iteration waits while the worker has `max_in_flight` uncommitted records. By default
         that limit begins at 64, and grows if the program needs more.
@@ -292,7 +295,7 @@ class EventLog:
         if keep_commits:
             if start is not None:
                 raise ConfigError("the new position", "start and keep_commits", "only one of them")
-            await self._need_version_15()
+            await self._need_version(15)
             return bool(await outcome_of(self._replog_gate.access.propose(pack(protocol.AcceptLoss(name)))))
         return bool(result_of(await self._replog_gate.access.propose(pack(protocol.ResetConsumer(name, start)))))
 
@@ -311,18 +314,40 @@ class EventLog:
 
     async def _settle_letters(self, name: str, *, redelivers: bool) -> int:
         check_name("name", name)
-        await self._need_version_15()
+        await self._need_version(15)
         # Without this bound, records that fail again could keep the call going for ever.
         settle, total = pack(protocol.SettleLetters(name, (await self.info()).last_position + 1, redelivers)), 0
         while count := await outcome_of(self._replog_gate.access.propose(settle)):
             total += count
         if count is None:
-            raise ConfigError("name", name, "the name of an existing consumer")
+            raise unknown_consumer(name)
         return total
 
-    async def _need_version_15(self) -> None:
-        if not await has_version_15(self._replog_gate.access):
-            raise UpgradePending(NEEDS_VERSION_15)
+    async def in_backoff(self, name: str) -> AsyncIterator[tuple[Record, int, datetime]]:
+        """Iterate over the records of a shared consumer that wait for their next attempt.
+
+        Each item is the record, the number of its attempts so far, and the time of the next one.
+        Raises `ConfigError` if the consumer does not exist.
+        """
+        backoffs = Backoffs(self._replog_gate.access, name)
+        while (item := await backoffs.next()) is not None:
+            yield item
+
+    async def retry_now(self, name: str) -> int:
+        """End the wait of a shared consumer's records in backoff, and return their number.
+
+        The records keep their count of attempts. Raises `ConfigError` for an unknown consumer.
+        """
+        check_name("name", name)
+        await self._need_version(16)
+        count: int | None = await outcome_of(self._replog_gate.access.propose(pack(protocol.EndBackoffs(name))))
+        if count is None:
+            raise unknown_consumer(name)
+        return count
+
+    async def _need_version(self, version: int) -> None:
+        if not await has_version(self._replog_gate.access, version):
+            raise upgrade_pending(version)
 
     async def delete_consumer(self, name: str) -> bool:
         """Forget a consumer and its position, and return whether it existed. A holder loses it."""

@@ -242,9 +242,11 @@ class Consumer:
         Raises `LeaseLost` if this client no longer holds the consumer, `VersionConflict`, or
         `AlreadyCommitted` for an `append` with a record that was committed before.
 
-        For a shared consumer, the commit covers only `record`. `LeaseLost` then means that another
-        worker has taken it, or that it is committed or deleted, and the loop can go on.
+        For a shared consumer, the commit covers only `record`, and the first commit wins, however
+        late it is. `LeaseLost` then means that the record is committed, given back or deleted, and
+        the loop can go on. After any other error, the record stays open.
         """
+        self._note_answer(record)
         await self._commit(record, checked_append(append, expected_versions, self._commit_of(record)))
 
     def attempt(self, record: Record) -> int:
@@ -260,16 +262,16 @@ class Consumer:
         The default is exponential backoff, from one second to one hour. The record's stream waits
         meanwhile. It does nothing if the record is committed, or another worker has it.
         """
+        self._note_answer(record)
         await self._retry(record, delay)
 
     @asynccontextmanager
     async def working_on(self, record: Record) -> AsyncIterator[None]:
         """Keep the claim on a shared consumer's `record` for a block, however long that takes.
 
-        The end of the block commits the record, unless you have called `commit` or `retry`. An
-        exception calls `retry`, and is raised again. So does a timeout or another cancellation,
-        unless the worker is shutting down. Entering raises `LeaseLost` if the record is no longer
-        this worker's.
+        The end of the block commits the record, unless you have called `commit` or `retry`. If that
+        call has failed, or the block raises or is cancelled, the record is retried with backoff.
+        Entering raises `LeaseLost` if the record is no longer this worker's.
         """
         end = await self._begin_work(record)
         try:
@@ -278,6 +280,9 @@ class Consumer:
             await end(error)
             raise
         await end(None)
+
+    def _note_answer(self, record: Record) -> None:
+        """The program has called `commit` or `retry`, whose arguments are not checked yet."""
 
     def _attempt(self, record: Record) -> int:  # noqa: ARG002 - for `Worker`
         raise _needs_sharing("attempt")

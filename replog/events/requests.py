@@ -45,12 +45,8 @@ logger = named_logger("replog")
 _T = TypeVar("_T")
 PAUSE_SECONDS_MIN: Final = 0.05
 _PAUSE_SECONDS_MAX: Final = 1.0
-_VERSION_15: Final = 15
-_NEEDS_UPGRADE: Final = (
-    "this feature of the event log needs cluster version 14; start all members, and upgrade them to replog 0.16"
-    " or raise their cluster_version_max"
-)
-NEEDS_VERSION_15: Final = _NEEDS_UPGRADE.replace("version 14", "version 15").replace("0.16", "0.17")
+_RELEASES: Final = {14: "0.16", 15: "0.17", 16: "0.18"}
+"""The first release that supports each cluster version."""
 _FAILURES_OF_A_NODE: Final = ("StateCorrupt", "LocalFailure", "Unavailable")
 
 
@@ -139,7 +135,7 @@ async def answer_of(query: Awaitable[bytes], decoder: Decoder[Any] | None = None
         if failure.kind in _FAILURES_OF_A_NODE:
             raise Unavailable(f"a node could not read its files ({failure.detail}); try again") from failure
         if failure.detail == UNKNOWN_REQUEST:
-            raise UpgradePending(_NEEDS_UPGRADE) from None
+            raise upgrade_pending(14) from None
         raise
 
 
@@ -149,14 +145,26 @@ async def outcome_of(proposal: Awaitable[bytes], decoder: Decoder[Any] | None = 
         return result_of(await proposal, decoder)
     except CommandFailed as failure:
         if failure.detail == UNKNOWN_REQUEST:
-            raise UpgradePending(_NEEDS_UPGRADE) from None
+            raise upgrade_pending(14) from None
         raise
 
 
-async def has_version_15(access: Access) -> bool:
+async def has_version(access: Access, version: int) -> bool:
+    """Return whether the cluster version is at least `version`, which is 15 or later."""
     with suppress(UpgradePending):  # a node before 0.17 lacks the query
-        return bool(await answer_of(access.query(pack(GetClusterVersion()))) >= _VERSION_15)
+        return bool(await answer_of(access.query(pack(GetClusterVersion()))) >= version)
     return False
+
+
+def unknown_consumer(name: str) -> ConfigError:
+    return ConfigError("name", name, "the name of an existing consumer")
+
+
+def upgrade_pending(version: int) -> UpgradePending:
+    return UpgradePending(
+        f"this feature of the event log needs cluster version {version}; start all members, and upgrade them to"
+        f" replog {_RELEASES[version]} or raise their cluster_version_max"
+    )
 
 
 async def through_outages(attempt: Callable[[], Awaitable[_T]]) -> _T:

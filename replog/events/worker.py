@@ -6,11 +6,11 @@ import asyncio
 import math
 from contextlib import suppress
 from functools import partial
+from operator import attrgetter
 from types import TracebackType
 from typing import Any, Final, Self
 
 from msgspec.msgpack import Decoder
-from msgspec.structs import replace
 
 from replog.errors import (
     AlreadyCommitted,
@@ -18,52 +18,49 @@ from replog.errors import (
     LeaseLost,
     PositionUnknown,
     ProposalTooLarge,
-    RecordsRemoved,
     ReplogError,
     UpgradePending,
 )
 from replog.events import letters, protocol
 from replog.events.claims import Claim, Claims, Interruption
 from replog.events.consumer import Consumer, EndOfWork, lost_because
+from replog.events.fetcher import Fetcher
 from replog.events.protocol import Assignment, Offer, Scan, pack
-from replog.events.reader import Reader
 from replog.events.requests import (
-    NEEDS_VERSION_15,
     PAUSE_SECONDS_MIN,
     Access,
     answer_of,
     check_name,
-    has_version_15,
+    checked_append,
+    has_version,
     logger,
     outcome_of,
     through_outages,
+    upgrade_pending,
 )
 from replog.events.values import Record
 from replog.leases.keeper import RENEWALS
-from replog.validation.arguments import check_number, check_seconds
+from replog.validation.arguments import check_number, check_seconds, check_type
 
 ATTEMPTS_DEFAULT: Final = 5
 _ATTEMPTS_WITH_RETRIES: Final = 20
 """With the backoff, these take about eight hours, as in a `Queue`."""
 _BACKOFF_SECONDS_MAX: Final = 3600
-_SHUTDOWN_SECONDS_MIN: Final = 1.0
-_SHUTDOWN_SECONDS_MAX: Final = 30.0
-"""The time from a block's cancellation to the end of the worker, if both are one shutdown."""
+_CANCELLATION_SECONDS: Final = 1.0
+"""The first step of the backoff passes in the worker, since a shutdown cancels its blocks first."""
 _PROMPT_SECONDS: Final = 0.02
 _AHEAD_SECONDS_MAX: Final = 0.1
 """A record that was taken ahead is confirmed after this time, since it may have been deleted."""
 _REVIEW_SECONDS_MAX: Final = 5.0
 _REVIEWS_PER_TTL_MAX: Final = 20
 _OLDER_CLUSTER_SECONDS: Final = 30.0
-_LOSS_WARNING_SECONDS: Final = 60.0
-_NEARBY_RECORDS: Final = 64
-_NEARBY_BYTES: Final = 32 << 10
+_WARNING_SECONDS: Final = 60.0
 _ASSIGNMENT: Final = Decoder(Assignment | int | None)
 _OFFER: Final = Decoder(Offer | bool)
 
 
 class Worker(Consumer):
-    """Holds single records, and renews each one until `Claims` finds it overdue.
+    """Holds single records, and extends each one in the cluster until its claim expires.
 
     Before cluster version 15 nothing can be renewed, and a record expires `ttl` after its delivery.
     """
@@ -98,21 +95,18 @@ class Worker(Consumer):
         self._taking = asyncio.Lock()
         self._expects_record = False
         """Whether a `Take` is likely to succeed. Otherwise the worker waits, and writes nothing."""
-        self._is_exhausted = False
         self._alone: Claim | None = None
         """A record that has its last attempt while the worker has no other one."""
         self._awaits_solitude = False
         self._committed_at = self._ahead_until = -math.inf
-        self._nearby: dict[int, Record] = {}
-        """A cache of the records that follow the last one read, by number."""
-        self._nearby_history = self._nearby_uses = 0
+        self._fetcher = Fetcher(access, read.stream)
         self._is_prompt = False
         """Whether the caller has last asked for a record directly after a commit."""
         self._ahead: asyncio.Task[Assignment | None] | None = None
         """The `Take` that went out with the last commit, so that both share one round and sync."""
         self._retries: set[asyncio.Task[None]] = set()
         self._logged_loss = 0
-        self._logs_loss_at = -math.inf
+        self._logs_loss_at = self._logs_expiry_at = -math.inf
 
     async def __aenter__(self) -> Self:
         await self._claim(is_shared=True)
@@ -136,9 +130,8 @@ class Worker(Consumer):
         self._has_fewer_claims.set()
         await asyncio.wait(tasks)
         has_failed = isinstance(error, Exception)
-        # A loop that has run to its end has abandoned whatever it has not committed.
-        is_stop = self._has_version_15 and not has_failed and (error is not None or not self._is_exhausted)
-        if isinstance(error, TimeoutError) or not (is_stop or has_failed):  # no shutdown has cancelled these blocks
+        is_stop = self._has_version_15 and error is not None and not has_failed
+        if not is_stop:  # a timeout has cancelled these blocks, and not a shutdown
             retries = (self._retry_of(claim, holder, None, each.time) for claim, each in interrupted.items())
             await asyncio.gather(*map(self._give_back, retries))
         await self._give_back(
@@ -147,7 +140,7 @@ class Worker(Consumer):
 
     async def _learn_version(self) -> None:
         if not self._has_version_15 and _now() >= self._asks_version_at:
-            self._has_version_15 = await through_outages(partial(has_version_15, self._access))
+            self._has_version_15 = await through_outages(partial(has_version, self._access, 15))
             self._asks_version_at = _now() + _OLDER_CLUSTER_SECONDS
 
     # -- receiving --------------------------------------------------------------------------------
@@ -155,47 +148,35 @@ class Worker(Consumer):
     async def _receive(self) -> Record | None:
         async with self._taking:
             self._held()
-            self._claims.in_loop, self._is_exhausted = None, False
             self._is_prompt = _now() < self._committed_at + _PROMPT_SECONDS
             await self._until_room()
             await self._learn_version()
             while (assignment := await self._take()) is not None:
-                if (record := await self._record_of(assignment)) is None:
-                    continue
-                is_spent = self._is_spent(assignment.attempt - 1, assignment)
-                if is_spent and not assignment.is_suspect:
-                    self._claims.forget(record)
-                    with suppress(LeaseLost):
-                        await self._give_up(record, assignment.attempt - 1)
-                elif is_spent and self._claims.held.keys() - {(record.position, record.history)}:
-                    self._claims.forget(record)
+                if (record := await self._fetcher.record_of(assignment)) is None:
+                    continue  # the next `Take` decides what that means
+                excused = assignment.retries + assignment.stops
+                # A record that crashes its worker would take the others along to the dead letters.
+                runs_alone = assignment.is_suspect and self._is_spent(assignment.attempt, excused)
+                if self._is_spent(assignment.attempt - 1, excused):
+                    await self._give_up(record, assignment.attempt - 1)
+                elif runs_alone and self._claims.held.keys() - {(record.position, record.history)}:
+                    self._claims.drop(record)
                     await self._until_alone()
                 else:
-                    claim = self._hand_out(record, assignment)
-                    self._alone = claim if is_spent else None
+                    claim = self._hand_out(record, assignment, is_last=self._is_spent(assignment.attempt, excused + 1))
+                    self._alone = claim if runs_alone else None
                     return record
-            self._is_exhausted = True
             return None
 
-    def _is_spent(self, attempts: int, assignment: Assignment) -> bool:
-        """Whether the record is given up after that many attempts."""
-        counted = attempts - assignment.stops
+    def _is_spent(self, attempts: int, excused: int) -> bool:
+        """Whether a record is given up. `excused` attempts have ended in a retry or a shutdown."""
         if self._max_attempts is not None:
-            return counted >= self._max_attempts
-        return counted - assignment.retries >= ATTEMPTS_DEFAULT or counted >= _ATTEMPTS_WITH_RETRIES
+            return attempts >= self._max_attempts
+        return attempts >= _ATTEMPTS_WITH_RETRIES or attempts - excused >= ATTEMPTS_DEFAULT
 
-    def _hand_out(self, record: Record, assignment: Assignment) -> Claim:
-        claim = Claim(
-            ticket=self._ticket,
-            attempt=assignment.attempt,
-            failures=assignment.attempt - 1 - assignment.stops - assignment.retries,
-            retries=assignment.retries,
-            is_last=self._is_spent(assignment.attempt, replace(assignment, retries=assignment.retries + 1)),
-            received_at=(now := _now()),
-            renewed_at=now,
-            since=now,
-            record_id=id(record),
-        )
+    def _hand_out(self, record: Record, assignment: Assignment, *, is_last: bool) -> Claim:
+        now = _now()
+        claim = Claim(record.position, self._ticket, assignment.attempt, assignment.retries, is_last, now, now, now)
         self._ticket, self._expects_record = self._ticket + 1, assignment.has_more
         self._has_claims.set()
         return self._claims.add(record, claim)
@@ -274,7 +255,7 @@ class Worker(Consumer):
         if not expired:
             self._logged_loss = 0
         elif expired != self._logged_loss and _now() >= self._logs_loss_at:
-            self._logged_loss, self._logs_loss_at = expired, _now() + _LOSS_WARNING_SECONDS
+            self._logged_loss, self._logs_loss_at = expired, _now() + _WARNING_SECONDS
             logger.warning(
                 "consumer %r has lost %d unfinished records to retention, and continues; `%s` accepts the loss",
                 self.name,
@@ -296,63 +277,52 @@ class Worker(Consumer):
         offer: Offer | bool = await through_outages(lambda: answer_of(ask(request), _OFFER))
         return offer
 
-    async def _record_of(self, assignment: Assignment) -> Record | None:
-        """Returns None if the record has gone since. The next `Take` decides what that means."""
-        stream, number = self._source.stream, assignment.number
-        # A number keeps its record within one history, so the cache or any node may answer.
-        if number not in self._nearby or assignment.anchor.history != self._nearby_history:
-            largest = max((len(each.data) for each in self._nearby.values()), default=0)
-            # Among many workers, most of the following records go to others.
-            limit = max(1, min(_NEARBY_RECORDS, _NEARBY_BYTES // (largest + 1), 2 * self._nearby_uses))
-            page = await self._page(stream, number, limit, assignment.anchor)
-            self._nearby = {each.version if stream else each.position: each for each in page}
-            self._nearby_history, self._nearby_uses = assignment.anchor.history, 0
-        self._nearby_uses += 1
-        if (record := self._nearby.get(number)) is not None:
-            return replace(record, headers=dict(record.headers))  # a handler may change them
-        if assignment.letter is not None:
-            position, anchor = assignment.letter
-            for letter in await self._page(None, position, 1, assignment.anchor):
-                if letter.position == position:
-                    return letters.original_of(letter, anchor, number if stream else 0)
-        return None
-
-    async def _page(self, stream: str | None, number: int, limit: int, anchor: protocol.Anchor) -> list[Record]:
-        reader = Reader(self._access, Scan(stream, number, None, False, limit, anchor, ""), "stale")
-        with suppress(RecordsRemoved, PositionUnknown):
-            return await through_outages(reader.search_page)
-        return []
-
     # -- renewing ---------------------------------------------------------------------------------
 
     async def _keep_renewing(self) -> None:
-        """A record that is committed within a third of `ttl` costs no renewal."""
-        claims, interval = self._claims, self._ttl / RENEWALS
+        """A record that is committed within a third of `ttl` costs no command."""
+        claims, interval, reviewed_at = self._claims, self._ttl / RENEWALS, _now()
         while True:
             if not claims.held:
                 self._has_claims.clear()
                 await self._has_claims.wait()
-            overdue, overdue_at = claims.end_overdue(began := _now())
-            renew_at = min((each.renewed_at for each in claims.held.values()), default=began) + interval
-            if overdue or renew_at <= began:
-                if overdue:
-                    self._has_fewer_claims.set()
-                with suppress(ReplogError):  # the records then expire
-                    await self._extend(overdue)
+            expired, expires_at = claims.expire(began := _now())
+            oldest = min(claims.held.values(), key=attrgetter("extended_at"), default=None)
+            extend_at = (began if oldest is None else oldest.extended_at) + interval
+            if expired:
+                self._log_expiry(expired[0], "was not committed", "a long job needs a `working_on` block")
+                self._has_fewer_claims.set()
+            elif oldest is not None and began > max(oldest.extended_at, reviewed_at) + self._ttl:
+                self._log_expiry(oldest, "was not renewed", "a job must not block the event loop for so long")
+            if expired or extend_at <= began:
+                with suppress(ReplogError):  # the cluster then frees the records at their deadlines
+                    await self._extend([each.ticket for each in expired])
                 claims.postpone(_now() - began)  # cluster time has stood still too, in an outage
-                renew_at = began + interval
-            seconds = max(min(overdue_at, renew_at) - _now(), self._ttl / _REVIEWS_PER_TTL_MAX)
+                extend_at = began + interval
+            seconds = max(min(expires_at, extend_at) - (reviewed_at := _now()), self._ttl / _REVIEWS_PER_TTL_MAX)
             await asyncio.sleep(min(seconds, _REVIEW_SECONDS_MAX))
 
-    async def _extend(self, overdue: list[int]) -> None:
+    def _log_expiry(self, claim: Claim, cause: str, advice: str) -> None:
+        if _now() >= self._logs_expiry_at:
+            self._logs_expiry_at = _now() + _WARNING_SECONDS
+            logger.warning(
+                "consumer %r: the record at position %d %s within the ttl of %g s, and may be delivered again; %s",
+                self.name,
+                claim.position,
+                cause,
+                self._ttl,
+                advice,
+            )
+
+    async def _extend(self, expired: list[int]) -> None:
         if not self._has_version_15:
             return
         held, sent_at = list(self._claims.held.values()), _now()
         kept = [each.ticket for each in held] + [self._ticket] * self._awaits_solitude
-        extend = protocol.Extend(self.name, self._held(), round(self._ttl * 1000), kept, overdue)
+        extend = protocol.Extend(self.name, self._held(), round(self._ttl * 1000), kept, expired)
         lost = await through_outages(partial(self._send, extend, extend.holder))
         for claim in held:
-            claim.renewed_at = max(claim.renewed_at, sent_at)
+            claim.extended_at = max(claim.extended_at, sent_at)
         if lost:
             self._claims.lose(set(lost))
             self._has_fewer_claims.set()
@@ -365,6 +335,11 @@ class Worker(Consumer):
             raise LeaseLost(protocol.describe_hold(commit))
         return claim
 
+    def _note_answer(self, record: Record) -> None:
+        check_type("record", record, Record)
+        if (claim := self._claims.find(record)) is not None:
+            claim.answers += 1
+
     def _attempt(self, record: Record) -> int:
         return self._claim_of(record).attempt
 
@@ -373,7 +348,7 @@ class Worker(Consumer):
             self._asks_version_at = -math.inf
             await self._learn_version()
             if not self._has_version_15:
-                raise UpgradePending(NEEDS_VERSION_15)
+                raise upgrade_pending(15)
 
     async def _retry(self, record: Record, delay: float | None) -> None:
         if delay is not None:
@@ -403,16 +378,11 @@ class Worker(Consumer):
         self._has_fewer_claims.set()
 
     async def _retry_unless_stopping(self, record: Record, claim: Claim) -> None:
-        """A timeout and a shutdown both cancel a block, but the loop goes on only after a timeout.
-
-        The wait is a part of the backoff. The end of the worker cancels it.
-        """
-        failed_at, ticket = self._claims.interrupted[claim].time, self._ticket
-        while True:
-            await asyncio.sleep(_SHUTDOWN_SECONDS_MIN)
-            goes_on = self._taking.locked() or self._ticket != ticket or _now() >= failed_at + _SHUTDOWN_SECONDS_MAX
-            if goes_on and not claim.users:
-                break
+        """The end of the worker cancels this, as does an answer or a new block for the record."""
+        failed_at = self._claims.interrupted[claim].time
+        await asyncio.sleep(_CANCELLATION_SECONDS)
+        while claim.users:  # noqa: ASYNC110 - a commit or another block is still at work
+            await asyncio.sleep(_CANCELLATION_SECONDS)
         del self._claims.interrupted[claim]
         with suppress(ReplogError):  # the record then expires
             await self._send_retry(record, self._retry_of(claim, self._held(), None, failed_at))
@@ -420,19 +390,22 @@ class Worker(Consumer):
     async def _begin_work(self, record: Record) -> EndOfWork:
         claim, holder = self._claim_of(record), self._held()
         await self._need_version_15()
-        if not claim.is_finished and self._claims.hold_again(record, _now()):  # it was overdue
+        if not claim.is_finished and self._claims.hold_again(record, _now()):  # its claim has expired
             self._has_claims.set()
             await self._extend([])
         if not self._claims.is_held(record):
             raise LeaseLost(protocol.describe_hold(self._commit_of(record)))
         self._claims.resume(claim)
-        claim.users += 1
+        claim.users, answers = claim.users + 1, claim.answers
 
         async def end(error: BaseException | None) -> None:
             try:
-                if error is None and not claim.is_finished:
+                if claim.is_finished:
+                    return
+                # After a failed `commit`, a commit by the block would lose the program's output.
+                if error is None and claim.answers == answers:
                     await self.commit(record)
-                elif isinstance(error, Exception) and not claim.is_finished and self._holder == holder:
+                elif isinstance(error, Exception | None) and self._holder == holder:
                     await self._retry(record, None)
             except asyncio.CancelledError as cancellation:
                 error = cancellation
@@ -448,10 +421,15 @@ class Worker(Consumer):
     async def _give_up(self, record: Record, attempts: int) -> None:
         """Commit `record` together with its dead letter, which is therefore stored exactly once."""
         target = self._dead_letter_stream or protocol.dead_letters_of(self.name, record.stream)
+        commit = self._commit_of(record)
+        self._claims.drop(record)
         try:
-            await self.commit(record, append=[letters.copy_of(record, self.name, target, attempts)])
-        except ProposalTooLarge:  # the record alone fills a command
-            await self.commit(record, append=[letters.note_of(record, self.name, target, attempts)])
+            try:
+                await self._store(checked_append([letters.copy_of(record, self.name, target, attempts)], None, commit))
+            except ProposalTooLarge:  # the record alone fills a command
+                await self._store(checked_append([letters.note_of(record, self.name, target, attempts)], None, commit))
+        except (AlreadyCommitted, PositionUnknown, LeaseLost):
+            return  # a late commit was first, or the record is no longer this worker's
         logger.warning(
             "consumer %r gave up the record at position %d after %d attempts; see the stream %r",
             self.name,
@@ -479,7 +457,7 @@ class Worker(Consumer):
             elif isinstance(error, PositionUnknown):
                 cause = "the log was restored to a point before the record"
             elif error.what == hold:
-                cause = "the record was given back or reset, or another worker has taken it after its ttl"
+                cause = "the record was given back or reset, or has gone to another worker"
             else:
                 raise lost_because(error.what, "the consumer was deleted") from None
             raise lost_because(hold, f"{cause}; nothing was stored") from error
@@ -490,7 +468,7 @@ class Worker(Consumer):
         self._finish(record)
 
     def _finish(self, record: Record) -> None:
-        self._claims.finish(record, _now(), is_loop_waiting=self._taking.locked())
+        self._claims.finish(record, _now())
         self._has_fewer_claims.set()
 
     async def _send(self, command: protocol.Command, holder: int) -> Any:  # noqa: ARG002 - it is never lost as a whole

@@ -93,7 +93,7 @@ def test_curl_appends_reads_and_subscribes(guide):
     assert f"id: {record.cursor}\n" in output
 
 
-def test_sigterm_gives_the_records_back_at_once_and_uses_up_no_attempt(guide):
+def test_sigterm_gives_the_records_back_at_once(guide):
     worker = textwrap.indent(sample("python", "TaskGroup"), " " * 8)
     program = f"""
 import asyncio, replog
@@ -115,8 +115,8 @@ async def run_worker():
         process.terminate()
         assert process.wait(30) == 0
 
-    assert not guide.log.consumers()[0].is_held
-    with guide.log.consumer("invoicing", prefix="order-", shared=True, max_attempts=1, idle_timeout=1) as consumer:
+    assert [(each.is_held, each.in_backoff) for each in guide.log.consumers()] == [(False, 0)]
+    with guide.log.consumer("invoicing", prefix="order-", shared=True, idle_timeout=1) as consumer:
         assert [consumer.commit(each) or each.data for each in consumer] == [b"a", b"b"]
 
 

@@ -44,7 +44,7 @@ class Scene:
                         else:
                             await consumer.commit(record, append=[("done", record.data)])
 
-        options = {"prefix": "job", "shared": True, "ttl": 0.5, "max_attempts": 2, "max_in_flight": 20}
+        options = {"prefix": "job", "shared": True, "ttl": 0.5, "max_in_flight": 20}
         async with log.consumer("pool", **options) as consumer, asyncio.TaskGroup() as tasks:
             async for record in consumer:
                 tasks.create_task(handle(record))
@@ -86,7 +86,7 @@ class Scene:
         await self.replace_leader()
         await asyncio.sleep(2)
         self.is_down = True
-        await asyncio.sleep(3)
+        await asyncio.sleep(9)
         await self.replace_leader()
         self.is_down = False
         for _ in range(2):
@@ -111,6 +111,8 @@ def play(seed, monkeypatch):
         await Scene(seed).play()
 
     shrink(monkeypatch)
+    monkeypatch.setattr("replog.events.worker.ATTEMPTS_DEFAULT", 2)
+    monkeypatch.setattr("replog.events.worker._ATTEMPTS_WITH_RETRIES", 8)
     run(main(), seed=seed)
 
 
@@ -122,9 +124,9 @@ def test_each_job_is_done_once(seed, monkeypatch):
 def a_queued_record_ages(monkeypatch):
     def only_in_work(self, now):
         for claim in self.held.values():
-            claim.since = now if claim.users else claim.since
+            claim.renewed_at = now if claim.users else claim.renewed_at
 
-    monkeypatch.setattr(Claims, "_age", only_in_work)
+    monkeypatch.setattr(Claims, "_renew", only_in_work)
 
 
 def a_stop_counts_as_a_failure(monkeypatch):

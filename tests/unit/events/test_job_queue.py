@@ -2,7 +2,7 @@
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from itertools import pairwise
 
 import pytest
@@ -10,8 +10,8 @@ from prometheus_client import generate_latest
 
 from replog import blocking
 from replog.errors import ConfigError, LeaseLost, RecordsRemoved, UpgradePending
-from replog.events import EventLog, EventLogService, Record, pools
-from replog.events.claims import WINDOW_MIN, Claim, Claims
+from replog.events import EventLog, EventLogService, Record, pools, window
+from replog.events.claims import Claim, Claims
 from replog.events.worker import Worker
 from replog.testing.shell import VirtualCluster
 from tests.unit.events.support import embedded_node
@@ -29,7 +29,7 @@ async def add_jobs(log, count):
 
 
 async def outcome(log):
-    """The number of outputs, and of dead letters."""
+    """The number of outputs, and of records that have ever been given up."""
     return await log.version("out"), len(await data_of(log.read(prefix="dead/")))
 
 
@@ -76,7 +76,7 @@ class Killed(Exception):
 # -- pools and slow handlers --
 
 
-@pytest.mark.parametrize(("options", "limit"), [({}, WINDOW_MIN + 10), ({"max_in_flight": 4}, 4)])
+@pytest.mark.parametrize(("options", "limit"), [({}, window.SIZE_MIN + 10), ({"max_in_flight": 4}, 4)])
 @virtual
 async def test_a_task_pool_gets_each_record_of_a_backlog_once_and_few_at_a_time(options, limit):
     async with event_log() as (_, log):
@@ -89,13 +89,14 @@ async def test_a_task_pool_gets_each_record_of_a_backlog_once_and_few_at_a_time(
 
 
 @virtual
-async def test_a_task_pool_whose_jobs_outlast_the_ttl_finishes_them():
+async def test_a_task_pool_whose_jobs_outlast_the_ttl_commits_each_once_and_is_advised(caplog):
     async with event_log() as (_, log):
         await add_jobs(log, 20)
 
         await run_pool(log, 2, 0.5, ttl=0.2, idle_timeout=0.5)
 
-        assert await outcome(log) == (20, 0)
+        assert (await log.version("out"), await dead_letters(log)) == (20, 0)
+        assert caplog.text.count("a long job needs a `working_on` block") == 1
 
 
 @virtual
@@ -126,13 +127,13 @@ def test_the_window_grows_while_records_are_finished_within_the_ttl(seconds, gro
     def fill():
         while not claims.is_full:
             record = next(records)
-            claims.add(record, Claim(record.position, 1, 0, 0, False, 0, 0, 0, id(record)))
+            claims.add(record, Claim(record.position, record.position, 1, 0, False, 0, 0, 0))
             yield record
 
     for record in list(fill()):
-        claims.finish(record, seconds, is_loop_waiting=True)
+        claims.finish(record, seconds)
 
-    assert len(list(fill())) == WINDOW_MIN * (2 if grows else 1)
+    assert len(list(fill())) == window.SIZE_MIN * (2 if grows else 1)
 
 
 @virtual
@@ -177,13 +178,13 @@ async def test_a_skipped_record_comes_again_after_the_ttl_while_later_ones_are_c
         assert await outcome(log) == (0, 1)
 
 
-@pytest.mark.parametrize(("seconds", "max_attempts", "runs"), [(1.5, None, 2), (6, None, 3), (1.5, 1, 1)])
+@pytest.mark.parametrize(("seconds", "max_attempts", "runs"), [(0.5, None, 3), (6, None, 5), (1.5, 1, 1)])
 @virtual
 async def test_a_slow_handler_among_idle_workers_finishes_its_job(seconds, max_attempts, runs):
     begun = []
 
     async def work():
-        async with worker(log, ttl=0.2, idle_timeout=seconds / 2, max_attempts=max_attempts) as consumer:
+        async with worker(log, ttl=0.2, idle_timeout=seconds, max_attempts=max_attempts) as consumer:
             async for record in consumer:
                 begun.append(record)
                 await asyncio.sleep(seconds)
@@ -194,7 +195,21 @@ async def test_a_slow_handler_among_idle_workers_finishes_its_job(seconds, max_a
 
         await asyncio.gather(*(work() for _ in range(7)))
 
-        assert (len(begun), await outcome(log)) == (runs, (1, 0))
+        assert (len(begun), await log.version("out"), await dead_letters(log)) == (runs, 1, 0)
+
+
+@pytest.mark.parametrize(("max_attempts", "count"), [(None, 5), (3, 3)])
+@virtual
+async def test_a_hung_job_holds_its_stream_for_the_ttl_of_each_attempt(max_attempts, count):
+    async with event_log() as (_, log), AsyncExitStack() as stack:
+        await log.append_batch([("job", b"hangs"), ("job", b"next")])
+        began, deliveries = now(), []
+
+        for _ in range(count + 1):
+            consumer = await stack.enter_async_context(worker(log, max_attempts=max_attempts))
+            deliveries.append(((await anext(consumer)).data, round((now() - began) / 2)))
+
+        assert deliveries == [*((b"hangs", each) for each in range(count)), (b"next", count)]
 
 
 @virtual
@@ -216,7 +231,7 @@ async def test_a_block_keeps_its_claim_and_those_queued_behind_it_through_a_chan
 
 
 @virtual
-async def test_an_overdue_record_can_be_taken_up_again_unless_another_worker_has_it():
+async def test_an_expired_claim_can_be_taken_up_again_unless_another_worker_has_it():
     async with event_log() as (_, log), worker(log) as consumer, worker(log) as other:
         await add_jobs(log, 2)
         first, second = await anext(consumer), await anext(consumer)
@@ -308,6 +323,23 @@ async def test_a_record_whose_block_timed_out_leaves_room_and_can_be_taken_up_ag
 
 
 @virtual
+async def test_a_commit_that_times_out_in_its_block_does_not_lose_its_output():
+    async with event_log() as (cluster, log), worker(log, ttl=60) as consumer:
+        await add_jobs(log, 1)
+        async for record in consumer:
+            async with consumer.working_on(record):
+                if consumer.attempt(record) > 1:
+                    await finish(consumer, record)
+                    continue
+                await cluster.stop("n1")
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(finish(consumer, record), 30)
+                await cluster.start("n1")
+
+        assert await outcome(log) == (1, 0)
+
+
+@virtual
 async def test_a_retry_delays_only_its_own_stream():
     async with event_log() as (_, log), worker(log, idle_timeout=9) as consumer:
         await log.append_batch([("job1", b"a"), ("job1", b"b"), ("job2", b"c")])
@@ -344,32 +376,35 @@ async def test_wrong_uses_are_named():
 # -- workers that end --
 
 
-@pytest.mark.parametrize("stop", [asyncio.CancelledError, None])
+@pytest.mark.parametrize(
+    ("stop", "max_attempts", "count"),
+    [(asyncio.CancelledError, 3, 3), (None, 3, 3), (asyncio.CancelledError, None, 20), (None, None, 5)],
+)
 @virtual
-async def test_orderly_stops_use_up_no_attempts(stop):
+async def test_a_worker_that_leaves_with_a_record_frees_it_at_once_and_the_delivery_counts(stop, max_attempts, count):
     async with event_log() as (_, log):
         await add_jobs(log, 1)
-        for attempt in range(1, 9):
+        attempts, began = [], now()
+        for _ in range(count + 1):
             with suppress(asyncio.CancelledError):
-                async with worker(log, max_attempts=2) as consumer:
-                    assert consumer.attempt(await anext(consumer)) == attempt
-                    if stop is not None:
-                        raise stop
+                async with worker(log, max_attempts=max_attempts, ttl=600, idle_timeout=0.1) as consumer:
+                    async for record in consumer:
+                        attempts.append(consumer.attempt(record))
+                        if stop is not None:
+                            raise stop
+                        break
 
-        assert await outcome(log) == (0, 0)
+        assert (attempts, await outcome(log)) == (list(range(1, count + 1)), (0, 1))
+        assert now() - began < 5
 
 
 @pytest.mark.parametrize("cancels_handler_first", [False, True])
 @virtual
-async def test_a_shutdown_that_cancels_a_block_uses_up_no_attempt(cancels_handler_first):
+async def test_a_shutdown_that_cancels_a_block_frees_its_record_without_backoff(cancels_handler_first):
     async def work():
-        async with worker(log, max_attempts=1) as consumer:
-            try:
-                async with asyncio.TaskGroup() as tasks:
-                    async for record in consumer:
-                        handlers[record.data] = tasks.create_task(hang(consumer, record))
-            finally:
-                await asyncio.sleep(5)  # the program's own cleanup
+        async with worker(log) as consumer, asyncio.TaskGroup() as tasks:
+            async for record in consumer:
+                handlers[record.data] = tasks.create_task(hang(consumer, record))
 
     async with event_log() as (_, log):
         await add_jobs(log, 1)
@@ -381,14 +416,17 @@ async def test_a_shutdown_that_cancels_a_block_uses_up_no_attempt(cancels_handle
         working.cancel()
         await asyncio.wait([working])
 
+        assert [(each.is_held, each.in_backoff) for each in await log.consumers()] == [(False, 0)]
         assert [each.data for each in await commit_all(log)] == [b"0"]
 
 
 @pytest.mark.usefixtures("killable")
+@pytest.mark.parametrize(("max_attempts", "count"), [(2, 2), (None, 5)])
 @pytest.mark.parametrize("end", [Killed, ValueError])
 @virtual
-async def test_a_record_that_ends_its_worker_takes_no_others_along(end):
+async def test_a_record_that_ends_its_worker_takes_no_others_along(end, max_attempts, count):
     async def handle(record):
+        runs.append(record.data)
         await asyncio.sleep(0.3 if record.data == b"2" else 0.6)
         if record.data == b"2":
             raise end
@@ -396,9 +434,10 @@ async def test_a_record_that_ends_its_worker_takes_no_others_along(end):
 
     async with event_log() as (_, log):
         await add_jobs(log, 5)
+        runs = []
         while sum(await outcome(log)) < 5:
             with suppress(ValueError):
-                async with worker(log, max_attempts=2) as consumer:
+                async with worker(log, max_attempts=max_attempts) as consumer:
                     try:
                         async with asyncio.TaskGroup() as tasks:
                             async for record in consumer:
@@ -407,6 +446,7 @@ async def test_a_record_that_ends_its_worker_takes_no_others_along(end):
                         raise end from None
 
         assert (await log.version("out"), await data_of(log.read(prefix="dead/"))) == (4, [b"2"])
+        assert runs.count(b"2") == count
 
 
 # -- dead letters --
