@@ -7,7 +7,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
@@ -216,14 +216,19 @@ def erase(
 
 @events.command()
 def consumers(request: Request = Request()) -> None:
-    """List the named consumers, each with its stream, progress, lag and dead letters."""
+    """List the named consumers, each with its stream, progress, lag, backoff and dead letters."""
+    from replog.events.json_form import time_text
+    from replog.events.values import UNIX_EPOCH
+
     with _connected(request) as log:
         for each in log.consumers():
             state = "shared" if each.is_shared else "held" if each.is_held else "free"
             source = each.stream or (f"(prefix {each.prefix})" if each.prefix else "(whole log)")
             fields = each.name, source, f"committed {each.committed}", f"lag {each.lag}", state
-            counts = {"expired": each.expired, "dead letters": each.dead_letters}
+            counts = {"expired": each.expired, "dead letters": each.dead_letters, "in backoff": each.in_backoff}
             setbacks = [f"{label} {count}" for label, count in counts.items() if count]
+            if each.next_attempt_ms is not None:
+                setbacks.append(f"next attempt {time_text(UNIX_EPOCH + timedelta(milliseconds=each.next_attempt_ms))}")
             _print(request, [(asdict(each), [field.encode() for field in (*fields, *setbacks)])])
 
 
@@ -248,6 +253,36 @@ def reset_consumer(
             raise NegativeAnswer(f"there is no consumer {name!r}")
     done = f"the consumer {name} keeps its commits, and is past all expired records"
     print_result(request.as_json, {"reset": name}, done if keep_commits else f"reset the consumer {name}")
+
+
+@events.command()
+def backoff(name: ConsumerName, request: Request = Request()) -> None:
+    """Print the records of a shared consumer that wait for their next attempt.
+
+    Each line has the time of that attempt and the number of attempts so far, and then the record as
+    `read` prints it.
+    """
+    from replog.events.json_form import time_text
+
+    with _connected(request) as log:
+        _check_consumer(log, name)
+        for record, attempts, time in log.in_backoff(name):
+            row, fields = _shown(record, data_only=False)
+            row |= {"attempts": attempts, "next_attempt": time_text(time)}
+            labels = f"next attempt {row['next_attempt']}", f"attempts {attempts}"
+            _print(request, [(row, [*map(str.encode, labels), *fields])])
+
+
+@events.command("retry-now")
+def retry_now(name: ConsumerName, request: Request = Request()) -> None:
+    """Give a shared consumer's records in backoff to its workers now.
+
+    Each record uses up one of its remaining attempts, so fix the cause of the failures first.
+    """
+    with _connected(request) as log:
+        _check_consumer(log, name)
+        count = log.retry_now(name)
+    print_result(request.as_json, {"retried": count}, f"records of {name} taken out of backoff: {count}")
 
 
 @events.command()

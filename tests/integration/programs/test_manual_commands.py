@@ -59,6 +59,8 @@ MIGRATION = ("etcd import", "etcd export")
 ELSEWHERE = {
     "events tail": "unit/cli/test_events.py",
     "events reset-consumer": "unit/cli/test_events.py",
+    "events backoff": "unit/cli/test_events.py",
+    "events retry-now": "unit/cli/test_events.py",
     "events redeliver": "unit/cli/test_events.py",
     "events discard-dead-letters": "unit/cli/test_events.py",
     "events read": "unit/cli/test_events.py",

@@ -152,3 +152,20 @@ def test_dead_letters_are_shown_redelivered_discarded_and_named_by_an_erasure(re
 
     assert "dead-letter streams 'failed' may still hold" in replog("events", "erase", "in").out
     assert "dead-letter" not in replog("events", "erase", "failed").out
+
+
+def test_records_in_backoff_are_shown_and_run_on_request(replog, node):
+    log = blocking.EventLog(node)
+    log.append("in", b"job", id="1")
+    with log.consumer("c", "in", shared=True) as worker:
+        worker.retry(next(worker), delay=3600)
+
+    row = json.loads(replog("events", "backoff", "c", "--json").out)
+
+    assert (row["stream"], row["data"], row["attempts"], row["next_attempt"] > row["time"]) == ("in", "job", 1, True)
+    time = f"next attempt {row['next_attempt']}"
+    assert replog("events", "backoff", "c").out == f"{time}\tattempts 1\t1\t{row['time']}\tin\t1\tjob\n"
+    assert replog("events", "consumers").out == f"c\tin\tcommitted 0\tlag 1\tshared\tin backoff 1\t{time}\n"
+    assert replog("events", "retry-now", "c").out == "records of c taken out of backoff: 1\n"
+    assert replog("events", "backoff", "c").out == ""
+    assert all("no consumer" in replog("events", each, "nobody").err for each in ("backoff", "retry-now"))
