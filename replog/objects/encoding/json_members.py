@@ -5,10 +5,9 @@ from __future__ import annotations
 import inspect
 import json
 import re
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from enum import Enum
-from itertools import repeat
-from typing import Any, Final
+from typing import Any, Final, Literal, get_args, get_origin
 
 from replog.objects.encoding import records, scalars
 from replog.objects.encoding.converters import ORDERED, UNORDERED
@@ -18,7 +17,6 @@ from replog.objects.encoding.model import unwrap
 TYPE: Final = "$type"
 VALUE: Final = "$value"
 """With these keys, a caller names the member of a union."""
-_BINARY: Final = (bytes, bytearray)
 
 
 def annotation_text(hint: Any) -> str:
@@ -62,24 +60,55 @@ def parts_of(value: Any) -> Iterable[Any]:
     return value if isinstance(value, (*ORDERED, *UNORDERED)) else ()
 
 
-def conflict(first: Any, later: Any, typed_dicts: Container[int] = ()) -> bool:
-    """Whether taking the `first` reading of some JSON, and not the `later` one, would be a guess.
+def conflicts(first: Any, later: Any, typed_dicts: Container[int] = ()) -> Iterator[tuple[Any, Any]]:
+    """Yield the parts for which two readings of some JSON have different application classes.
 
-    It would if they have different classes of the application at one place. `typed_dicts` has the
-    `id` of each dict that stands for such a class. For standard types, the order of the union
-    decides, unless the first reading garbles or drops a part of the input.
+    `typed_dicts` has the `id` of each dict that stands for such a class. Between standard types,
+    the order of the union decides.
     """
     if first is later:
-        return False
+        return
     if type(first) is not type(later):
         is_own = [_is_of_application(type(each)) or id(each) in typed_dicts for each in (first, later)]
-        if type(first) in _BINARY:  # without padding, base64 looks like any word, such as "milk"
-            return type(later) not in _BINARY and len(first) % 3 == 0
-        if type(first) in UNORDERED and type(later) in ORDERED and len(first) < len(later):
-            return True
+        if all(is_own):
+            yield first, later
         if any(is_own):
-            return all(is_own)
-    return any(map(conflict, parts_of(first), parts_of(later), repeat(typed_dicts)))
+            return
+    for pair in zip(parts_of(first), parts_of(later), strict=False):
+        yield from conflicts(*pair, typed_dicts)
+
+
+def hides(first: Any, later: Any) -> bool:
+    """Whether no JSON gives `later`, because the class of `first` would take even all its fields.
+
+    A caller that means `later` then has to send this very JSON, so taking `first` would be a guess.
+    """
+    if not all(has_fields(type(each)) or type(each) is dict for each in (first, later)):
+        return bool(first != later)  # members of two `StrEnum` classes are equal
+    taken, given = _accepted(first), _accepted(later)
+    return given.keys() <= taken.keys() and not any(
+        values and taken[name] and taken[name].isdisjoint(values) for name, values in given.items()
+    )
+
+
+def _accepted(value: Any) -> Mapping[str, frozenset[Any]]:
+    return dict.fromkeys(value, frozenset()) if type(value) is dict else _accepted_by(type(value))
+
+
+@records.cached_per_class
+def _accepted_by(cls: Any) -> Mapping[str, frozenset[Any]]:
+    """The name of each field in JSON, with its values if it is a `Literal` or a tag."""
+    if records.is_model(cls):
+        hints = {each.alias or name: each.annotation for name, each in cls.model_fields.items()}
+    else:
+        hints = {each.encoded_name: unwrap(each.hint)[0] for each in records.fields_of(cls)}
+    found = {name: frozenset(get_args(each) if get_origin(each) is Literal else ()) for name, each in hints.items()}
+    return found | {name: frozenset([tag]) for name, tag in tag_of(cls).items()}
+
+
+def tag_of(cls: Any) -> dict[str, Any]:
+    config = getattr(cls, "__struct_config__", None)
+    return {config.tag_field: config.tag} if config is not None and config.tag is not None else {}
 
 
 def _is_of_application(cls: type) -> bool:

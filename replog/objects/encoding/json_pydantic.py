@@ -13,13 +13,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial, reduce
+from itertools import starmap
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from replog.objects.encoding import core_schemas as schemas
 from replog.objects.encoding.core_schemas import Schema
-from replog.objects.encoding.json_members import TYPE, VALUE, ambiguity, conflict, without_modules
+from replog.objects.encoding.json_members import TYPE, VALUE, ambiguity, conflicts, hides, without_modules
 from replog.objects.encoding.json_refusals import (
     Ambiguous,
     Collisions,
@@ -294,7 +295,8 @@ class _Union:
             rival = self._members[at]
             if at <= best or (rival.needs_default(value) and not member.needs_default(value)):
                 continue
-            if conflict(fitting[best], fitting[at], of_classes) and preferred(at, best) == at:
+            is_hidden = any(starmap(hides, conflicts(fitting[best], fitting[at], of_classes)))
+            if is_hidden and preferred(at, best) == at:
                 return decision._replace(ambiguity=ambiguity(member.names, rival.names, is_record=rival.is_record))
         return decision
 

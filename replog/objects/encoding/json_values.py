@@ -16,7 +16,7 @@ from decimal import Decimal
 from enum import Enum, IntEnum
 from fractions import Fraction
 from importlib import import_module
-from itertools import chain, repeat
+from itertools import chain, repeat, starmap
 from pathlib import PurePath
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, NamedTuple, Union, get_args, get_origin
@@ -27,7 +27,17 @@ from replog.objects.declarations import declared
 from replog.objects.encoding import records, scalars
 from replog.objects.encoding.converters import MAPPINGS, ORDERED, UNORDERED
 from replog.objects.encoding.core_schemas import literal_fields
-from replog.objects.encoding.json_members import TYPE, VALUE, ambiguity, conflict, has_fields, names_of, parts_of
+from replog.objects.encoding.json_members import (
+    TYPE,
+    VALUE,
+    ambiguity,
+    conflicts,
+    has_fields,
+    hides,
+    names_of,
+    parts_of,
+    tag_of,
+)
 from replog.objects.encoding.json_pydantic import PydanticReader, Work
 from replog.objects.encoding.json_pydantic_results import pydantic_writer
 from replog.objects.encoding.json_refusals import (
@@ -332,16 +342,16 @@ def _chosen(fitting: list[tuple[Any, Any]], trials: _Trials, reading: _Reading) 
     """Return the first member and its value, unless the caller may have meant another class.
 
     Results have all of their fields. So a later class is ruled out if it needs a default where the
-    first one needs none, but JSON that fits both equally could be either.
+    first one needs none, and so is one that other JSON would select.
     """
     (member, value), rival = fitting[0], None
     for other, other_value in fitting[1:]:
-        if not conflict(value, other_value, trials.sources):
+        if not (pairs := list(conflicts(value, other_value, trials.sources))):
             continue
         fit, other_fit = _fit_of(value, other_value, trials, reading), _fit_of(other_value, value, trials, reading)
         if fit <= _Fit.COERCED and other_fit > fit:
             member, value, rival = other, other_value, None
-        elif other_fit >= fit:
+        elif other_fit >= fit and any(starmap(hides, pairs)):
             rival = other
     if rival is None:
         return member, value
@@ -354,7 +364,7 @@ def _fit_of(value: Any, other: Any, trials: _Trials, reading: _Reading) -> int:
     hint, tree = trials.sources.get(id(value), (None, None))
     cls, fit = get_origin(hint) or hint, _Fit.EXACT
     if isinstance(tree, dict | list) and has_fields(cls):
-        count = len(tree.keys() - {TYPE, *_tag_of(cls)} if type(tree) is dict else tree)
+        count = len(tree.keys() - {TYPE, *tag_of(cls)} if type(tree) is dict else tree)
         if records.is_model(cls):
             if type(tree) is dict and count > (used := len(value.model_fields_set & cls.model_fields.keys())):
                 return used - count
@@ -474,7 +484,7 @@ def _record(hint: Any, cls: Any, tree: Any, reading: _Reading) -> Any:
     if type(tree) is not dict:
         raise _expected(f"an object with the fields of {cls.__name__}", tree)
     given = dict(tree if TYPE in fields else _without_name(hint, tree))
-    for name, tag in _tag_of(cls).items():
+    for name, tag in tag_of(cls).items():
         if given.pop(name, tag) != tag:
             raise NotJson(f"expected {json.dumps(tag)}", f".{name}")
     hints, required = {name: each.hint for name, each in fields.items()}, (n for n in fields if fields[n].is_required)
@@ -485,11 +495,6 @@ def _record(hint: Any, cls: Any, tree: Any, reading: _Reading) -> Any:
     if attributes and all(each.init for each in attributes):  # only the constructor runs validators
         return cls(**{each.alias: values[each.name] for each in attributes if each.name in values})
     return records.build(cls, values)
-
-
-def _tag_of(cls: Any) -> dict[str, Any]:
-    config = getattr(cls, "__struct_config__", None)
-    return {config.tag_field: config.tag} if config is not None and config.tag is not None else {}
 
 
 @records.cached_per_class
@@ -560,7 +565,7 @@ def _write_record(value: Any) -> dict[str, Any]:
     cls = type(value)
     names = dict(zip(getattr(cls, "__struct_fields__", ()), getattr(cls, "__struct_encode_fields__", ()), strict=True))
     fields = records.values_of(value).items()
-    return _tag_of(cls) | {names.get(name, name): to_json(each) for name, each in fields if not name.startswith("__")}
+    return tag_of(cls) | {names.get(name, name): to_json(each) for name, each in fields if not name.startswith("__")}
 
 
 def _write_mapping(value: Mapping[Any, Any]) -> Any:

@@ -112,11 +112,11 @@ def test_the_work_for_a_generated_recursive_type_is_bounded(seed, monkeypatch):
 
 @pytest.mark.parametrize(("leaf", "fields"), [(1, {"op": "*"}), ("wrong", {}), (1, {})])
 def test_the_work_for_a_recursive_union_grows_with_its_depth(leaf, fields):
-    depth, tree = 60, leaf
+    depth, tree, expected = 60, leaf, leaf
     for _ in range(depth):
-        tree = {"terms": [tree], **fields}
-    with counted(500 * depth), nullcontext() if fields else pytest.raises(NotJson):
-        assert to_json(read(Sum | Product, json.dumps(tree))) == tree
+        tree, expected = {"terms": [tree], **fields}, {"terms": [expected], "op": "+", **fields}
+    with counted(500 * depth), nullcontext() if leaf == 1 else pytest.raises(NotJson):
+        assert to_json(read(Sum | Product, json.dumps(tree))) == expected
 
 
 class And(pydantic.BaseModel):

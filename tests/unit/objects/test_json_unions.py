@@ -20,6 +20,12 @@ from tests.unit.objects.test_json_values import Cat, Colour, Dog, read
 Credit = make_dataclass("Credit", [("n", int)])
 Debit = make_dataclass("Debit", [("n", int)])
 Fee = make_dataclass("Fee", [("n", int), ("note", str, "")])
+Refund = make_dataclass("Refund", [("n", int), ("note", str, "")])
+Bonus = make_dataclass("Bonus", [("n", int), ("reason", str, "")])
+Phase = enum.StrEnum("Phase", ["DONE"])
+Status = enum.StrEnum("Status", ["DONE"])
+Mail = pydantic.create_model("Mail", n=(int, ...), subject=(str, ""))
+Text = pydantic.create_model("Text", n=(int, ...), sender=(str, ""))
 Gain = make_dataclass("Gain", [("n", Annotated[int, msgspec.Meta(gt=0)])])
 Loss = make_dataclass("Loss", [("n", Annotated[int, msgspec.Meta(lt=0)])])
 One = make_dataclass("One", [("entry", Credit), ("kind", Literal[1])])
@@ -53,15 +59,12 @@ class Product:
         (Credit | Debit | None, {"n": 1}),
         (Fee | Credit, {"n": 1}),
         (Buy | Sell, {"n": 1}),
-        (Cat | Dog, {"petName": "Rex"}),
         (Colour | Alert, "red"),
         (list[Credit] | list[Debit], [{"n": 1}]),
         (list[Credit | Debit] | list[dict[str, int]], [{"n": 1}]),
         (dict[Colour | Alert, int], {"red": 1}),
         (Amount | Credit, {"n": 1}),
-        (bytes | str, "milk"),
-        (list[bytes] | list[str], ["milk"]),
-        (set[int] | list[int], [1, 1]),
+        (Fee | Refund, {"n": 1}),
         (pydantic.RootModel[Buy | Sell], {"n": 1}),
         (pydantic.RootModel[list[Fee | Credit] | int], [{"n": 1}]),
         (pydantic.RootModel[dict[Colour | Alert, int]], {"red": 1}),
@@ -89,6 +92,16 @@ def test_a_value_that_fits_two_classes_is_refused(hint, tree):
         (Cents | float, {"$type": "Cents", "$value": 1}, 1),
         # Release 0.16.0 reads the following ones alike.
         (bytes | str, "aGk=", b"hi"),
+        (bytes | str, "dGVh", b"tea"),
+        (list[bytes] | list[str], ["dGVh"], [b"tea"]),
+        (set[int] | list[int], [1, 1], {1}),
+        (Fee | Bonus, {"n": 1}, Fee(1)),
+        (list[Fee] | list[Bonus], [{"n": 1}], [Fee(1)]),
+        (Sum | Product, {"terms": [1]}, Sum([1])),
+        (Cat | Dog, {"petName": "Rex"}, Cat("Rex")),
+        (Phase | Status, "done", Phase.DONE),
+        (Mail | Text, {"n": 1}, Mail(n=1)),
+        (pydantic.RootModel[Mail | Text], {"n": 1}, pydantic.RootModel[Mail | Text](Mail(n=1))),
         (str | bytes, "milk", "milk"),
         (set[int] | list[int], [1], {1}),
         (tuple[int, ...] | list[int], [1], (1,)),
