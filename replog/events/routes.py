@@ -80,7 +80,8 @@ class _Read(_Subscribe):
 
 
 def route_of(request: Request) -> Route:
-    reading = partial(Route, role=ClientRole.READER, methods=("POST", "GET"))
+    options = tuple(name for name in _Read.__struct_fields__ if name not in ("stream", "prefix"))
+    reading = partial(Route, role=ClientRole.READER, methods=("POST", "GET"), overridable=options)
     match request.segments:
         case ["append"]:
             return Route(operation="append", role=ClientRole.WRITER, run=_append)

@@ -61,7 +61,10 @@ class ObjectRoutes:
                 call = partial(self._call, method)
                 if method.is_command:
                     return Route(operation="command", role=ClientRole.WRITER, run=call)
-                return Route(operation="query", role=ClientRole.READER, run=call, parameters=("consistency", "max_age"))
+                options = ("consistency", "max_age")
+                return Route(
+                    operation="query", role=ClientRole.READER, run=call, parameters=options, overridable=options
+                )
         raise UnknownCall("no such path; use /v1/objects, /v1/objects/NAME/METHOD or /v1/objects/NAME:dump")
 
     async def _list(self, _request: Request) -> bytes:

@@ -100,10 +100,15 @@ class Route:
     """What the route acts on, for the audit log."""
     reveals_state: bool = True
     """If true, the node refuses a `GET` that a web page may have sent, as by DNS rebinding."""
+    overridable: tuple[str, ...] = ()
+    """The parameters of which the last value counts, like `timeout`, if the URL has several.
+
+    Different values of any other one get the status 400, since the caller may mean all of them.
+    """
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "role", ClientRole(self.role))
-        for name in ("methods", "parameters"):
+        for name in ("methods", "parameters", "overridable"):
             if isinstance(only := getattr(self, name), str):  # a tuple without its comma
                 object.__setattr__(self, name, (only,))
         object.__setattr__(self, "methods", tuple(map(str.upper, self.methods)))

@@ -204,6 +204,14 @@ def test_a_url_may_escape_any_of_its_characters(node, read_url):
         assert [each["stream"] for each in read_url(f"stream={''.join(written)}".encode())["records"]] == [name]
 
 
+def test_the_last_value_of_a_repeated_option_counts(node):
+    call(node, "append", {"records": [{"stream": "repeated", "data": each} for each in "xyz"]})
+
+    status, page = call(node, "read?stream=repeated&limit=1&timeout=1&limit=2&timeout=30")
+
+    assert (status, [each["data"] for each in page["records"]]) == (200, ["x", "y"])
+
+
 def test_no_part_of_a_url_is_dropped_or_replaced(node, read_url):
     call(node, "append", {"stream": "ü", "data": "x"})
     for query in (b"stream=\xfc", "stream=ü&stream=%C3%BC".encode()):

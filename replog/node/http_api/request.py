@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import count
 from typing import Final, NoReturn
@@ -26,7 +26,7 @@ from replog.node.service_context import NodeCalls
 from replog.node.services.proposals import audit_summary
 from replog.node.services.session import Shared
 from replog.node.staleness import has_caught_up
-from replog.service.http import Request, converted, seconds_in, wrong_argument
+from replog.service.http import Request, Route, converted, seconds_in, wrong_argument
 from replog.types import Consistency
 from replog.validation.arguments import check_bytes
 
@@ -53,17 +53,21 @@ class _Headers(Mapping[str, str]):
         return len(self._fields)
 
 
-def _parameters_in(query: str) -> dict[str, str]:
-    """Raises `HttpError` instead of dropping a value or replacing a character."""
-    parameters: dict[str, str] = {}
+def _parameters_in(query: str) -> tuple[dict[str, str], set[str]]:
+    """Return the last value of each parameter, and the names that have had another one before.
+
+    Raises `HttpError` instead of replacing a character.
+    """
+    parameters, overridden = dict[str, str](), set[str]()
     for name, value in parse_qsl(query, keep_blank_values=True, errors="surrogateescape"):
         try:
             value.encode()
         except UnicodeEncodeError:
             raise wrong_argument(name, "its percent-encoded bytes are not UTF-8") from None
-        if parameters.setdefault(name, value) != value:
-            raise wrong_argument(name, "the URL has it twice, with different values")
-    return parameters
+        if parameters.get(name, value) != value:
+            overridden.add(name)
+        parameters[name] = value
+    return parameters, overridden
 
 
 class ServedRequest(Request):
@@ -78,6 +82,7 @@ class ServedRequest(Request):
         self.query_error: Exception | None = None
         """The last exception of the state machine's `query`, which is no fault of the route."""
         self._parameters: dict[str, str] | None = None if http.query else {}
+        self._overridden: Collection[str] = ()
         self._positions = count()
         self._unanswered: dict[bytes, list[int]] = {}
         self._has_committed = False
@@ -86,8 +91,16 @@ class ServedRequest(Request):
     @property
     def parameters(self) -> dict[str, str]:
         if self._parameters is None:
-            self._parameters = _parameters_in(self.http.query)
+            self._parameters, self._overridden = _parameters_in(self.http.query)
         return self._parameters
+
+    def check_parameters(self, route: Route) -> None:
+        """Raise `HttpError` for a parameter that `route` would ignore, or a value that it would."""
+        allowed = ("timeout", *route.parameters)
+        for name in sorted(self.parameters.keys() - allowed):
+            raise wrong_argument(name, f"the URL may only have {', '.join(allowed)}; arguments belong in the body")
+        for name in sorted({*self._overridden} - {"timeout", *route.overridable}):
+            raise wrong_argument(name, "the URL has it twice, with different values")
 
     @property
     def timeout(self) -> float:

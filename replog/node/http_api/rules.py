@@ -29,7 +29,7 @@ from replog.node.service_context import NodeCalls
 from replog.node.services.request_metrics import RequestCounts
 from replog.node.services.session import Shared
 from replog.security.identity import ClientRole
-from replog.service.http import JSON, HttpError, Route, wrong_argument
+from replog.service.http import JSON, HttpError, Route
 from replog.text.escaping import readable
 
 PREFIX: Final = "/v1/"
@@ -104,9 +104,7 @@ class HttpApi:
     async def _run(self, request: ServedRequest, route: Route) -> bytes | AsyncGenerator[Any, None]:
         shared, http = self._shared, request.http
         if http.query:
-            allowed = ("timeout", *route.parameters)
-            for name in sorted(request.parameters.keys() - allowed):
-                raise wrong_argument(name, f"the URL may only have {', '.join(allowed)}; arguments belong in the body")
+            request.check_parameters(route)
         seconds, client = request.timeout, http.caller.quota_key(http.peer)
         writes, size_bytes = route.role is ClientRole.WRITER, _REQUEST_BYTES + len(request.body)
         shared.answers.check(client)  # now, because the result of a command must not be dropped

@@ -223,6 +223,7 @@ async def test_without_a_quorum_or_room_a_call_says_whether_it_may_have_run():
         assert (await ask(leader, "/Account/add?timeout=2", {"amount": 1}, key="k"))[0] == 504
         assert (await ask(leader, "/Account/balance?timeout=2"))[0] == 503
         assert await ask(leader, "/Account/balance?consistency=stale") == (200, 1)
+        assert await ask(leader, "/Account/balance?consistency=linearizable&consistency=stale") == (200, 1)
         await fleet.start(*others)
         assert await ask(others[0], "/Account/add", {"amount": 1}, key="k") == (200, 2)
 
