@@ -14,11 +14,12 @@ from typing import Any, Final
 
 import msgspec
 
-from replog.cluster_version import VERSION_15
+from replog.cluster_version import VERSION_15, VERSION_16
 from replog.objects.calls import ObjectMethod
 from replog.objects.encoding.survey import check_disjoint, has_more_values
 from replog.objects.hosted import ADVICE, CHECKED_CALLS, REPEATED_CALLS, SLOW_SECONDS, Host, Hosted
 from replog.objects.moments import current, source_of
+from replog.objects.replicated import live_view
 from replog.objects.rollback.dry_run import close_generators
 from replog.objects.rollback.muting import muted_logging
 from replog.objects.rollback.undo import ScratchCopies
@@ -158,14 +159,17 @@ class JointStep:
         """Raise `TypeError` if the `count`th such call of `name` has violated a rule.
 
         A pass over a large state blocks the node, so only a first call that may use a clock or
-        randomness gets one.
+        randomness gets one. A call between objects converts no argument, so the other objects may
+        receive a mistyped value, which is stored and reported.
         """
         if not self._knows_previous:
             return
+        is_strict = self._host.machine.cluster_version < VERSION_16
         for each, shadow in zip(self._members, self._shadows, strict=True):
             try:
                 if not has_more_values(vars(each.instance), SMALL // count):
-                    each.state.check_small(each.instance)
+                    # The live instance would report a value that is about to be rolled back.
+                    each.state.check_small(live_view(each.instance), strictly=is_strict or each is self._owner)
             except TypeError:
                 if each.state.is_exact(shadow.instance):
                     raise

@@ -223,16 +223,16 @@ class StateCodec:
             return _matches(codec.store(value).data, encoded, round_trips_tagged)
         return False
 
-    def check_small(self, instance: Replicated) -> bool:
+    def check_small(self, instance: Replicated, *, strictly: bool = True) -> bool:
         """Raise `TypeError` if the state of `instance` would not round-trip through a snapshot.
 
-        Returns False for a large state, which is not checked.
+        Returns False for a large state, which is not checked. See `encode` for `strictly`.
         """
         now = survey(self._class, vars(instance), SMALL)
         if now is None:
             return False
         try:
-            self.check_restored({} if self._may_tag() else now, self.encode(instance, strictly=True))
+            self.check_restored({} if self._may_tag() else now, self.encode(instance, strictly=strictly))
         except SnapshotCorrupt as error:
             raise TypeError(str(error)) from None  # avoid logging three tracebacks
         return True

@@ -237,14 +237,15 @@ class Careless(replog.Replicated):
         elif mistake == "scratch":
             Dict().set(0, item)
         else:
-            self.index.set(0, {"alias": item, "type": "a", "chance": Item(uuid.uuid4().int % 2**60)}[mistake])
+            values = {"alias": item, "type": "a", "function": notify, "chance": Item(uuid.uuid4().int % 2**60)}
+            self.index.set(0, values[mistake])
 
 
 @pytest.mark.parametrize(
     ("mistake", "size", "says"),
     [
         ("chance", 6_000, "does not do the same on every node"),
-        ("type", 0, "Dict.data cannot be encoded"),
+        ("function", 0, "Dict.data cannot be encoded"),
         ("chance", 0, "does not do the same on every node"),
     ],
 )
@@ -261,6 +262,7 @@ def test_a_mistake_fails_at_its_first_use_and_changes_nothing(mistake, size, say
     ("mistake", "says"),
     [
         ("alias", "the same Item is stored in Careless.items[...] and in Dict.data[...]"),
+        ("type", "Dict.data cannot be encoded"),
         ("stub", "does not host. To use another object"),
     ],
 )
@@ -280,6 +282,17 @@ def test_a_command_on_an_object_that_is_not_hosted_is_logged_once(caplog):
 
     assert (len(careless.items), len(WIRED["stub"])) == (2, 1)
     assert caplog.text.count("Dict.set changes an object that this node does not host") == 1
+
+
+def test_a_mistyped_value_for_another_object_is_stored_and_logged(caplog):
+    careless = Careless(index := Dict[int, Item]())
+    machine = hosting([careless, index])
+
+    assert apply(machine, careless.add, "type") is None
+
+    machine.restore(BytesIO(snapshot(machine)))
+    assert index[0] == "a"
+    assert "Dict.data holds a value that contradicts its annotation" in caplog.text
 
 
 def test_a_command_may_use_an_object_that_it_has_created(caplog):
