@@ -27,7 +27,10 @@ FAKES = ("tests/integration/served_node.py",)
 """Fakes of internal interfaces. They must match the new wheel, so the present ones are used."""
 MOVED: dict[str, str] = {}
 """Text to replace in the release's files, when an internal name that they import has moved."""
-EXCLUDED: dict[str, str] = {}
+EXCLUDED: dict[str, str] = {
+    "tests/unit/kv/test_client_mistakes.py::test_taking_a_failed_swap": "the advice is logged, for -W error",
+    "tests/unit/objects/test_direct_calls.py::test_a_direct_command_on": "the advice is logged, for -W error",
+}
 """Id prefixes of tests that expect a result that has since been corrected, each with the reason."""
 
 
