@@ -1,6 +1,9 @@
 """An S3 server on loopback: SeaweedFS, with dummy credentials."""
 
 import asyncio
+import hashlib
+import hmac
+import http.client
 import json
 import os
 import shutil
@@ -62,7 +65,7 @@ class S3Server:
             "ip.bind": "127.0.0.1",
             "master.telemetry": "false",
             "master.volumeSizeLimitMB": 64,
-            "volume.max": 32,
+            "volume.max": 64,
             "s3.config": "s3.json",
             "s3.port.iceberg": 0,
             "s3.localSocket": "s3.sock",
@@ -95,6 +98,27 @@ class S3Server:
                 if time.monotonic() > deadline or self._process.poll() is not None:
                     raise
                 time.sleep(0.2)
+
+    def administer(self, method, bucket, option="", body=b"", headers=None):
+        """Send a request about a bucket, which replog's client cannot, and return the response."""
+        host, now = f"127.0.0.1:{self._ports['s3.port']}", time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+        body_hash, query = hashlib.sha256(body).hexdigest(), option and f"{option}="
+        headers = {"host": host, "x-amz-content-sha256": body_hash, "x-amz-date": now, **(headers or {})}
+        names, scope = ";".join(sorted(headers)), f"{now[:8]}/us-east-1/s3/aws4_request"
+        lines = "".join(f"{name}:{headers[name]}\n" for name in sorted(headers))
+        request_hash = hashlib.sha256(f"{method}\n/{bucket}\n{query}\n{lines}\n{names}\n{body_hash}".encode())
+        key = f"AWS4{SECRET_KEY}".encode()
+        for text in (*scope.split("/"), f"AWS4-HMAC-SHA256\n{now}\n{scope}\n{request_hash.hexdigest()}"):
+            key = hmac.digest(key, text.encode(), "sha256")
+        headers["authorization"] = (
+            f"AWS4-HMAC-SHA256 Credential={ACCESS_KEY}/{scope}, SignedHeaders={names}, Signature={key.hex()}"
+        )
+        with closing(http.client.HTTPConnection(host, timeout=_START_SECONDS)) as connection:
+            connection.request(method, f"/{bucket}{query and '?'}{query}", body, headers)
+            response = connection.getresponse()
+            text = response.read().decode()
+        assert response.status == 200, text
+        return text
 
     @asynccontextmanager
     async def slow_link(self, bytes_per_second):

@@ -30,7 +30,7 @@ from replog.backup.manifest import (
     unix_ms_of,
 )
 from replog.backup.point import RestorePoint
-from replog.backup.store import open_store
+from replog.backup.store import open_store, size_as_file
 from replog.backup.verify import Verification, verify_files
 from replog.errors import (
     BackupCorrupt,
@@ -149,7 +149,7 @@ class Catalog:
         """Ordered by the time of their last entry."""
         self.unreadable: dict[str, BackupCorrupt | BackupKeyMismatch | FormatUnknown] = {}
         """The errors of the backups that could not be listed, by name."""
-        size = None if parsed.is_folder else store.size("")
+        size = None if parsed.is_folder else size_as_file(store)
         if size is not None:
             self._add("", size)
         else:

@@ -18,7 +18,7 @@ from replog.backup.layout import new_name
 from replog.backup.location import parse_location
 from replog.backup.manifest import Manifest, Outline
 from replog.backup.receipt import ReceiptedUpload
-from replog.backup.store import open_store
+from replog.backup.store import open_store, size_as_file
 from replog.backup.worker import Worker
 from replog.errors import ConfigError, HistoryCompacted, SnapshotCorrupt
 
@@ -100,7 +100,7 @@ async def create_backup(
     keys = parse_recipients("recipients", recipients)
     store = open_store(location)
     with Worker() as worker:
-        if not location.is_folder and await worker.run(store.size, "") is not None:
+        if not location.is_folder and await worker.run(size_as_file, store) is not None:
             raise ConfigError("DEST", str(location), "a folder, or a file that does not exist yet")
         is_folder = await worker.run(store.is_folder) or location.is_folder
 

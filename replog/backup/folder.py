@@ -73,6 +73,9 @@ class FolderStore:
                 raise BackupStoreFailed(f"{path}: not a regular file or a folder; pipes and devices are not supported")
         return None
 
+    def keeps_versions(self, name: str) -> bool:  # noqa: ARG002
+        return False
+
     def read(self, name: str, offset: int, length: int) -> bytes:
         path = self.describe(name)
         with _translated(path, "read"), open(path, "rb") as file:

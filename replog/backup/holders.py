@@ -2,13 +2,27 @@
 
 from __future__ import annotations
 
+import math
 from datetime import UTC, datetime, timedelta
+from typing import Final
 
 from replog.backup.archive import SUFFIX
+from replog.backup.claims import list_claims
 from replog.backup.interface import BackupStore
-from replog.backup.layout import folders_of, list_snapshots
+from replog.backup.layout import BackupPart, folders_of, list_log, list_snapshots
 from replog.backup.renewal import erasure_interval
 from replog.types import Index
+
+_REPEAT: Final = "Run `replog events erase` without a stream then, until it confirms that they have."
+_KEEPS_VERSIONS: Final = (
+    "The bucket has versioning, so it keeps deleted files, and with them the records, as earlier versions. "
+    "replog can neither list nor delete those. They remain until a lifecycle rule for noncurrent versions "
+    "removes them, which Object Lock delays."
+)
+_MAY_KEEP_VERSIONS: Final = (
+    "That covers the files that the bucket lists. Check it for interrupted multipart uploads and, "
+    "if it has ever had versioning, for earlier versions."
+)
 
 
 def describe_holders(
@@ -20,19 +34,47 @@ def describe_holders(
     may be of another history, so all of those are named.
     """
     files, folders = store.children()
-    lines, seconds = [], retention_seconds + erasure_interval(retention_seconds)
+    lines = []
     for folder in (own := folders_of(folders, cluster_id)):
-        where, snapshots = store.describe(folder), list_snapshots(store, folder)
-        if folder != (current or own[0]):
-            lines.append(f"The earlier backup {where} may still hold them, and does not expire by itself.")
-        elif snapshots and snapshots[0].last_index <= index:
-            began = datetime.fromtimestamp(snapshots[0].unix_ms / 1000, UTC)
-            lines.append(
-                f"The continuous backup {where} still holds them, in its points from {began:%Y-%m-%dT%H:%M:%SZ} "
-                f"until the erasure. They can expire {timedelta(seconds=round(seconds))} after it. "
-                "Run `replog events erase` without a stream then, until it confirms that they have."
-            )
+        if folder == (current or own[0]):
+            lines.append(_describe_current(store, folder, index, retention_seconds))
         else:
-            lines.append(f"The continuous backup {where} no longer holds them.")
+            where = store.describe(folder)
+            lines.append(f"The earlier backup {where} may still hold them, and does not expire by itself.")
     names = sorted(name for name in files if name.endswith(SUFFIX))
     return [*lines, *(f"The backup {store.describe(name)} holds them if it is older." for name in names)]
+
+
+def _describe_current(store: BackupStore, folder: str, index: Index, retention_seconds: float) -> str:
+    subject, snapshots = f"The continuous backup {store.describe(folder)}", list_snapshots(store, folder)
+    keeps_versions = store.keeps_versions(snapshots[-1].name) if snapshots else None
+    if snapshots and snapshots[0].last_index <= index:
+        verdict = f"{subject} still holds them, {_describe_points(snapshots[0], retention_seconds)}"
+    elif _has_files_up_to(store, folder, index):
+        verdict = (
+            f"{subject} has no point with them, but may still hold them in files that retention has yet to delete. "
+            "`replog status` shows whether the store refuses that. Run `replog events erase` without a stream "
+            "later, until it confirms that they are gone."
+        )
+    elif keeps_versions:
+        verdict = f"{subject} has deleted its files with them."
+    elif keeps_versions is None:
+        verdict = f"{subject} no longer holds them. {_MAY_KEEP_VERSIONS}"
+    else:
+        verdict = f"{subject} no longer holds them."
+    return f"{verdict} {_KEEPS_VERSIONS}" if keeps_versions else verdict
+
+
+def _describe_points(oldest: BackupPart, retention_seconds: float) -> str:
+    began = datetime.fromtimestamp(oldest.unix_ms / 1000, UTC)
+    points = f"in its points from {began:%Y-%m-%dT%H:%M:%SZ} until the erasure."
+    if retention_seconds == math.inf:
+        return f"{points} They never expire, since backup_retention_seconds is unlimited."
+    delay = timedelta(seconds=round(retention_seconds + erasure_interval(retention_seconds)))
+    return f"{points} They can expire {delay} after it. {_REPEAT}"
+
+
+def _has_files_up_to(store: BackupStore, folder: str, index: Index) -> bool:
+    """Retention deletes a snapshot before its log, and its claim after its shared files."""
+    has_log = any(part.base_index < index for part in list_log(store, folder))
+    return has_log or any(each <= index for each in list_claims(store, folder).values())

@@ -52,6 +52,12 @@ class BackupStore(ReadableStore, Protocol):
     def size(self, name: str) -> int | None:
         """The size of a file; None if there is no such file."""
 
+    def keeps_versions(self, name: str) -> bool | None:
+        """Whether the store would keep this file as an earlier version if it were deleted.
+
+        None if the store shows no sign of that, but cannot rule it out.
+        """
+
     def upload(self, name: str, *, replace: bool = True, size_hint: int = 0) -> Upload:
         """Begin a file. Without `replace`, its commit fails if the name is taken by then.
 

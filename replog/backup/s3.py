@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from itertools import takewhile
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 _PART_BYTES_MIN: Final = 8 * MIB
 _PARTS_PLANNED: Final = 5000
 """Half of S3's limit, since the size of a file is only estimated."""
+_PARTS_IN_FLIGHT: Final = 2
 _SMALL_UPLOAD_BYTES: Final = 256 * KIB
 _REQUEST_TIMEOUT: Final = timedelta(seconds=30)
 """For a response to begin, and between its pieces."""
@@ -48,7 +49,10 @@ _CREDENTIAL_VARIABLES: Final = (
 """The library skips a source unless all its variables are set."""
 _ENDPOINT_VARIABLES: Final = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
 _DENIED: Final = "access denied; check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and the bucket's policy"
+_DELETION_DENIED: Final = "access denied; check the permission to delete, the bucket's policy and its Object Lock"
+_NEEDS_CHECKSUM: Final = r"(?is)status code: 400.*(Content-MD5|x-amz-checksum-)"
 _CAUSES: Final = {
+    _NEEDS_CHECKSUM: "the bucket requires a checksum with each upload, as with Object Lock",
     r"NoSuchBucket": "the bucket does not exist",
     r"\b40[13] [A-Z]": _DENIED,
     r"\b404 [A-Z]": "not found",
@@ -65,9 +69,11 @@ _OUT_OF_SPACE: Final = re.compile(r"status code: 507|<Code>\w*(QuotaExceeded|Sto
 logger = named_logger("replog.backup")
 
 
-def _cause(error: Exception) -> str:
+def _cause(error: Exception, doing: str) -> str:
     text = str(error)
     cause = next((cause for pattern, cause in _CAUSES.items() if re.search(pattern, text)), "the request failed")
+    if cause == _DENIED and doing == "delete":
+        cause = _DELETION_DENIED
     details = [*re.findall(r"status code: (\d{3})", text)[:1], *re.findall(r"<Code>([A-Za-z]{1,40})</Code>", text)[:1]]
     return f"{cause} ({' '.join(details)})" if details else cause
 
@@ -91,20 +97,33 @@ class S3Store:
             "connect_timeout": _CONNECT_TIMEOUT,
         }
 
-        def client(retry_timeout: timedelta, **more: object) -> obstore.store.S3Store:
-            client_options: Any = common | more
-            retry: Any = {"max_retries": _RETRIES, "retry_timeout": retry_timeout}
-            return obstore.store.S3Store(
-                location.bucket, config=config, client_options=client_options, retry_config=retry
-            )
-
+        self._config, self._client_options = config, common
         with suppress(KeyError, OSError, ValueError, BaseError):  # a server that needs it is then not trusted
             bundle = Path(os.environ["AWS_CA_BUNDLE"]).read_bytes()
-            client(_REQUEST_TIMEOUT, root_certificate=bundle)  # validates it
+            self._new_client(_REQUEST_TIMEOUT, root_certificate=bundle)  # validates it
             common["root_certificate"] = bundle
         with self._translated("", "configure the client"):
-            self._client = client(_REQUEST_TIMEOUT, read_timeout=_REQUEST_TIMEOUT)
-            self._upload_client = client(_TRANSFER_TIMEOUT / 2)
+            self._create_clients()
+        self._sends_checksums = False
+        """Object Lock requires a checksum with each upload, and some other servers reject one."""
+        self._has_accepted_upload = False
+
+    def _new_client(self, retry_timeout: timedelta, **more: object) -> obstore.store.S3Store:
+        options: Any = self._client_options | more
+        retry: Any = {"max_retries": _RETRIES, "retry_timeout": retry_timeout}
+        return obstore.store.S3Store(
+            self._location.bucket, config=self._config, client_options=options, retry_config=retry
+        )
+
+    def _create_clients(self) -> None:
+        self._client = self._new_client(_REQUEST_TIMEOUT, read_timeout=_REQUEST_TIMEOUT)
+        self._upload_client = self._new_client(_TRANSFER_TIMEOUT / 2)
+
+    def _send_checksums(self) -> None:
+        if not self._sends_checksums:
+            self._config["checksum_algorithm"] = "SHA256"
+            self._create_clients()
+            self._sends_checksums = True
 
     @contextmanager
     def _translated(self, name: str, doing: str) -> Iterator[None]:
@@ -112,7 +131,8 @@ class S3Store:
             yield
         except (BaseError, OSError, ValueError) as error:
             full = OSError(errno.ENOSPC, "the bucket is full") if _OUT_OF_SPACE.search(str(error)) else None
-            raise BackupStoreFailed(f"{self.describe(name)}{self._at}: cannot {doing}: {_cause(error)}") from full
+            cause = _cause(error, doing)
+            raise BackupStoreFailed(f"{self.describe(name)}{self._at}: cannot {doing}: {cause}") from full
 
     def _key(self, name: str) -> str:
         return join(self._location.path, name)
@@ -153,6 +173,12 @@ class S3Store:
                         raise
         return None
 
+    def keeps_versions(self, name: str) -> bool | None:
+        # The bucket's configuration needs a further permission, but a file's version id does not.
+        with self._translated(name, "read"), suppress(FileNotFoundError):
+            return True if obstore.head(self._client, self._key(name))["version"] else None
+        return None
+
     def _is_listed(self, key: str) -> bool:
         pages = obstore.list(self._client, key.rpartition("/")[0], offset=key[:-1] or None)
         return next((each["path"] for page in pages for each in page if each["path"] >= key), "") == key
@@ -166,41 +192,78 @@ class S3Store:
 
     def delete(self, names: Sequence[str]) -> None:
         if names:
-            with self._translated(names[0], "delete"), suppress(FileNotFoundError):
-                obstore.delete(self._client, [self._key(name) for name in names])
+            with self._translated(names[0], "delete"):
+                try:
+                    obstore.delete(self._client, [self._key(name) for name in names])
+                except FileNotFoundError:  # some servers report a missing key, which ends the batch
+                    for name in names:
+                        with suppress(FileNotFoundError):
+                            obstore.delete(self._client, self._key(name))
 
 
 class _ObjectUpload:
-    """One PUT, or a multipart upload if the object is larger than a part."""
+    """One PUT, or a multipart upload if the object is larger than a part.
+
+    If the bucket asks for checksums, the upload starts again with them. So the first upload to a
+    store keeps its data until the bucket has accepted a part.
+    """
 
     def __init__(self, store: S3Store, name: str, part_bytes: int, *, replace: bool) -> None:
         self._replace = replace
         self._store = store
         self._name = name
         self._part_bytes = part_bytes
-        self._start = b""
-        """Held back until the size of the object selects a client."""
+        self._size_bytes = 0
+        self._pieces: list[bytes] | None = []
+        """All data so far, or None once it is only in `_file`."""
         self._file: WritableFile | None = None
+        """None until the size of the object selects a client."""
+        self._has_checksums = store._sends_checksums
 
     def write(self, data: bytes) -> None:
-        if self._file is None and len(self._start) + len(data) <= _SMALL_UPLOAD_BYTES:
-            self._start += data
-            return
-        with self._store._translated(self._name, "write"):
-            if self._file is None:
-                client, key = self._store._upload_client, self._store._key(self._name)
-                self._file = obstore.open_writer(client, key, buffer_size=self._part_bytes, max_concurrency=2)
-                self._file.write(self._start)
-            self._file.write(data)
+        earlier_bytes, self._size_bytes = self._size_bytes, self._size_bytes + len(data)
+        if self._pieces is not None:
+            self._pieces.append(data)
+        if self._size_bytes > _SMALL_UPLOAD_BYTES:
+            self._attempt(lambda: self._open() if self._file is None else self._file.write(data))
+            # With that many parts in flight, the write has waited for the response to one.
+            self._store._has_accepted_upload |= bool(data) and earlier_bytes >= _PARTS_IN_FLIGHT * self._part_bytes
+            if self._has_checksums or self._store._has_accepted_upload:
+                self._pieces = None
 
     def commit(self) -> None:
         if not self._replace and self._store.size(self._name) is not None:
             raise BackupStoreFailed(f"{self._store.describe(self._name)}: cannot write: the object exists")
+        self._attempt(self._finish)
+        self._store._has_accepted_upload = True
+
+    def _open(self) -> WritableFile:
+        assert self._pieces is not None
+        client, key = self._store._upload_client, self._store._key(self._name)
+        self._file = obstore.open_writer(client, key, buffer_size=self._part_bytes, max_concurrency=_PARTS_IN_FLIGHT)
+        for piece in self._pieces:
+            self._file.write(piece)
+        return self._file
+
+    def _finish(self) -> None:
+        if self._size_bytes > _SMALL_UPLOAD_BYTES:
+            (self._file or self._open()).close()
+        else:
+            assert self._pieces is not None
+            obstore.put(self._store._client, self._store._key(self._name), b"".join(self._pieces))
+
+    def _attempt(self, send: Callable[[], object]) -> None:
         with self._store._translated(self._name, "write"):
-            if self._file is None:
-                obstore.put(self._store._client, self._store._key(self._name), self._start)
-            else:
-                self._file.close()
+            try:
+                send()
+            except (BaseError, OSError) as error:
+                if self._has_checksums or not re.search(_NEEDS_CHECKSUM, str(error)):
+                    raise
+                self._store._send_checksums()
+                if self._pieces is None:  # Object Lock was enabled lately, and the next upload will succeed
+                    raise
+                self._has_checksums, self._file = True, None
+                send()
 
     def abort(self) -> None:
         """Nothing to do: an object appears only when its writer is closed."""

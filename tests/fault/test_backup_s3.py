@@ -13,8 +13,10 @@ import pytest
 from cluster.chaos.writers import Record, Writers, judge, read_everything
 from replog import ClusterConfig, Node, NodeConfig, ReplogClient
 from replog.backup import Catalog, claims, layout, retention, shared_files
+from replog.backup.interface import put
 from replog.backup.location import parse_location
 from replog.backup.store import open_store
+from replog.client import AdminClient
 from replog.config import KIB, MIB
 from replog.errors import BackupNotFound, BackupStoreFailed
 from replog.events import EventLog, segments
@@ -333,3 +335,48 @@ def test_wrong_credentials_get_a_clear_error_that_does_not_show_them(s3, keys, m
 def test_a_missing_bucket_is_named(s3):
     with pytest.raises((BackupStoreFailed, BackupNotFound), match=r"s3://missing/x.*(does not exist|no backup found)"):
         Catalog(s3.url("x", bucket="missing"))
+
+
+VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+OBJECT_LOCK = (
+    b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>"
+    b"<Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>"
+)
+
+
+@pytest.mark.parametrize("bucket", ["plain", "versioned", "locked"])
+async def test_a_protected_bucket_takes_backups_and_an_erasure_says_what_it_keeps(s3, tmp_path, bucket):
+    s3.administer("PUT", bucket, headers={"x-amz-bucket-object-lock-enabled": str(bucket == "locked").lower()})
+    if bucket == "versioned":
+        s3.administer("PUT", bucket, "versioning", VERSIONING)
+    elif bucket == "locked":
+        s3.administer("PUT", bucket, "object-lock", OBJECT_LOCK)
+    url, kept = s3.url("log", bucket), [Random(seed).randbytes(MIB // 2) for seed in range(20)]
+    options = {"backup_to": url, "backup_retention_seconds": 2, "backup_interval_seconds": 0.1}
+    async with (
+        asyncio.timeout(120),
+        embedded_node(tmp_path, node=Node, **options) as node,
+        AdminClient(node.bound_address, timeout=100) as admin,
+    ):
+        for stream, data in [("erased", b"secret"), *(("kept", each) for each in kept)]:
+            await EventLog(node).append(stream, data)
+        await shipped(node)
+        report = await admin.erase_deleted("erased")
+        while "in its points" in report or "has yet to delete" in report:
+            await asyncio.sleep(0.5)
+            report = await admin.erase_deleted()
+        assert (await admin.create_backup(url)).size_bytes > 8 * MIB  # it has several parts
+        assert node.status().backup.failures == 0
+
+    keeps_files = "<DeleteMarker>" in s3.administer("GET", bucket, "versions")
+    assert keeps_files == (bucket != "plain")
+    assert ("The bucket has versioning" in report, "no longer holds" in report) == (keeps_files, not keeps_files)
+    catalog = Catalog(url)
+    assert (len(catalog.backups), catalog.verify().defects) == (2, ())
+
+
+def test_the_server_accepts_the_checksums_of_a_multipart_upload(s3):
+    store, data = open_store(parse_location("url", s3.url("checksums"))), Random(0).randbytes(17 * MIB)
+    store._send_checksums()  # this server does not insist on them, even with Object Lock
+    put(store, "file", data)
+    assert store.read("file", 0, len(data)) == data

@@ -284,6 +284,7 @@ class _Target:
         self.losses = Losses(self.store, config.backup_retention_seconds, self.add_gap)
         self._node = config.node_id
         self._location = location
+        self._has_noted_versioning = False
         self._retention_seconds = config.backup_retention_seconds
 
     def anchor(self) -> None:
@@ -297,6 +298,16 @@ class _Target:
         """Time all further calls to the store."""
         self.store = self.losses.store = store = WatchedStore(self.store, is_bucket=bool(self._location.bucket))
         return store
+
+    def note_versioning(self) -> None:
+        if not self._has_noted_versioning:
+            self._has_noted_versioning = True
+            logger.warning(
+                "%s: the bucket of %s has versioning, so retention only hides the files that it deletes; "
+                "they keep their space and their data until a lifecycle rule expires noncurrent versions",
+                self._node,
+                self._location,
+            )
 
     def add(self, name: str, count: int = 1) -> None:
         self.status = replace(self.status, **{name: getattr(self.status, name) + count})
@@ -731,6 +742,10 @@ class _Tenure:
                 base = await worker.run(retention.retention_base, self._store, folder, *oldest, kept)
                 if base is None or not await worker.run(retention.expired, self._store, folder, base):
                     continue
+                if await worker.run(self._store.keeps_versions, base.name):
+                    self._target.note_versioning()
+                    if kept == 1:  # giving up the spare snapshot would free no space
+                        return
                 if await self._is_intact(base, is_last=kept == 1):
                     await worker.run(retention.prune, self._store, folder, base)
                     return  # this may have freed enough

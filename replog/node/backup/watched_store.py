@@ -28,6 +28,7 @@ class WatchedStore:
         self.children, self.files = self.watch(store.children), self.watch(store.files)
         self.is_folder, self.size = self.watch(store.is_folder), self.watch(store.size)
         self.read, self.delete = self.watch(store.read), self.watch(store.delete)
+        self.keeps_versions = self.watch(store.keeps_versions)
 
     def upload(self, name: str, *, replace: bool = True, size_hint: int = 0) -> Upload:
         return _WatchedUpload(self.watch(self._store.upload)(name, replace=replace, size_hint=size_hint), self)

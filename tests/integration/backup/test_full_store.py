@@ -67,8 +67,9 @@ async def test_a_full_store_with_two_snapshots_is_pruned(refused, key, tmp_path,
         assert not Catalog(tmp_path, identities=key).verify().defects
 
 
-@pytest.mark.parametrize("reason", ["retained", "newest is corrupt", "not full"])
+@pytest.mark.parametrize("reason", ["retained", "newest is corrupt", "not full", "versioning"])
 async def test_the_older_snapshot_stays(reason, tmp_path, wait, monkeypatch):  # noqa: F811
+    monkeypatch.setattr(folder.FolderStore, "keeps_versions", lambda *_: reason == "versioning")
     async with nodes(1, **settings(tmp_path, ()) | {"backup_verify_seconds": math.inf}) as cluster:
         node = await cluster.leader()
         await fill(node, tmp_path, monkeypatch, errno.EIO if reason == "not full" else errno.ENOSPC)
