@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from replog.config import MIB
 from replog.errors import ConfigError
+from replog.text import decoding
 from replog.validation import parsing
 
 IdentityArgument = str | os.PathLike[str] | Sequence[str | os.PathLike[str]]
@@ -86,7 +87,7 @@ def _read(value: Any) -> tuple[str, str]:
     path = parsing.path("identity", text)
     try:
         with open(path, "rb") as file:
-            return path, parsing.decode(file.read(MIB))
+            return path, decoding.decode(file.read(MIB))
     except OSError as error:
         shown = re.sub(r"[A-Za-z0-9]{40,}", _HIDDEN, path)  # it may be a mistyped key
         raise ConfigError("identity", shown, f"a key file that can be read ({error.strerror})") from None

@@ -36,6 +36,7 @@ app = Commands(
 
 def _check_directory(cluster: Cluster) -> None:
     host = cluster.host
+    layout.check_env_files(host, ".")
     if not cluster.is_generated and (homes := layout.homes(host)):
         raise Failure(f"run this in the directory {' or '.join(homes)}")
     if not (any(map(host.real_path, layout.COMPOSE_FILES)) or env_file.setting(host, "COMPOSE_FILE")):

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 from msgspec.structs import asdict
 
-from replog.cli import values
+from replog.cli import lines, values
 from replog.cli.cluster.calls import ask
 from replog.cli.exit_codes import NegativeAnswer
 from replog.cli.groups import Commands
@@ -26,9 +26,7 @@ if TYPE_CHECKING:
     from replog.blocking import EventLog
     from replog.events import LogInfo, Record
 
-_LINES_BYTES: Final = 256 << 10
 _ANSWER_SECONDS: Final = 30.0
-_LINES_MAX: Final = 4096
 
 app = Commands()
 events = Commands(help="Append to, read and follow the event log (`replog up events`).")
@@ -80,7 +78,8 @@ def append(
 ) -> None:
     """Append records to a stream, and print their positions.
 
-    Without DATA, each line of standard input is a record, and is appended as it arrives.
+    Without DATA, each line of standard input is a record, and is appended as it arrives. A
+    file (`< FILE`) is read as text and stored in UTF-8, but the bytes of a pipe are not converted.
     """
     from replog.events import NewRecord
 
@@ -103,14 +102,7 @@ def append(
 
 
 def _lines() -> Iterator[list[bytes]]:
-    """The lines of standard input, in batches of those that have arrived."""
-    rest = b""
-    while piece := sys.stdin.buffer.read1(_LINES_BYTES):  # type: ignore[union-attr]
-        *lines, rest = (rest + piece).split(b"\n")
-        for first in range(0, len(lines), _LINES_MAX):
-            yield [line.removesuffix(b"\r") for line in lines[first : first + _LINES_MAX]]
-    if rest:
-        yield [rest]
+    return lines.batches(sys.stdin.buffer)  # type: ignore[arg-type]
 
 
 @events.command()

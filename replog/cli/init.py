@@ -89,6 +89,7 @@ def init(
         if hosts:
             hosts_setup.check_choice(machines, [each.home for each in deployments])
         for each in deployments:
+            layout.check_env_files(host, str(each.home))
             scaffold.check_settings(host, each)
         for each in deployments:
             written = scaffold.write_deployment(host, each, choices)

@@ -19,6 +19,8 @@ def parse(text: str) -> dict[str, str]:
 
 
 def recorded(host: Host, path: str = FILE) -> dict[str, str]:
+    """Return the variables that Compose gets from a file. Raises `Failure` if it cannot read it."""
+    host.check_plain_text(path)
     return parse(host.read(path) or "")
 
 

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from replog.filesystem import private
+from replog.text import decoding
 from replog.text.escaping import escape
 
 
@@ -95,9 +96,18 @@ class Host:
     def read(self, path: str) -> str | None:
         """Return the text of a file, or None if it does not exist."""
         try:
-            return Path(path).read_text(encoding="utf-8-sig", errors="surrogateescape")
+            return decoding.decode(Path(path).read_bytes())
         except FileNotFoundError:
             return None
+
+    def check_plain_text(self, path: str) -> None:
+        """Raise `Failure` if a file exists in a form that Compose and git would misread."""
+        data = Path(path).read_bytes() if os.path.isfile(path) else b""
+        remedy = "which Compose and git cannot read; save it as UTF-8, with LF or CRLF line ends"
+        if encoding := decoding.wide_encoding(data):
+            raise Failure(f"{path} is in {encoding[:6].upper()}, {remedy}")
+        if b"\r" in data.rstrip() and b"\n" not in data:
+            raise Failure(f"{path} has CR line ends, {remedy}")
 
     def read_all(self, pattern: str) -> str:
         """Return the text of all files that match a shell pattern."""
@@ -105,6 +115,7 @@ class Host:
 
     def append(self, path: str, text: str) -> None:
         """Add to a file, which is created with its directory if necessary."""
+        self.check_plain_text(path)
         Path(path).parent.mkdir(parents=True, exist_ok=True)
         with open(path, "a", encoding="utf-8", errors="surrogateescape", newline="") as file:
             file.write(text)

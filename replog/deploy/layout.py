@@ -60,6 +60,12 @@ def app_of(host: Host, home: str) -> str | None:
     return None if settings is None else env_file.parse(settings).get("REPLOG_APP", "kv")
 
 
+def check_env_files(host: Host, home: str) -> None:
+    """Raise `Failure` if an editor has saved one of them in a form that Compose would misread."""
+    for name in (env_file.FILE, SETTINGS, SECRETS):
+        host.check_plain_text(Path(home, name).as_posix())
+
+
 class Access(NamedTuple):
     """How a client on this machine reaches a cluster."""
 
@@ -70,7 +76,7 @@ class Access(NamedTuple):
 
 def access_to(host: Host, home: str) -> Access:
     """Return the endpoints and the client certificate of the cluster in `home`."""
-    recorded = env_file.recorded(host, f"{home}/{env_file.FILE}")
+    recorded = env_file.parse(host.read(f"{home}/{env_file.FILE}") or "")
     variables = [f"REPLOG_PORT_{number + 1}" for number in range(5 if recorded.get("REPLOG_FIVE_NODES") == "1" else 3)]
     # For Compose too, a variable of the shell overrides that of the file.
     ports = [host.variable(name) or recorded.get(name) or FIRST_PORT + at for at, name in enumerate(variables)]

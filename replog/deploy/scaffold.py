@@ -59,7 +59,7 @@ def first_home(host: Host) -> Path:
         any(Path(name).exists() for name in layout.COMPOSE_FILES)
         or (dockerfile is not None and "replog.deploy.image" not in dockerfile)
         or Path(env_file.FILE).is_dir()  # a virtual environment
-        or "COMPOSE_FILE" in env_file.recorded(host)
+        or "COMPOSE_FILE" in env_file.parse(host.read(env_file.FILE) or "")
         # All clones would get the project's name from a `.env` that is committed.
         or _is_committed(host, env_file.FILE)
         or uses_pydantic_settings(host)

@@ -26,8 +26,8 @@ from replog.filesystem import OS_FILE_SYSTEM
 from replog.security.discovery import dir_option, root_of
 from replog.system import platform
 from replog.system.ownership import inherit
+from replog.text.decoding import decode
 from replog.text.escaping import quote
-from replog.validation.parsing import decode
 
 Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey | ed25519.Ed25519PrivateKey
 """The key types that all TLS implementations support."""

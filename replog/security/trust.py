@@ -31,8 +31,8 @@ from replog.config import CertificateFiles
 from replog.errors import ConfigError
 from replog.security.identity import Subject, identity_in, serial_of
 from replog.security.pem import read_certificates, write_file
+from replog.text.decoding import decode
 from replog.text.escaping import escape
-from replog.validation.parsing import decode
 
 DISTINCTIVE_DIGITS: Final = 16
 """A hexadecimal word of this length is no name or date. "ada" is hexadecimal, too."""

@@ -53,6 +53,7 @@ from replog.kv.disk import CACHE_BYTES_DEFAULT, CACHE_BYTES_RANGE
 from replog.kv.etcd.options import EtcdOptions
 from replog.server.state_machine import KEY_VALUE, SERVICES, check_machine
 from replog.system.permissions import writers_of_open
+from replog.text import decoding
 from replog.validation import parsing
 
 PREFIX: Final = "REPLOG_"
@@ -293,7 +294,7 @@ def _read(path: str) -> dict[str, Any]:
         with open(path, "rb") as file:
             if reason := writers_of_open(file.fileno()):  # they could name any program as `app`
                 raise ConfigError("config file", path, f"a file that no other user can change; {reason}: chmod go-w")
-            text = parsing.decode(file.read())
+            text = decoding.decode(file.read())
     except OSError as error:
         raise ConfigError("config file", path, f"a file that can be read ({error.strerror})") from None
     # Text that is copied from a web page is indented and aligned with no-break spaces.

@@ -36,9 +36,9 @@ from replog.server.config_file import load, render
 from replog.server.state_machine import EVENTS, KEY_VALUE, SQL
 from replog.system import platform
 from replog.system.ownership import inherit
+from replog.text.decoding import decode
 from replog.text.escaping import quote
 from replog.types import NodeId
-from replog.validation.parsing import decode
 
 _PORTS: Final = (20_000, 32_000)
 """Below the ports that Linux gives to outgoing connections. One of those could be taken between the
