@@ -24,6 +24,7 @@ from replog.kv.etcd.methods import CallContext, Encoded, Rpc
 from replog.kv.etcd.methods import Converse as StreamHandler
 from replog.kv.etcd.options import EtcdOptions
 from replog.kv.etcd.targets import target_of
+from replog.kv.etcd.trimming import HeapTrimmer
 from replog.kv.service import StoreService
 from replog.kv.store import KeyValueStore
 from replog.kv.transactions import copied_bytes_max
@@ -43,7 +44,6 @@ from replog.rpc.etcd import api_pb2 as pb
 from replog.security.audit import GIVEN_UP, AuditLog
 from replog.security.callers import Principal
 from replog.security.identity import ClientRole
-from replog.system.memory import trim_heap
 from replog.text.loggers import named_logger
 from replog.tracing import spans
 
@@ -124,6 +124,7 @@ class Backend:
         self.answers = Quota("responses being assembled", bytes_for("etcd answers", bytes_max))
         self._audit = AuditLog(node.config.node_id)
         self._tasks = Tasks()
+        self._trimmer = HeapTrimmer(self._tasks)
         self._streams: dict[asyncio.Task[None], str] = {}
         """The open streams, each with the path of its method."""
         self._is_closing = False
@@ -294,11 +295,11 @@ class Backend:
                 self.answers.requests_refused += 1
                 raise Refused(streams.UNAVAILABLE, f"the response was dropped: {busy}") from None
 
-    def check_memory(self, held_bytes: int, added_bytes: int) -> None:
+    async def check_memory(self, held_bytes: int, added_bytes: int) -> None:
         """Raise `Refused`, which clients do not retry, if a large response cannot grow further."""
         is_due = held_bytes >= MIB and held_bytes % MIB + added_bytes >= MIB  # once per MiB
         if is_due and not self.can_grow(_PART_COPIES * added_bytes):
-            trim_heap()  # what earlier responses have freed counts as used until the next release
+            await self._trimmer.trim()  # what earlier responses have freed counts as used until then
             if not self.can_grow(_PART_COPIES * added_bytes):
                 raise Refused(*errors.NO_MEMORY)
 
@@ -312,7 +313,7 @@ class Backend:
                     if part := step.SerializeToString():
                         if held_bytes < MIB:
                             self.check_burst(len(part))
-                        self.check_memory(held_bytes, len(part))
+                        await self.check_memory(held_bytes, len(part))
                         self.answers.grow(call.client, held_bytes, len(part))
                         held_bytes += len(part)
                         parts.append(part)

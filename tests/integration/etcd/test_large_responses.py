@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import platform
+import threading
 from contextlib import contextmanager
 from unittest.mock import patch
 
@@ -11,8 +12,11 @@ import pytest
 
 from replog.config import KIB, MIB
 from replog.kv.commands import Compact, Grant, Put, encode_command
+from replog.kv.etcd.trimming import HeapTrimmer
+from replog.net.scheduling import Tasks
 from replog.rpc.etcd import api_pb2 as pb
 from replog.system.memory import resident_bytes, trim_heap
+from replog.testing.shell import run
 from tests.integration.etcd.etcd_caller import Refusal
 from tests.integration.etcd.test_etcd_json import first_lines, page, text
 
@@ -106,3 +110,41 @@ async def test_only_memory_that_is_in_use_refuses_a_response(etcd):
         blocks[:] = blocks[::-64]  # the remaining ones keep the heap from shrinking
         assert resident_bytes() > limit_bytes
         assert len((await etcd.range(b"k/", b"k0")).kvs) == 3
+
+
+async def test_refused_responses_share_a_trim_that_leaves_the_event_loop_free(etcd):
+    for key in KEYS[:3]:
+        await etcd.api.execute(Put(key, bytes(MIB)))
+    threads, checks, all_wait = [], [], threading.Event()
+
+    def can_grow(size_bytes):
+        checks.append(size_bytes)
+        if len(checks) == 4:
+            all_wait.set()
+        return False
+
+    def trim():
+        threads.append(threading.current_thread())
+        assert threads[-1] is not threading.main_thread()
+        all_wait.wait()
+
+    with patch.object(etcd.api, "can_grow", can_grow), patch("replog.kv.etcd.trimming.trim_heap", trim):
+        results = await asyncio.gather(*(etcd.range(b"k/", b"k0") for _ in range(4)), return_exceptions=True)
+    assert ["does not fit" in str(each) for each in results] == [True] * 4
+    assert len(threads) == 1
+
+
+def test_trims_take_a_tenth_of_the_time():
+    async def trim_repeatedly():
+        clock, trimmer, starts = asyncio.get_running_loop().time, HeapTrimmer(Tasks()), []
+
+        async def slow_trim(_):
+            starts.append(clock())
+            await asyncio.sleep(1)
+
+        with patch("asyncio.to_thread", slow_trim):
+            for _ in range(3):
+                await trimmer.trim()
+        return [each - starts[0] for each in starts]
+
+    assert run(trim_repeatedly()) == pytest.approx([0, 10, 20], abs=0.1)
