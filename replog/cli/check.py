@@ -65,7 +65,7 @@ def check(
                     say("the code version equals the one in force")
                 say("only the code version was compared, because a StateMachine has no schema")
             return
-        code = trial_machine(loaded)
+        code = trial_machine(loaded, keeps_objects=False)
     except WrongClass as error:
         findings = [UpgradeFinding(str(error))]
     else:

@@ -126,10 +126,16 @@ class TrialMachine(ObjectMachine):
             raise
 
 
-def trial_machine(objects: StateMachine | Objects) -> TrialMachine:
-    """A machine with copies of `objects`, which the caller can thus still give to a node."""
+def trial_machine(objects: StateMachine | Objects, *, keeps_objects: bool = True) -> TrialMachine:
+    """A machine with copies of `objects`, which the caller can thus still give to a node.
+
+    Without `keeps_objects`, it hosts the objects themselves, as a node does. Only then does a
+    command from before cluster version 15 reach another object through a global variable.
+    """
     if isinstance(objects, StateMachine):
         raise ConfigError("objects", type(objects).__name__, "replicated objects; a StateMachine has no schema")
+    if not keeps_objects:
+        return TrialMachine(objects)
 
     copies: dict[int, Any] = {}  # shared, so that references between the objects lead to the copies
     originals: dict[int, Replicated] = {}
