@@ -19,6 +19,8 @@ IDLE_SECONDS_MAX: Final = 5.0
 """The driver renews the lock of an open transaction, so only a dead client is this idle."""
 _SHARED_SECONDS_MAX: Final = 1.5
 """A command may never be applied, for example if it is a duplicate."""
+_ORPHAN: Final = b"orphan of "
+"""Precedes a connection, in the name of a claim that it has given up while that was in the log."""
 _WRITERS_MAX: Final = 65_536
 _WRITER_SECONDS_MAX: Final = 600.0
 """After this long without a command, a connection must prove its role again."""
@@ -32,6 +34,8 @@ class _Claim:
     wake: Callable[[], None] | None = None
     is_granted: bool = False
     granted_at: float = 0.0
+    is_in_log: bool = False
+    """The command that ends this claim is on its way through the log."""
 
 
 @dataclass(slots=True)
@@ -138,6 +142,21 @@ class WriteLock:
         if self._queue.pop(connection, None):
             self._grant()
 
+    def on_proposed(self, connection: bytes, *, is_write: bool) -> None:
+        if (claim := self._queue.get(connection)) and claim.is_granted and (is_write or not claim.is_exclusive):
+            claim.is_in_log, claim.seen_at = True, time.monotonic()
+
+    def give_up(self, connection: bytes) -> None:
+        """Release the connection's claim, or leave it to its command if that is in the log.
+
+        A caller that is cancelled during its commit cannot take that back. The next transaction
+        would run on the state before it, and then conflict.
+        """
+        if (claim := self._queue.get(connection)) and claim.is_in_log:
+            self._queue = {(_ORPHAN + name if name == connection else name): each for name, each in self._queue.items()}
+        else:
+            self.release(connection)
+
     def on_applied(self, connection: bytes, *, ends_transaction: bool) -> None:
         if (writer := self._writers.get(connection)) is None:
             writer = self._writers[connection] = _Writer()
@@ -147,7 +166,9 @@ class WriteLock:
             self.killed.discard(connection)
         if len(self._writers) > _WRITERS_MAX:
             self._writers.popitem(last=False)
-        if claim := self._queue.get(connection):
+        if (orphan := self._queue.get(_ORPHAN + connection)) and (ends_transaction or not orphan.is_exclusive):
+            self.release(_ORPHAN + connection)  # the connection's own claim is a later one
+        elif claim := self._queue.get(connection):
             self.touch(connection)
             if ends_transaction or not claim.is_exclusive:
                 self.release(connection)

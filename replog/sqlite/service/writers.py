@@ -65,14 +65,20 @@ class Writers:
             payloads = [each if self.handover.passes(each) else _in_place_of(each) for each in payloads]
         is_contended = lock.is_contended
         if payloads and not is_contended:  # the next transaction waits until these are applied
-            lock.acquire(connection_of(payloads[-1]), is_exclusive=False)
+            lock.acquire(last := connection_of(payloads[-1]), is_exclusive=False)
+            lock.on_proposed(last, is_write=True)
         return [
             each
             if not each.startswith(protocol.FORMAT)
-            or (self.deferred.passes(each) and (not is_contended or lock.is_held_by(connection_of(each))))
+            or (self.deferred.passes(each) and (not is_contended or self._admit_from_holder(each)))
             else _in_place_of(each)
             for each in payloads
         ]
+
+    def _admit_from_holder(self, command: bytes) -> bool:
+        if is_holder := self.lock.is_held_by(connection := connection_of(command)):
+            self.lock.on_proposed(connection, is_write=protocol.is_write(command))
+        return is_holder
 
     def on_applied(self, payload: bytes, term: Term) -> None:
         self._speculator.gate.on_applied(payload)
@@ -164,7 +170,7 @@ class Writers:
     def _release(self, connection: bytes, serial: int) -> None:
         if self.lock.is_held_by(connection):
             self._speculator.end(connection)
-        self.lock.release(connection)
+        self.lock.give_up(connection)
         self.lock.killed.discard(connection)
         self.handover.has_no_lock(connection)
         self.deferred.forget(connection)
