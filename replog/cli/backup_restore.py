@@ -134,7 +134,7 @@ def restore(
             "--check/--no-check",
             help="First replay the backup on a temporary node, and change nothing if the code in `app` cannot. "
             "With --dry-run, the old node may be running. By default, other code than the backup's is tried after the "
-            "restore.",
+            "restore, and a refusal is only a warning.",
             show_default=False,
         ),
     ] = None,
@@ -224,12 +224,13 @@ def restore(
             with keeping_owner(node.directory):
                 problem = expected_refusal(plan, target, config, environment)
             if problem:
-                print_result(as_json, {**plan.as_dict(), "executed": True}, *lines)
-                raise ApplicationOutdated(
+                print_warning(
                     "the data was restored, but the installed code will refuse to serve it. Start the node with code "
                     f"version {plan.code_version}, or run `replog accept {quote(node.directory)}` on one node to take "
                     f"the new outcomes. A temporary node has reported: {problem}"
                 )
+                print_result(as_json, {**plan.as_dict(), "executed": True}, *lines)
+                return
     lines.append("dry run: nothing was changed" if dry_run else "restored; start the node with the same settings")
     print_result(as_json, {**plan.as_dict(), "executed": not dry_run}, *lines)
 

@@ -98,7 +98,7 @@ def rounding_till():
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("app", "version", "options", "fails"),
+    ("app", "version", "options", "warns"),
     [
         ("rounding_till", "round", [], True),
         ("rounding_till", "round", ["--no-check"], False),
@@ -107,8 +107,8 @@ def rounding_till():
         ("NotInstalled", "round", [], False),
     ],
 )
-async def test_a_restore_fails_if_the_installed_code_will_refuse_it(
-    app, version, options, fails, tmp_path, monkeypatch
+async def test_a_restore_warns_if_the_installed_code_will_refuse_it(
+    app, version, options, warns, tmp_path, monkeypatch
 ):
     await back_up(tmp_path)
     new = configure(tmp_path / "new", "a", code_version=version)
@@ -116,7 +116,7 @@ async def test_a_restore_fails_if_the_installed_code_will_refuse_it(
 
     done = await asyncio.to_thread(replog, "backup", "restore", tmp_path / "single", "--config", *new, *options)
 
-    assert (bool(done.code), "replog accept" in done.err) == (fails, fails), done.err
+    assert (done.code, "replog accept" in done.err) == (0, warns), done.err
     assert await totals(new, int) == {6}
 
 
