@@ -19,6 +19,7 @@ from replog.events.failures import translated
 from replog.events.head import Block
 from replog.events.ids import last_number
 from replog.events.streams import Deletion, StreamRow
+from replog.system import sqlite_connection
 
 FORMAT: Final = 2
 """A database has format 1 until its log has an `Extension`."""
@@ -79,7 +80,7 @@ class Index:
         self._is_extended = False
         self._reaches: dict[tuple[str, int], int] = {}
         with translated(path):
-            self._db = sqlite3.connect(
+            self._db = sqlite_connection.connect(
                 path, timeout=BUSY_SECONDS, isolation_level=None, check_same_thread=False, cached_statements=32
             )
 

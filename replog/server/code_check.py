@@ -79,10 +79,11 @@ def _in_database(directory: str) -> tuple[Index, str]:
         return 0, ""
     from replog.sqlite.engine import RECORD_TABLE
     from replog.sqlite.files import FILE_NAME
+    from replog.system import sqlite_connection
 
     # With `immutable`, SQLite takes no lock and creates no file. A torn read fails the checksum.
     uri = f"{Path(directory, state_directory.NAME, FILE_NAME).absolute().as_uri()}?mode=ro&immutable=1"
-    with suppress(sqlite3.Error, StateCorrupt), closing(sqlite3.connect(uri, uri=True)) as connection:
+    with suppress(sqlite3.Error, StateCorrupt), closing(sqlite_connection.connect(uri, uri=True)) as connection:
         for (record,) in connection.execute(f"SELECT record FROM {RECORD_TABLE}").fetchall():  # noqa: S608 - a constant
             checkpoint, sessions = decode_record(record, directory), Sessions()
             sessions.restore(BytesIO(checkpoint.sessions), checkpoint.last_index)

@@ -86,6 +86,7 @@ from replog.sqlite.statements import (
     written_table,
 )
 from replog.sqlite.virtual_tables import IndexSettings, index_tables, reload_schema
+from replog.system import sqlite_connection
 from replog.types import Entry
 
 RECORD_TABLE: Final = "_replog_checkpoint"
@@ -313,7 +314,7 @@ class Engine:
         self.cluster_version = VERSION_2
         self._settings = IndexSettings()
         self._statistics = Statistics()
-        self._plain = sqlite3.connect(":memory:", check_same_thread=False)
+        self._plain = sqlite_connection.connect(":memory:", check_same_thread=False)
         """This connection still has the built-in functions."""
         connection.set_authorizer(self._authorize)
         for name in (*VOLATILE, *OF_CONNECTION):

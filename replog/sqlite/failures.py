@@ -24,6 +24,7 @@ from replog.filesystem import free_bytes
 from replog.sqlite.budget import TICK_STEPS
 from replog.sqlite.functions import declare_functions
 from replog.sqlite.rowids import quoted
+from replog.system import sqlite_connection
 
 _CORRUPT: Final = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
 _OF_MACHINE: Final = {
@@ -76,7 +77,7 @@ def as_local_failure(path: Path) -> Iterator[None]:
 def verify(path: Path, is_cancelled: Callable[[], bool] | None = None) -> None:
     """Read the last checkpoint on a new connection. Raises `StateCorrupt` or `LocalFailure`."""
     try:
-        with closing(sqlite3.connect(f"{path.as_uri()}?mode=rw", uri=True)) as connection:
+        with closing(sqlite_connection.connect(f"{path.as_uri()}?mode=rw", uri=True)) as connection:
             connection.set_progress_handler(is_cancelled, TICK_STEPS)
             fault = first_fault(connection)
     except (sqlite3.Error, MemoryError) as error:

@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
-from replog.cluster_version import VERSION_14
+from replog.cluster_version import VERSION_14, VERSION_16
 from replog.errors import LocalFailure, SnapshotDamaged, StateCorrupt
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.sqlite.budget import CACHED_STATEMENTS, Budget
@@ -32,11 +32,13 @@ from replog.sqlite.schema_warnings import SchemaWarnings
 from replog.sqlite.space import PageUsage, is_full
 from replog.sqlite.virtual_tables import reload_schema
 from replog.statemachine import Digest
+from replog.system import sqlite_connection
 from replog.system.memory_budget import shrunk_sql_cache_kib, sql_cache_kib, sql_statements_bytes
 
 FILE_NAME: Final = "state.sqlite3"
 _T = TypeVar("_T")
 _MAGIC: Final = b"SQLite format 3\0"
+_PAGE_BYTES: Final = 4096
 _CACHE_KIB: Final = 32 * 1024
 _SMALL_CHANGE_SECONDS: Final = 0.1
 """Too short to change many more pages than the largest cache holds."""
@@ -141,15 +143,17 @@ class DatabaseFile:
             self._remove()
             self.path.touch(mode=0o600)
             OS_FILE_SYSTEM.sync_dir(str(self.path.parent))
-        self._connection = connection = sqlite3.connect(
+        connection, self._overrides = sqlite_connection.connect_with_overrides(
             self.path, isolation_level=None, cached_statements=CACHED_STATEMENTS, check_same_thread=False
         )
+        self._connection = connection
         self._cursor = connection.cursor()
         self.engine = Engine(
             connection, str(self.path), self._is_cancelled, has_library=False, limits_recursion=self._limits_recursion
         )
         self.database = Database(connection, str(self.path), _engine=self.engine)
-        if not self.path.stat().st_size:  # it cannot be turned on later
+        if not self.path.stat().st_size:  # neither can be changed later
+            self.run(f"PRAGMA page_size = {_PAGE_BYTES}")
             self.run("PRAGMA auto_vacuum = INCREMENTAL")
         for setting in ("journal_mode = WAL", "synchronous = FULL", "fullfsync = ON", "wal_autocheckpoint = 0"):
             self.run(f"PRAGMA {setting}")
@@ -280,6 +284,9 @@ class DatabaseFile:
                 self.run("RELEASE batch")
             if self.engine.cluster_version != cluster_version or not self._is_guarded:
                 self.offer_library(cluster_version)
+                # Releases before version 16 apply commands with the defaults of their library.
+                for each in self._overrides:
+                    each.assign(each.standard if cluster_version >= VERSION_16 else each.of_build)
                 self.engine.use_rules_of(cluster_version)
                 self._is_guarded = True
             self.run("SAVEPOINT batch")
@@ -397,14 +404,14 @@ class DatabaseFile:
         """
         assert self._connection is not None
         if is_committed:
-            view = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False)
+            view = sqlite_connection.connect(self.path, isolation_level=None, check_same_thread=False)
             declare_functions(view)
             view.execute("BEGIN")
             view.execute("SELECT 1 FROM sqlite_master LIMIT 1").fetchall()
         else:
             image = bytearray(self._connection.serialize())
             image[18:20] = b"\1\1"  # the header's WAL flags, which a database in memory rejects
-            view = sqlite3.connect(":memory:", check_same_thread=False)
+            view = sqlite_connection.connect(":memory:", check_same_thread=False)
             view.deserialize(image)
         return Copy(view, self.path)
 
@@ -432,7 +439,9 @@ def _keeping_wal_index(path: Path) -> Iterator[None]:
     """The last connection deletes the WAL's index, and a full disk may not give its space back."""
     with ExitStack() as stack:
         with suppress(sqlite3.Error):  # the next connection reports it
-            keeper = stack.enter_context(closing(sqlite3.connect(f"{path.as_uri()}?mode=rw", timeout=0, uri=True)))
+            keeper = stack.enter_context(
+                closing(sqlite_connection.connect(f"{path.as_uri()}?mode=rw", timeout=0, uri=True))
+            )
             keeper.execute("PRAGMA schema_version").fetchall()
         yield
 
@@ -469,7 +478,7 @@ class Copy:
     def _copy_to(self, path: Path) -> str:
         """Return the copy's first fault. Other errors, such as a full disk, are retried later."""
         try:
-            with closing(self._view), closing(sqlite3.connect(path)) as copy:
+            with closing(self._view), closing(sqlite_connection.connect(path)) as copy:
                 PageUsage.of(self._view).check_copy(self._path)
                 copy.execute("PRAGMA synchronous = OFF")
                 self._view.backup(copy)

@@ -30,6 +30,7 @@ from replog.sqlite.planner import STATISTICS_TABLE
 from replog.sqlite.protocol import OWN_TABLES, UNCHECKED_DROP, ExportFile, Statement
 from replog.sqlite.rowids import quoted, rowid_of
 from replog.sqlite.statements import split, tokens
+from replog.system import sqlite_connection
 from replog.text.loggers import named_logger
 
 _log: Final = named_logger("replog")
@@ -144,13 +145,15 @@ def _source(path: Path) -> Iterator[sqlite3.Connection]:
             path = Path(directory, "dump.sqlite3")
             with text_of(file) as lines:
                 _load_dump(lines, path)
-        with closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True, isolation_level=None)) as source:
+        with closing(
+            sqlite_connection.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True, isolation_level=None)
+        ) as source:
             add_library(source)
             yield source
 
 
 def _load_dump(lines: Iterable[str], path: Path) -> None:
-    with closing(sqlite3.connect(path, isolation_level=None)) as database:
+    with closing(sqlite_connection.connect(path, isolation_level=None)) as database:
         database.setlimit(sqlite3.SQLITE_LIMIT_ATTACHED, 0)  # a dump must not write other files
         add_library(database)
         database.execute("PRAGMA synchronous = OFF")
@@ -296,7 +299,7 @@ class _ImportPlan:
 
 def _remove_zone_rules(path: Path) -> None:
     """Let Django's own SQLite backend use the definitions that have a time zone."""
-    with closing(sqlite3.connect(path)) as copy, copy:
+    with closing(sqlite_connection.connect(path)) as copy, copy:
         copy.execute("PRAGMA writable_schema = ON")  # it also tolerates the syntax of a newer SQLite
         for rowid, sql in copy.execute("SELECT rowid, sql FROM sqlite_master WHERE sql LIKE '%django%'").fetchall():
             if (plain := without_rules(sql)) != sql:

@@ -20,6 +20,7 @@ from replog.sqlite.library.registry import add_library
 from replog.sqlite.rowids import quoted
 from replog.sqlite.statements import has_keyword, lazy_tokens, name_in, tokens
 from replog.sqlite.virtual_tables import Definition
+from replog.system import sqlite_connection
 from replog.text.loggers import named_logger
 
 SCHEMA_QUERY: Final = """
@@ -44,7 +45,7 @@ def is_suspect(sql: str) -> bool:
 @cache
 def _built_in_functions() -> frozenset[str]:
     """The names that a view may call. SQLite before 3.30 lists none."""
-    with closing(sqlite3.connect(":memory:")) as plain:
+    with closing(sqlite_connection.connect(":memory:")) as plain:
         add_library(plain)
         return frozenset(name for name, *_ in plain.execute("PRAGMA function_list")).difference(OF_CONNECTION)
 
@@ -80,7 +81,7 @@ def report(
     ]
     if not suspects:
         return
-    with closing(sqlite3.connect(":memory:", isolation_level=None)) as copy:
+    with closing(sqlite_connection.connect(":memory:", isolation_level=None)) as copy:
         add_library(copy)
         for each in sorted(schema, key=lambda each: not each.sql.startswith("CREATE VIRTUAL")):
             if each.kind != "trigger":

@@ -16,6 +16,7 @@ from typing import Final
 
 from replog.sqlite.library.registry import add_library
 from replog.sqlite.statements import name_in, tokens
+from replog.system import sqlite_connection
 
 Schema = tuple[tuple[str, str, str, str], ...]
 _PARAMETERS: Final = re.compile(
@@ -26,7 +27,7 @@ _EVENTS: Final = {sqlite3.SQLITE_INSERT: "insert", sqlite3.SQLITE_UPDATE: "updat
 
 @contextmanager
 def _copy_of(schema: Schema) -> Iterator[sqlite3.Connection]:
-    with closing(sqlite3.connect(":memory:", isolation_level=None, cached_statements=0)) as copy:
+    with closing(sqlite_connection.connect(":memory:", isolation_level=None, cached_statements=0)) as copy:
         add_library(copy)
         for *_, sql in sorted(schema, key=lambda each: not each[3].startswith("CREATE VIRTUAL")):
             with suppress(sqlite3.Error):  # such as a shadow table, which exists already

@@ -39,6 +39,7 @@ from replog.sqlite.recursion import largest_parameter
 from replog.sqlite.rows import Rows
 from replog.sqlite.service.commands import prepare, version_of
 from replog.sqlite.service.spools import ROW_COPIES, VALUE_BYTES_MAX, OnPage, Spools, encode_into
+from replog.system import sqlite_connection
 from replog.system.memory_budget import SQL_SHORT_BYTES, sql_heap_bytes_min
 
 _QUICK_BYTES_MAX: Final = 32 << 10
@@ -278,7 +279,7 @@ class SlowRead(ABC):
             raise (error.error if isinstance(error, Aborted) else error) from None
 
     def _read(self) -> SQLReply | None:
-        connection = sqlite3.connect(f"{self._path.as_uri()}?mode=ro", uri=True, isolation_level=None)
+        connection = sqlite_connection.connect(f"{self._path.as_uri()}?mode=ro", uri=True, isolation_level=None)
         with closing(connection):
             connection.execute("BEGIN")
             db = Engine(connection, str(self._path))
@@ -339,7 +340,7 @@ def export(spools: Spools, db: Engine) -> SQLReply:
     ((page_bytes,),) = db.execute("PRAGMA page_size")
     with tempfile.TemporaryDirectory(prefix="replog-export-") as directory:
         path = Path(directory, "export.sqlite3")
-        with closing(sqlite3.connect(path, isolation_level=None)) as copy:
+        with closing(sqlite_connection.connect(path, isolation_level=None)) as copy:
             declare_functions(copy)
             copy.execute("PRAGMA synchronous = OFF")
             db.copy_to(copy, check)

@@ -27,6 +27,7 @@ from replog.sqlite.protocol import SQLReply, SQLStep
 from replog.sqlite.service.commands import version_of
 from replog.sqlite.service.readers import IsolatedRead, ReaderPool, RunAgain
 from replog.sqlite.service.reads import WAL_BYTES_MAX
+from replog.system import sqlite_connection
 
 SECONDS_MAX: Final = 600.0
 _RECONNECT_SECONDS: Final = 30.0
@@ -51,7 +52,7 @@ class _Connection:
 
     def __init__(self, path: Path) -> None:
         self.opened_at = time.monotonic()
-        self.sqlite = sqlite3.connect(
+        self.sqlite = sqlite_connection.connect(
             f"{path.as_uri()}?mode=ro", uri=True, timeout=0.05, isolation_level=None, check_same_thread=False
         )
         self.db = Engine(self.sqlite, str(path))
