@@ -32,6 +32,7 @@ from replog.sqlite.foreign_keys import BOOLEANS
 from replog.sqlite.protocol import Bindings, Read, SQLReply, SQLStep, Statement, StepKind, error_of
 from replog.sqlite.rowids import quoted
 from replog.sqlite.statements import keywords, lazy_tokens, renames_table, split, write_verb
+from replog.system import sqlite_connection
 from replog.text.loggers import named_logger
 from replog.validation import parsing
 from replog.validation.arguments import check_seconds
@@ -356,7 +357,7 @@ class Connection:
 
     def getlimit(self, category: int, /) -> int:
         """A limit of this process's SQLite, which is that of the nodes if they have the same."""
-        with closing(sqlite3.connect(":memory:")) as local:
+        with closing(sqlite_connection.connect(":memory:")) as local:
             return local.getlimit(category)
 
     @_exclusive
@@ -370,6 +371,7 @@ class Connection:
         if self._transaction is not None:
             with self._open().time_limit(math.inf):
                 self._transaction.commit()
+            self._transaction.has_ended = True
             self._transaction, self._deferral = None, ""
             self._report_schema(is_complete=len(self._definitions) > 1)
 
@@ -382,7 +384,7 @@ class Connection:
         if not self._is_in_script:
             self._definitions = []
         if transaction is not None:
-            self._deferral = ""
+            self._deferral, transaction.has_ended = "", True
             transaction.unlock()  # first, since a cancelled task may not get past one request
             if self._has_released_writes:
                 _log.warning(_RELEASE_IS_NO_COMMIT)
@@ -749,5 +751,5 @@ class Cursor:
 @lru_cache(maxsize=256)
 def _described(description: tuple[tuple[str, ...], ...]) -> Any:
     """`sqlite3.Row` takes its names only from a cursor of `sqlite3`."""
-    with closing(sqlite3.connect(":memory:")) as local:
+    with closing(sqlite_connection.connect(":memory:")) as local:
         return local.execute(f"SELECT {', '.join(f'0 AS {quoted(column[0])}' for column in description)} LIMIT 0")

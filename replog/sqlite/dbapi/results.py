@@ -2,10 +2,11 @@
 
 If that node has lost the result, the query runs again on another. The cursor continues only if the
 new result begins with the rows that the program has seen. All of its rows are then the result of
-one state. That state may be newer than the first, except in two cases, which need an equal result:
+one state, which may be newer than the first. Two cases have a further condition:
 
-- The query belongs to a transaction, whose other results must come from the same state.
-- The connection's own writes may affect the query. A loop that copies rows would copy its copies.
+- The query belongs to an open transaction, whose other results must hold in that state too.
+- The connection's own writes may affect the query, so the result must be equal. A loop that copies
+  rows would otherwise copy its copies.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import asyncio
 import math
 import sqlite3
 import time
+import weakref
 from collections.abc import Callable, Coroutine, Generator, Iterable
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, suppress
@@ -65,12 +67,27 @@ class Coverage(NamedTuple):
         step.digest, step.digested_rows = self.digest, 0 if self.rows == math.inf else int(self.rows)
 
 
+class Owner(Protocol):
+    """What a result needs of the transaction in whose snapshot its query has run."""
+
+    has_ended: bool
+
+    def read_again(self, step: SQLStep, seen: Coverage) -> SQLReply | None: ...
+    def adopt(self, step: SQLStep, result: RemoteResult, version: str, coverage: Coverage) -> None: ...
+
+
 class RemoteResult:
     def __init__(self, channel: _Channel, query: protocol.Query, first: SQLReply, node: Affinity) -> None:
         assert first.more is not None
         self._channel, self._node, self._spool, self._version = channel, node, first.more[0], first.version
         self._statement = query.steps[-1].statement if isinstance(query, Read) else None
-        self._may_be_newer = isinstance(query, Read) and not query.snapshot
+        self._may_be_newer = isinstance(query, Read)
+        self._owner: tuple[weakref.ref[Owner], SQLStep] | None = None
+        """The reference is weak, since a dropped transaction must end its snapshot at once."""
+        self._is_adoption_due = False
+        """The owner has run the query again, and awaits the comparison of the rows."""
+        self._is_lost = False
+        """The owner has checked only the rows within `_coverage`, so no others may be fetched."""
         self._written_tables: set[str] = set()
         """The tables that the cursor's own connection has written to since the query began."""
         self.repeat_under_lock: Callable[[], SQLReply | None] = lambda: None
@@ -88,6 +105,14 @@ class RemoteResult:
     @property
     def _is_partial(self) -> bool:
         return self._coverage.rows != math.inf and self._reported.rows != math.inf
+
+    def belong_to(self, owner: Owner, step: SQLStep) -> None:
+        self._owner = weakref.ref(owner), step
+
+    def _open_owner(self) -> tuple[Owner, SQLStep] | None:
+        if self._owner is None or (owner := self._owner[0]()) is None or owner.has_ended:
+            return None
+        return owner, self._owner[1]
 
     def note_writes(self, writes: Iterable[str]) -> None:
         """The cursor's own connection is about to commit this SQL."""
@@ -113,7 +138,8 @@ class RemoteResult:
             while page.more:
                 seen.update(_encoded(rows))
                 seen_count += len(rows)
-                page, rows = self._rows_after(page.more[1], seen_count, seen.digest())
+                with self._channel.mutex:
+                    page, rows = self._rows_after(page.more[1], seen_count, seen.digest())
                 yield from rows
         finally:
             self._is_closed = True
@@ -135,13 +161,16 @@ class RemoteResult:
             left -= len(page.rows)
             page, is_first = self._next_page(page.more[1])
         if skipped.digest() != seen_digest:
-            raise protocol.error_of(protocol.describe(sqlite3.OperationalError(protocol.RESULT_IS_GONE)))
+            raise _gone()
+        if self._is_adoption_due and (found := self._open_owner()):
+            found[0].adopt(found[1], self, self._version, self._coverage)
+        self._is_adoption_due = False
         return page, page.rows[left:]
 
     def _next_page(self, offset: int) -> tuple[SQLReply, bool]:
         """Return a page, and whether it is the first one of a query that has run again."""
         channel, is_partial = self._channel, self._is_partial
-        with channel.mutex, channel.time_limit(self._seconds_left if is_partial else math.inf):
+        with channel.time_limit(self._seconds_left if is_partial else math.inf):
             if self._failure is not None:
                 raise self._failure
             if is_partial:
@@ -156,6 +185,8 @@ class RemoteResult:
             return page, is_first
 
     def _fetch(self, offset: int) -> SQLReply:
+        if self._is_lost:
+            raise _gone()
         page = self._channel.query(Fetch(self._channel.serial(), self._spool, offset), "stale", node=self._node)
         if page.digest:
             self._coverage = max(self._coverage, _coverage_of(page))
@@ -163,35 +194,53 @@ class RemoteResult:
 
     def _run_again(self) -> SQLReply | None:
         """Return the first page of a result that may replace the lost one, or None."""
-        channel, known = self._channel, max(self._coverage, self._reported)
-        is_partial = known.rows != math.inf
         if self._statement is None:
-            first = self.repeat_under_lock()
-        else:
-            self._may_be_newer = self._may_be_newer and not self._may_see_own_writes(self._statement)
-            steps = [SQLStep(StepKind.READ, self._statement)]
-            if is_partial and not self._may_be_newer:  # even one version may have another order on another node
-                steps.insert(0, SQLStep(StepKind.READ, self._statement))
-                known.record_in(steps[0])
-            first = channel.query(Read(channel.serial(), steps, streams=is_partial), node=self._node)
+            return self._if_equal(self.repeat_under_lock())
+        self._may_be_newer = self._may_be_newer and not self._may_see_own_writes(self._statement)
+        channel, step = self._channel, SQLStep(StepKind.READ, self._statement)
+        if found := self._open_owner():
+            first = self._replacing(found[0].read_again(found[1], self._coverage))
+            self._is_adoption_due = first is not None
+            # An equal result agrees with the owner's other results even if those have changed.
+            if first is not None or self._is_partial:
+                return first
+        elif self._may_be_newer:
+            return self._replacing(channel.query(Read(channel.serial(), [step], streams=True), node=self._node))
+        steps = [step]
+        if self._is_partial:  # even one version may have another order on another node
+            steps.insert(0, SQLStep(StepKind.READ, self._statement))
+            max(self._coverage, self._reported).record_in(steps[0])
+        return self._if_equal(channel.query(Read(channel.serial(), steps, streams=self._is_partial), node=self._node))
+
+    def _replacing(self, first: SQLReply | None) -> SQLReply | None:
+        """Continue with a result of any state."""
+        if first is None or first.error:
+            return None
+        self._follow(first)
+        self._version, self._coverage = first.version, _coverage_of(first)
+        self._reported = self._coverage
+        return first
+
+    def _if_equal(self, first: SQLReply | None) -> SQLReply | None:
+        """Continue with a result that is the same as the lost one."""
         if first is None:
             return None
+        known = max(self._coverage, self._reported)
+        self._follow(first)
+        is_equal = first.digest == known.digest if known.rows == math.inf else first.version == self._version
+        if first.error or not is_equal:
+            return None
+        self._coverage = max(known, _coverage_of(first))
+        return first
+
+    def _follow(self, first: SQLReply) -> None:
         if isinstance(first, PagedReply) and first.rest:
             self._node = first.rest._node
-        self._spool = first.more[0] if first.more else b""
-        is_equal = first.version == self._version if is_partial else first.digest == known.digest
-        if first.error or not (is_equal or self._may_be_newer):
-            return None
-        if self._may_be_newer:
-            self._version, self._coverage = first.version, _coverage_of(first)
-            self._reported = self._coverage
-        else:
-            self._coverage = max(known, _coverage_of(first))
-        return first
+        self._spool, self._is_lost = first.more[0] if first.more else b"", False
 
     def final_coverage(self) -> Coverage:
         """Return a digest of all rows that the program has seen, or can still fetch."""
-        if self._coverage.rows != math.inf and not (self._is_closed or self._failure):
+        if self._coverage.rows != math.inf and not (self._is_closed or self._failure or self._is_lost):
             if not self._is_partial:
                 return self._reported
             try:
@@ -199,7 +248,8 @@ class RemoteResult:
             except sqlite3.Error as error:
                 if error.__cause__ is None:  # the calling statement has timed out, or was interrupted
                     raise
-                self._failure = error
+                self._is_lost = str(error) == protocol.RESULT_IS_GONE
+                self._failure = None if self._is_lost else error
         return self._coverage
 
     async def _keep_alive(self) -> None:
@@ -219,6 +269,10 @@ class PagedReply(SQLReply):
     """The first page of a result that has more."""
 
     rest: RemoteResult | None = None
+
+
+def _gone() -> sqlite3.Error:
+    return protocol.error_of(protocol.describe(sqlite3.OperationalError(protocol.RESULT_IS_GONE)))
 
 
 def _coverage_of(reply: SQLReply) -> Coverage:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import sqlite3
 import time
@@ -12,7 +13,7 @@ from typing import Final, NoReturn
 
 from replog.client.requests import Affinity
 from replog.sqlite.dbapi.channel import CommitUnknown, SQLChannel, in_parts, statement_of
-from replog.sqlite.dbapi.results import PagedReply, RemoteResult
+from replog.sqlite.dbapi.results import Coverage, PagedReply, RemoteResult
 from replog.sqlite.protocol import (
     KILLED,
     Read,
@@ -30,6 +31,11 @@ READS_MAX: Final = 10_000
 """Before the first write. More are forgotten, since a connection may never commit."""
 _OUTDATED_SECONDS: Final = 5.0
 """How often a snapshot that is still read is compared with the newest data."""
+_SNAPSHOT_IS_GONE: Final = (
+    "the transaction's snapshot is gone, and a result has changed; a snapshot ends at a failover, after ten minutes,"
+    " after about 128 MiB of writes, when 128 newer ones are open, or 30 seconds after a disconnection;"
+    " a connection that polls needs isolation_level='READ COMMITTED'"
+)
 
 
 class SerializationError(sqlite3.OperationalError):
@@ -66,6 +72,8 @@ class ClientTransaction:
         self._compared_at = time.monotonic()
         self.is_implicit = True
         """The program has not run `BEGIN`, so it may not know of this transaction."""
+        self.has_ended = False
+        """It was committed or rolled back. Its cursors may still be open."""
         self._seconds = 0.0
         self._failure: type[sqlite3.Error] | None = None
         """All further calls raise it, so that no retry commits only a part, or nothing."""
@@ -184,6 +192,10 @@ class ClientTransaction:
             if not self._checks_reads:
                 return self._channel.query(Read(self._channel.serial(), [step], streams=True))
             reply = self._read(step)
+            if reply.status is Status.CONFLICT:
+                self._fail(_SNAPSHOT_IS_GONE)
+            if isinstance(reply, PagedReply) and reply.rest:
+                reply.rest.belong_to(self, step)
             if len(self._steps) >= READS_MAX:
                 self._forget_reads(step)
         step.digest, step.version = reply.digest, reply.version
@@ -213,11 +225,36 @@ class ClientTransaction:
             result.final_coverage().record_in(step)
             self._partial.pop()
 
-    def _read(self, step: SQLStep) -> SQLReply:
+    def read_again(self, step: SQLStep, seen: Coverage) -> SQLReply | None:
+        """Produce a result that a node has lost, in a state in which the other results hold.
+
+        Until `adopt`, the step keeps the digest of the rows that the program has `seen`. If the
+        new result begins with others, the transaction's next statement therefore conflicts.
+        """
+        if self.has_failed:
+            return None
+        if any(each is step for each, _ in self._partial):
+            seen.record_in(step)
+            self._partial = [each for each in self._partial if each[0] is not step]
+        if self._has_had_lock:
+            return self._repeat(step)
+        reply = self._read(SQLStep(StepKind.READ, step.statement), replaces=step)
+        self._version = ""  # no snapshot has it, so the next read checks all results
+        return None if reply.status is Status.CONFLICT else reply
+
+    def adopt(self, step: SQLStep, result: RemoteResult, version: str, coverage: Coverage) -> None:
+        """The result of `read_again` begins with the rows that the program has seen."""
+        coverage.record_in(step)
+        self._version = step.version = version
+        if coverage.rows != math.inf:
+            self._partial.append((step, result))
+
+    def _read(self, step: SQLStep, replaces: SQLStep | None = None) -> SQLReply:
         """Read in the transaction's snapshot.
 
         If the node has lost that, the transaction moves to a new one, provided that all of its
-        earlier results still hold there.
+        earlier results still hold there, other than that of `replaces`. Otherwise the reply is a
+        conflict.
         """
         channel = self._channel
         if self._snapshot:
@@ -228,7 +265,7 @@ class ClientTransaction:
                 return reply
             channel.rows(reply).close()
         self._complete_digests()
-        reads = [each for each in self._steps if each.kind is StepKind.READ]
+        reads = [each for each in self._steps if each.kind is StepKind.READ and each is not replaces]
         self._snapshot, self._snapshot_node = os.urandom(16), Affinity()
         try:
             reply = channel.query(
@@ -238,12 +275,8 @@ class ClientTransaction:
             self._end_snapshot()
             raise
         if reply.status is Status.CONFLICT:
-            self._fail(
-                "the transaction's snapshot is gone, and a result has changed; a snapshot ends at a failover, after ten"
-                " minutes, after about 128 MiB of writes, when 128 newer ones are open, or 30 seconds after a"
-                " disconnection;"
-                " a connection that polls needs isolation_level='READ COMMITTED'"
-            )
+            self._end_snapshot()
+            return reply
         self._version = reply.version
         for each in reads:
             each.version = reply.version

@@ -1,8 +1,9 @@
 """The rows of a large result are produced as they are fetched."""
 
 import asyncio
+import os
 import sqlite3
-from contextlib import closing
+from contextlib import closing, nullcontext
 
 import pytest
 
@@ -134,6 +135,12 @@ def lose_results(node):
         spools.delete(name)
 
 
+def lose_snapshot(db):
+    """The node does not know the new name, as after a failover."""
+    if db.in_transaction and db._transaction._snapshot:
+        db._transaction._snapshot = os.urandom(16)
+
+
 @pytest.mark.parametrize("is_partial", [True, False])
 @pytest.mark.parametrize(
     ("reader", "table", "changed", "continues"),
@@ -144,7 +151,9 @@ def lose_results(node):
         ("writer", "other", 1, True),
         ("writer", "t", 99, False),
         ("transaction", "", 0, True),
-        ("transaction", "t", 99, False),
+        ("transaction", "other", 1, True),
+        ("transaction", "t", 99, True),
+        ("transaction", "t", 25, False),
     ],
 )
 def test_a_lost_result_continues_only_as_the_result_of_one_state(
@@ -157,6 +166,7 @@ def test_a_lost_result_continues_only_as_the_result_of_one_state(
     if table:
         auto.execute(f"INSERT INTO {table} (rowid, v) VALUES (?, 'new')", [changed])
     lose_results(node)
+    lose_snapshot(db)
     if continues:
         first += cursor.fetchmany(30)
         lose_results(node)
@@ -164,6 +174,99 @@ def test_a_lost_result_continues_only_as_the_result_of_one_state(
     else:
         with pytest.raises(sqlite3.OperationalError, match="run the query again"):
             cursor.fetchall()
+
+
+@pytest.fixture(params=["streamed", "spooled"])
+def lost(request, node, auto, connect, monkeypatch):
+    """A default connection, whose snapshot and result are lost after a write of another one."""
+    monkeypatch.setattr(readers.IsolatedRead, "_may_stream", lambda *_: request.param == "streamed")
+    db = connect()
+
+    def lose(write):
+        auto.execute(write)
+        lose_results(node)
+        lose_snapshot(db)
+
+    return db, lose
+
+
+def test_a_transaction_continues_in_the_snapshot_in_which_its_cursor_has(lost, auto):
+    db, lose = lost
+    cursor = db.execute(LARGE)
+    lose("INSERT INTO t VALUES (99, 'new')")
+    assert cursor.fetchall()[98][1] == "new"
+    auto.execute("DELETE FROM t")
+    assert column(db) == ["new"]
+
+
+@pytest.mark.parametrize(("write", "conflicts"), [("DELETE FROM t", True), ("INSERT INTO other VALUES (1)", False)])
+def test_a_write_checks_the_rows_that_a_cursor_has_seen_after_it_continued(write, conflicts, lost, auto):
+    db, lose = lost
+    cursor = db.execute(LARGE)
+    lose("INSERT INTO t VALUES (99, 'new')")
+    cursor.fetchall()
+    auto.execute(write)
+    with pytest.raises(dbapi.SerializationError) if conflicts else nullcontext():
+        db.execute("INSERT INTO other VALUES (2)")
+        db.commit()
+    assert (2 in column(auto, "SELECT v FROM other")) != conflicts
+
+
+def test_a_cursor_shows_no_newer_rows_if_an_earlier_result_of_its_transaction_has_changed(lost):
+    db, lose = lost
+    assert column(db) == []
+    cursor = db.execute(LARGE)
+    lose("INSERT INTO t VALUES (99, 'new')")
+    with pytest.raises(sqlite3.OperationalError, match="run the query again"):
+        cursor.fetchall()
+
+
+@pytest.mark.parametrize("statement", ["SELECT 1", "INSERT INTO other VALUES (1)"])
+def test_a_transaction_whose_cursor_could_not_continue_conflicts(statement, lost):
+    db, lose = lost
+    cursor = db.execute(LARGE)
+    lose("INSERT INTO t VALUES (1, 'new')")
+    with pytest.raises(sqlite3.OperationalError, match="run the query again"):
+        cursor.fetchall()
+    with pytest.raises(dbapi.SerializationError):
+        db.execute(statement)
+
+
+@pytest.mark.parametrize(
+    "meanwhile", ["SELECT 1", LARGE, "INSERT INTO other VALUES (2)", "INSERT INTO t VALUES (99, 'own')", "COMMIT"]
+)
+def test_a_lost_cursor_continues_after_another_statement_of_its_connection(meanwhile, lost):
+    db, lose = lost
+    cursor = db.execute(LARGE)
+    first = cursor.fetchmany(30)
+    lose("INSERT INTO other VALUES (1)")
+    db.execute(meanwhile).fetchall()
+    assert [row[:2] for row in first + cursor.fetchall()] == [(number, None) for number in NUMBERS]
+    db.commit()
+
+
+def test_a_cursor_continues_in_a_snapshot_that_has_outlived_its_result(node, auto, connect):
+    cursor = connect().execute(LARGE)
+    auto.execute("INSERT INTO t VALUES (1, 'new'), (99, 'newer')")
+    lose_results(node)
+    assert [row[1] for row in cursor] == [None] * 100
+
+
+def test_two_lost_cursors_of_a_transaction_continue(lost):
+    db, lose = lost
+    cursors = db.execute(LARGE), db.execute(LARGE)
+    lose("INSERT INTO other VALUES (1)")
+    assert [(left[0], right[0]) for left, right in zip(*cursors, strict=True)] == [(each, each) for each in NUMBERS]
+
+
+def test_a_cursor_that_outlives_its_transaction_never_shows_what_its_loop_has_committed(lost):
+    db, lose = lost
+    cursor = db.execute(LARGE)
+    db.execute("INSERT INTO t VALUES (99, 'own')")
+    db.commit()
+    lose("INSERT INTO other VALUES (1)")
+    with pytest.raises(sqlite3.OperationalError, match="run the query again"):
+        cursor.fetchall()
 
 
 INDIRECT = """
