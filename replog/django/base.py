@@ -15,7 +15,7 @@ from django.db.backends.sqlite3 import features, introspection
 from django.db.models.signals import pre_migrate
 from django.utils.asyncio import async_unsafe
 
-from replog.django import pool
+from replog.django import commands, pool
 from replog.django.client import DatabaseClient
 from replog.django.creation import DatabaseCreation
 from replog.django.cursor import FormatCursor
@@ -84,8 +84,10 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def prepare_database(self) -> None:
         """`migrate` calls this, which records the name of a new database."""
+        if commands.only_reads():
+            return
         self.check_name()
-        with suppress(sqlite3.Error):  # a reader may run `migrate --check`, and a write tries again
+        with suppress(sqlite3.Error):  # a reader may have nothing to migrate, and a write tries again
             self.connection.claim_name()
             self.connection.warn_if_unprotected()
         pre_migrate.connect(_check_migration_plan)
@@ -136,7 +138,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
 def _check_migration_plan(using: str, plan: Iterable[tuple[Any, bool]] | None = None, **_: object) -> None:
     """Undoing an application's first migration drops its tables, which is a reset like `flush`."""
-    if isinstance(connection := connections[using], DatabaseWrapper):
+    if isinstance(connection := connections[using], DatabaseWrapper) and not commands.fakes_migrations():
         for migration, is_backwards in plan or ():
             if is_backwards and all(label != migration.app_label for label, _name in migration.dependencies):
                 connection.check_reset()

@@ -11,13 +11,15 @@ staging, so only an operator can record one. Until then, every name may write, b
 # ruff: noqa: S608 - the name of the table is a constant
 from __future__ import annotations
 
-import warnings
 from pathlib import PureWindowsPath
 
 from django.core.exceptions import ImproperlyConfigured
 
 from replog.sqlite.dbapi import Connection
 from replog.sqlite.protocol import NAMES_TABLE, OWN_TABLES
+from replog.text.loggers import named_logger
+
+logger = named_logger("replog.sqlite")
 
 
 def comparable(name: object) -> str:
@@ -58,12 +60,11 @@ def _recording_statement(name: str) -> str:
 
 def warn_if_unprotected(connection: Connection, name: str) -> None:
     if _is_unprotected(connection, name):
-        warnings.warn(
+        logger.warning(
             "the cluster has only one database, and no NAME is recorded for it, so settings with any other NAME, such"
-            f" as those for staging, change the same rows. If the data belongs to {name!r}, run this with"
-            f" `replog sql`: {_recording_statement(name)}",
-            RuntimeWarning,
-            stacklevel=1,
+            " as those for staging, change the same rows. If the data belongs to %r, run this with `replog sql`: %s",
+            name,
+            _recording_statement(name),
         )
 
 

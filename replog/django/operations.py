@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Sequence
 from contextlib import closing
 from typing import Any
 
 from django.db.backends.sqlite3 import operations
 
+from replog.django import commands
 from replog.django.batches import fitting_count
 from replog.sqlite.dbapi.parsing import bindings_of
 from replog.sqlite.library.zones import with_rules, without_rules
+from replog.system import sqlite_connection
 
 
 class _ZoneName(str):
@@ -31,7 +32,7 @@ class DatabaseOperations(operations.DatabaseOperations):
 
     def _quote_params_for_last_executed_query(self, params: Sequence[object]) -> tuple[str, ...]:
         """The base class asks the database, which would double the round trips under `DEBUG`."""
-        with closing(sqlite3.connect(":memory:")) as local:
+        with closing(sqlite_connection.connect(":memory:")) as local:
             literals = [local.execute("SELECT quote(?)", [value]).fetchone()[0] for value in bindings_of(params)]
         return tuple(map(without_rules, literals))
 
@@ -39,7 +40,8 @@ class DatabaseOperations(operations.DatabaseOperations):
         return fitting_count(fields, objs, super().bulk_batch_size(fields, objs), self.connection)
 
     def sql_flush(self, *arguments: Any, **options: Any) -> Any:
-        self.connection.check_reset()  # `flush` would hide the message of a later refusal
+        if not commands.only_reads():
+            self.connection.check_reset()  # `flush` would hide the message of a later refusal
         return super().sql_flush(*arguments, **options)
 
     def force_group_by(self) -> list[str]:

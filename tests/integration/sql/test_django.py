@@ -174,6 +174,32 @@ def test_migrate_warns_until_an_upgraded_database_has_a_name(manage, auto):
     assert "no NAME is recorded" not in manage("migrate", NAME="shop")
 
 
+@pytest.mark.long
+def test_commands_that_delete_no_data_need_no_recorded_name(manage, auto, tmp_path):
+    (tmp_path / "other.py").write_text(
+        "from django_project.settings import *\nINSTALLED_APPS = ['django.contrib.contenttypes']"
+    )
+    manage("migrate", "--settings=other", NAME="shop")
+    assert "DELETE FROM" in manage("sqlflush", "--settings=other", NAME="shop")
+    manage("migrate", "--settings=other", "--fake", "contenttypes", "zero", NAME="shop")
+    assert column(auto, "SELECT model FROM django_content_type") == ["contenttype"]
+
+
+@pytest.mark.long
+def test_a_second_name_can_run_the_commands_that_only_read(manage):
+    manage("migrate", "--run-syncdb", NAME="shop")
+    for command in (["sqlflush"], ["migrate", "--check"], ["migrate", "--plan"]):
+        manage(*command, NAME="staging")
+    assert "belongs to 'shop'" in manage("migrate", NAME="staging", code=1)
+
+
+@pytest.mark.filterwarnings("error")
+def test_the_advice_to_record_a_name_is_no_python_warning(named, auto, caplog):
+    with named("shop") as db:
+        db.warn_if_unprotected()
+    assert "no NAME is recorded" in caplog.text
+
+
 @pytest.fixture
 def named(node):
     yield lambda name: closing(pool.connect(name=name, cluster=node.bound_address, tls=""))
