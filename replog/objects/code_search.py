@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import dis
+import inspect
 import sys
 from collections import deque
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from datetime import datetime
 from itertools import pairwise
 from random import Random
@@ -51,6 +52,13 @@ _SOURCES: Final = frozenset(
 )
 _SOURCE_MODULES: Final = ("time", "datetime", "uuid", "os", "posix", "nt")
 _RANDOM_MODULES: Final = ("random", "secrets")
+
+
+def names_used(function: Callable[..., Any]) -> set[str]:
+    """The attributes and globals that the code of `function` itself names, and its strings."""
+    own = getattr(inspect.unwrap(function), "__code__", None)
+    codes = nested_code(own) if own is not None else ()
+    return {name for code in codes for name in (*code.co_names, *code.co_consts) if type(name) is str}
 
 
 def may_vary(function: object, cls: type, *, tells_attributes: bool) -> bool:

@@ -10,11 +10,14 @@ import msgspec
 
 from replog.cluster_version import VERSION_15, VERSION_16
 from replog.objects.calls import ObjectMethod
+from replog.objects.drift import DriftSearch
 from replog.objects.evolution.lineage import ObjectLineage
 from replog.objects.evolution.versions import Versions
 from replog.objects.hosted import CHECKED_CALLS, Hosted
 from replog.objects.joint import JointStep
 from replog.objects.replicated import Applying, Replicated, live_view, step
+from replog.objects.rollback.comparison import differing_attributes
+from replog.objects.rollback.saving import save
 from replog.objects.rollback.undo import ScratchCopies
 from replog.objects.routing import Router
 from replog.objects.sharing import Crossings, separate_all
@@ -46,6 +49,7 @@ class ObjectHost:
         self.touched: list[Hosted] = []
         """The other objects that the running step has used so far."""
         self._on_shadow = on_shadow
+        self._drift = DriftSearch(self)
         self._on_read: Callable[[Hosted], object] | None = None
         self._by_instance: dict[int, ObjectLineage] = {}
 
@@ -106,11 +110,40 @@ class ObjectHost:
         else:
             hosted.shadow.reset()
 
-    def separate(self, objects: Sequence[Hosted]) -> None:
-        """Copy the values that the steps of earlier cluster versions have left in two objects."""
+    def roll_back(self, members: Sequence[Hosted], repeat: Callable[[], object]) -> None:
+        shadows = {each: each.shadow for each in members if each.shadow is not None}
+        is_proven = all(shadow.is_proven for shadow in shadows.values())
+        drifts: list[tuple[Hosted, str]] = []
+        try:
+            saved = {each: save(vars(each.instance), vars(shadow.instance)) for each, shadow in shadows.items()}
+            if not is_proven:
+                repeat()
+            for each, shadow in shadows.items():
+                drifted = [] if is_proven else differing_attributes(vars(each.instance), vars(shadow.instance))
+                if drifted := [name for name in drifted if name in saved[each].live]:
+                    shadow.undo_drifted(saved[each], drifted)
+                    drifts.append((each, drifted[0]))
+                else:
+                    shadow.undo(saved[each])
+        except Exception:
+            for shadow in shadows.values():
+                shadow.reset()
+            raise
+        for each, attribute in drifts:
+            each.report_drift(attribute)
+        self._drift.report_set_orders(members[0])
+
+    def cause_of_drift(self, attribute: str) -> str:
+        objects = dict.fromkeys(each.active.hosted for each in self._by_instance.values())
+        return self._drift.cause(list(objects), attribute)
+
+    def begin_version_16(self, objects: Sequence[Hosted]) -> None:
+        """Separate the values that earlier versions have shared, and renew the shadow copies."""
         if len(objects) > 1:
-            shadows = [each.shadow for each in objects if each.shadow is not None and each.shadow.catch_up()]
-            separate_all([vars(each.instance) for each in objects] + [vars(each.instance) for each in shadows])
+            separate_all([vars(each.instance) for each in objects])
+        for each in objects:
+            if each.shadow is not None:
+                each.shadow.align_sets()
 
     def _end_step(self) -> Crossings:
         self.router.end_step()

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 
-from replog.cluster_version import VERSION_4, VERSION_5, VERSION_10, VERSION_14
+from replog.cluster_version import VERSION_4, VERSION_5, VERSION_10, VERSION_14, VERSION_16
 from replog.errors import SnapshotCorrupt, WrongClass
 from replog.objects.calls import CallDecoder, ObjectMethod, methods_of
 from replog.objects.code_search import SpecialMethods, may_vary
@@ -46,6 +46,7 @@ first call of a command that refers to a clock or to randomness is checked at an
 
 _COPIED_VALUES_PER_SECOND: Final = 100_000
 """Dataclasses are the slowest values to copy, and a loaded machine reaches about this rate."""
+_as_tuple: Final = msgspec.structs.astuple
 _ADVANCE: Final = "advance"
 _SLOW_ROLLBACK_SECONDS: Final = 0.01
 _READ_BUDGET: Final = 1_000
@@ -95,6 +96,12 @@ class Host(Protocol):
     def renew_shadow(self, hosted: Hosted) -> None:
         """Give `hosted` a shadow copy with its present state, also if it has had none."""
 
+    def roll_back(self, members: Sequence[Hosted], repeat: Callable[[], object]) -> None:
+        """Undo a failed step, which `repeat` runs on the shadow copies. They have caught up."""
+
+    def cause_of_drift(self, attribute: str) -> str:
+        """Return a sentence that names the command which has made `attribute` drift."""
+
 
 class Hosted:
     """An object on a node. Invariant: it has `attributes_count` attributes between commands."""
@@ -116,6 +123,8 @@ class Hosted:
         self._runs = {call_type: method.run for method in self.methods.values() for call_type in method.call_types}
         self.rolls_back = any(method.kind == "command" and method.undo for method in self.methods.values())
         self._decode = CallDecoder(method for method in self.methods.values() if method.kind == "command")
+        self.latest: dict[type, bytes] = {}
+        """The last repeated call of each type, for `replog.objects.drift`."""
         self.shadow = self.new_shadow() if self.rolls_back else None
         self._dry_run = DryRun()
         self._judged: dict[tuple[frozenset[type], frozenset[str], bool], SpecialMethods] = {}
@@ -134,7 +143,7 @@ class Hosted:
         self.watch = instance._replog.watch = PartialChanges(name, instance, watched)
 
     def new_shadow(self) -> ShadowCopy:
-        return ShadowCopy(self.instance, self.run, self._isolate)
+        return ShadowCopy(self.instance, self.run, self._isolate, self._by)
 
     def _isolate(self, attempt: Attempt, copy: Replicated) -> object:
         copies = ScratchCopies(self._host.previous_state)
@@ -158,7 +167,10 @@ class Hosted:
         A refusal can then restore every value of an earlier call. Calls that raise are not counted,
         and must stay cheap, so this happens once for each count.
         """
-        if self.shadow is None or not self.shadow.may_differ or self._prepared.get(method.name) == count:
+        if self.shadow is None or self._prepared.get(method.name) == count:
+            return
+        has_run = not self.shadow.is_proven or any(type(each) is not Moment for each in self.shadow.steps)
+        if not (self.shadow.may_differ or (has_run and self._verifies)):
             return
         self._prepared[method.name] = count
         if self._is_first_suspect(method, count) or not has_more_values(vars(self.instance), SMALL // count):
@@ -167,6 +179,11 @@ class Hosted:
                 self._compare(self.shadow)
             self.shadow.reset()
             self.shadow.steps += moment
+
+    @property
+    def _verifies(self) -> bool:
+        """Whether a rollback distrusts the shadow copy even if no command visibly varies."""
+        return self._by.cluster_version >= VERSION_16
 
     def _is_first_suspect(self, method: ObjectMethod, count: int) -> bool:
         """A pass over a large state is affordable for a command that is likely to fail."""
@@ -200,7 +217,7 @@ class Hosted:
         """The latest commands took `seconds`. Renew the shadow copy if that beats their replay."""
         if self.shadow is not None and self.shadow.steps and self.is_copy_faster(seconds):
             with suppress(Exception):  # a state that cannot be copied can still be replayed
-                self.shadow.reset(Copier().attributes(self.instance))
+                self.shadow.reset()
 
     def _check_state(self, payload: bytes) -> None:
         """Raise `TypeError` if the last command made the state stop round-tripping a snapshot."""
@@ -301,11 +318,12 @@ class Hosted:
                 logger.error(
                     "%s.%s became %.100r, and %.100r when the same commands ran again, so the nodes have different"
                     " states. A command has used randomness, a clock or external state, or the object was changed"
-                    " outside a command. %s",
+                    " outside a command. %s%s",
                     self.name,
                     changed,
                     vars(self.instance)[changed],
                     state.get(changed),
+                    f"{self._host.cause_of_drift(changed)}. " if self._verifies else "",
                     REPLACEMENTS,
                 )
             shadow.reset()
@@ -315,7 +333,8 @@ class Hosted:
             call = self._decode.fast(payload)
         except msgspec.DecodeError:
             call = self._decode(payload)
-        return self._runs[type(call)](instance, *msgspec.structs.astuple(call))
+        self.latest[call_type := type(call)] = payload
+        return self._runs[call_type](instance, *_as_tuple(call))
 
     def check_attributes(self) -> None:
         """Handle a changed number of attributes. Raises `TypeError` if the change is illegal."""
@@ -424,7 +443,8 @@ class Hosted:
             elif method is None:
                 self.roll_back(self.shadow, lambda each: each.advance(time), self.shadow.undo)
             elif not self.shadow.may_differ and self.is_copy_faster(seconds):
-                self.shadow.undo()  # a dry run would take as long as the call
+                # A dry run would take as long as the call.
+                self.roll_back(self.shadow, partial(self.run, payload=payload), self.shadow.undo)
             else:
                 attempt = partial(self.run, payload=payload)
                 roll_back = partial(self.roll_back, self.shadow, attempt, self.shadow.undo)
@@ -435,6 +455,9 @@ class Hosted:
 
     def roll_back(self, shadow: ShadowCopy, attempt: Attempt, copy_back: Callable[[], None]) -> None:
         """Undo `attempt`, with `copy_back` unless that would replace acknowledged values."""
+        if self._verifies:
+            self._host.roll_back([self], partial(shadow.repeat_failure, attempt, shadow.instance))
+            return
         if self._by.cluster_version >= VERSION_10 and shadow.may_differ:
             after, difference = shadow.after_failure(attempt), ""
             with suppress(TypeError, ValueError, OverflowError, RecursionError):  # the command has left a mess
@@ -453,6 +476,19 @@ class Hosted:
                     )
                 return
         copy_back()
+
+    def report_drift(self, attribute: str) -> None:
+        """Log once that a rollback could not rely on the shadow copy of `attribute`."""
+        if (subject := f"rollback of {attribute}") not in self._differed:
+            self._differed.add(subject)
+            logger.error(
+                "%s.%s differs when the same commands run again, so a failed command was undone only where that is"
+                " safe, and the nodes have different states. %s. %s",
+                self.name,
+                attribute,
+                self._host.cause_of_drift(attribute),
+                ADVICE,
+            )
 
     def undo_call(
         self,
@@ -537,12 +573,17 @@ class Hosted:
                 with at(moment), muted_logging, suppress(Exception):
                     copy = decode(state)
             copied = None if kept else copy
-            if kept and shadow is not None and shadow.catch_up() and not shadow.may_differ:
+            # A copy of a set has another order than the set. `reset` gives both sides the same.
+            sets = (codec.model.has_sets for name, codec in self.state.codecs.items() if name not in kept)
+            needs_reset = copy is None and self._verifies and any(sets)
+            if kept and shadow is not None and not needs_reset and shadow.catch_up() and not shadow.may_differ:
                 copied = (Copier().one(attributes) if copy is None else copy) | kept_in(shadow.instance)
             set_state(self.instance, attributes | kept_in(self.instance))
             self.attributes_count = len(vars(self.instance))
             if shadow is not None:
+                is_proven = shadow.is_proven or not kept or copied is None
                 shadow.reset(copied)
+                shadow.is_proven = is_proven
 
         return put
 

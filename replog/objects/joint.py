@@ -20,9 +20,10 @@ from replog.objects.encoding.survey import check_disjoint, has_more_values
 from replog.objects.hosted import ADVICE, CHECKED_CALLS, REPEATED_CALLS, SLOW_SECONDS, Host, Hosted
 from replog.objects.moments import current, source_of
 from replog.objects.replicated import live_view
+from replog.objects.rollback.copying import Copier
 from replog.objects.rollback.dry_run import close_generators
 from replog.objects.rollback.muting import muted_logging
-from replog.objects.rollback.undo import ScratchCopies
+from replog.objects.rollback.undo import ScratchCopies, SetReorderer
 from replog.objects.routing import CopyOf
 from replog.objects.sharing import Crossings, Place, copy_at, separate_all
 from replog.objects.state import SMALL, TINY
@@ -122,6 +123,8 @@ class JointStep:
         if self._knows_previous and not is_copy_faster and (self._repeat(self._previous) is not None) == has_failed:
             if self._copied:
                 self._separate_shadows()
+            for shadow in self._shadows:
+                shadow.is_proven = False
             if any(each.suspects for each in members) or any(each.may_differ for each in self._shadows):
                 for shadow in self._shadows:
                     shadow.may_differ = True
@@ -148,9 +151,13 @@ class JointStep:
             logger.exception("a failed command of %s could not be rolled back", owner.name)
 
     def _roll_back(self) -> None:
-        for each, shadow in zip(self._members, self._shadows, strict=True):
-            shadow.moment = self._shadows[0].moment
-            each.roll_back(shadow, self._run, shadow.undo)
+        if self._host.machine.cluster_version >= VERSION_16:
+            self._host.roll_back(self._members, partial(self._repeat, self._previous))
+        else:
+            for each, shadow in zip(self._members, self._shadows, strict=True):
+                shadow.moment = self._shadows[0].moment
+                each.roll_back(shadow, self._run, shadow.undo)
+        for each in self._members:
             each.attributes_count = len(vars(each.instance))
         if self._crossings.is_used:  # a value that was replaced by an equal one is not copied back
             separate_all([vars(each.instance) for each in self._members])
@@ -194,7 +201,7 @@ class JointStep:
                 raise _not_repeatable(name, found)
 
     def _states_after_rerun(self, name: str, *, reorder_sets: bool = False) -> dict[str, dict[str, Any]]:
-        copy_of = ScratchCopies(self._host.previous_state, reorder_sets=reorder_sets)
+        copy_of = ScratchCopies(self._host.previous_state, (), SetReorderer if reorder_sets else Copier)
         if (error := self._repeat(copy_of)) is not None:
             raise _not_repeatable(name, f"it has raised {type(error).__name__}: {error}")
         return {each.name: vars(copy_of(each.instance)) for each in self._members}

@@ -399,9 +399,9 @@ class ObjectMachine(VersionedStateMachine):
         if self.cluster_version < VERSION_4 <= version and self.versions.admitted:
             for each in self.hosted.values():
                 each.normalize_numbers()
-        if self.cluster_version < VERSION_16 <= version:
-            self.__host.separate(self.own_hosted)
-        self.cluster_version = version
+        before, self.cluster_version = self.cluster_version, version
+        if before < VERSION_16 <= version:
+            self.__host.begin_version_16(self.own_hosted)
         # A new cluster is at version 2 until all members are up. No earlier release had references.
         has_references = any(each._replog_references for each in self.own_objects)
         self.__host.router.is_enabled = has_references or not VERSION_2 < version < VERSION_15

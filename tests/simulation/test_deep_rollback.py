@@ -45,5 +45,5 @@ def test_a_state_of_any_depth_is_rolled_back():
 
 
 def test_a_rollback_that_fails_repeats_no_command(monkeypatch):
-    monkeypatch.setattr(ShadowCopy, "undo", lambda _: 1 / 0)
+    monkeypatch.setattr(ShadowCopy, "undo", lambda *_: 1 / 0)
     assert run(fail_beside_a_deposit(2), seed=1)[0] == 1

@@ -7,39 +7,57 @@ faster than copying them.
 from __future__ import annotations
 
 from collections import deque
+from contextlib import suppress
 from enum import Enum
 from itertools import chain, compress, islice
 from operator import attrgetter, is_
 from typing import Any, Final
 
 from replog.objects.encoding import records
+from replog.objects.encoding.canonical import comparable
 from replog.objects.encoding.converters import MAPPINGS
 from replog.objects.encoding.survey import UNSHARED, reference_counts
 from replog.objects.rollback.copying import IMMUTABLE
 
 _EQUAL_IS_SAME: Final = frozenset({str, int, bool, bytes, type(None)})
 """Unlike 0.0 and -0.0, or one instant in two time zones, equal values of these are the same."""
+_MODEL_PARTS: Final = ("__dict__", "__pydantic_extra__", "__pydantic_private__")
+_fields_set: Final = attrgetter("__pydantic_fields_set__")
 _BATCH: Final = 1_000
 """Values compared at a time, which fit into the CPU cache."""
 
 
-def unchanged_attributes(live: dict[str, Any], shadow: dict[str, Any]) -> set[str]:
+def unchanged_attributes(live: dict[str, Any], shadow: dict[str, Any], seen: set[int] | None = None) -> set[str]:
     """Attributes that are certainly the same in both states, including types and aliases.
 
-    Flat containers are left out, because copying them is faster.
+    Flat containers are left out, because copying them is faster. See `are_same` for `seen`.
     """
-    seen: set[int] = set()
-    names = [name for name in shadow if name in live and not _looks_flat(shadow[name])]
-    return {name for name in names if _are_same([live[name]], [shadow[name]], seen)}
+    seen = set() if seen is None else seen
+    names = [name for name in shadow if name in live and not looks_flat(shadow[name])]
+    return {name for name in names if are_same([live[name]], [shadow[name]], seen)}
 
 
-def _looks_flat(value: Any) -> bool:
+def looks_flat(value: Any) -> bool:
     items = value.values() if type(value) in MAPPINGS else value if type(value) in (list, deque, set) else [value]
     return IMMUTABLE.issuperset(map(type, islice(items, 10)))
 
 
-def _are_same(live: list[Any], shadow: list[Any], seen: set[int]) -> bool:
-    """`seen` has the `id` of each value of the live state that may be aliased."""
+def differing_attributes(live: dict[str, Any], shadow: dict[str, Any]) -> list[str]:
+    """Attributes that both states have, with values that are known to differ."""
+    found = []
+    for name in (name for name in shadow if name in live):
+        with suppress(Exception):  # the failed command has left a value that cannot be encoded
+            if not are_same([live[name]], [shadow[name]], None) and comparable(live[name]) != comparable(shadow[name]):
+                found.append(name)
+    return found
+
+
+def are_same(live: list[Any], shadow: list[Any], seen: set[int] | None, other_references: int = 0) -> bool:
+    """Whether the values are certainly the same. If `seen` is None, aliases do not count.
+
+    `seen` has the `id` of each value of the live state that may be aliased. The caller holds
+    `other_references` to each value in `shadow`, besides that list.
+    """
     classes = list(map(type, shadow))
     if classes != list(map(type, live)):
         return False
@@ -55,20 +73,23 @@ def _are_same(live: list[Any], shadow: list[Any], seen: set[int]) -> bool:
             for values in (live, shadow)
         )
         if cls in IMMUTABLE or issubclass(cls, Enum):
-            is_same = _are_same(one, other, seen)
+            is_same = are_same(one, other, seen)
         else:
-            is_same = _have_no_aliases(cls, one, other, unshared, seen) and _have_same_parts(cls, one, other, seen)
+            is_plain = seen is None or _have_no_aliases(cls, one, other, unshared, other_references, seen)
+            is_same = is_plain and _have_same_parts(cls, one, other, seen)
         if not is_same:
             return False
     return True
 
 
-def _have_no_aliases(cls: type, live: list[Any], shadow: list[Any], unshared: int, seen: set[int]) -> bool:
+def _have_no_aliases(
+    cls: type, live: list[Any], shadow: list[Any], unshared: int, other_references: int, seen: set[int]
+) -> bool:
     if issubclass(cls, tuple) or (records.is_record(cls) and records.is_frozen(cls)):
         columns = [chain.from_iterable(shadow)] if issubclass(cls, tuple) else _fields(cls, shadow)
         if IMMUTABLE.issuperset(map(type, chain.from_iterable(columns))):
             return True
-    if max(reference_counts(shadow)) > unshared:
+    if max(reference_counts(shadow)) > unshared + other_references:
         return False
     # The traceback of the failed command also refers to live values.
     suspects = list(compress(map(id, live), map(unshared.__lt__, reference_counts(live))))
@@ -77,7 +98,8 @@ def _have_no_aliases(cls: type, live: list[Any], shadow: list[Any], unshared: in
     return len(seen) == count + len(suspects)
 
 
-def _have_same_parts(cls: Any, live: list[Any], shadow: list[Any], seen: set[int]) -> bool:
+def _have_same_parts(cls: Any, live: list[Any], shadow: list[Any], seen: set[int] | None) -> bool:
+    columns: list[list[Any]]
     if cls in MAPPINGS or cls in (list, deque, set) or issubclass(cls, tuple):
         option = {"deque": "maxlen", "defaultdict": "default_factory"}.get(cls.__name__)
         keys: list[Any] = [len, attrgetter(option)] if option else [len]
@@ -86,7 +108,11 @@ def _have_same_parts(cls: Any, live: list[Any], shadow: list[Any], seen: set[int
                 return False
         views = (iter, cls.values) if cls in MAPPINGS else (iter,)
         columns = [[chain.from_iterable(map(view, each)) for view in views] for each in (live, shadow)]
-    elif records.is_record(cls) and not records.is_model(cls):
+    elif records.is_model(cls):
+        if list(map(_fields_set, live)) != list(map(_fields_set, shadow)):
+            return False
+        columns = [[map(attrgetter(name), each) for name in _MODEL_PARTS] for each in (live, shadow)]
+    elif records.is_record(cls):
         if cls.__dictoffset__ and max(map(len, map(vars, live + shadow))) > len(records.field_names(cls)):
             return False
         columns = [_fields(cls, each) for each in (live, shadow)]
@@ -94,7 +120,7 @@ def _have_same_parts(cls: Any, live: list[Any], shadow: list[Any], seen: set[int
         return False
     for one, other in zip(*columns, strict=True):
         while batch := list(islice(other, _BATCH)):
-            if not _are_same(list(islice(one, _BATCH)), batch, seen):
+            if not are_same(list(islice(one, _BATCH)), batch, seen):
                 return False
     return True
 

@@ -5,6 +5,11 @@ that raises is never replayed, so the copy holds the previous state. Most such c
 nothing, which `replog.objects.rollback.dry_run` shows. Otherwise each attribute is copied back,
 unless a comparison shows that it is unchanged (`replog.objects.rollback.comparison`).
 
+A nondeterministic command makes the copy drift. From cluster version 16 on, a rollback therefore
+repeats the failed command on the copy, and trusts only the attributes that then equal the object's
+(`replog.objects.rollback.saving`). The sets of both are made by the same operations, so they have
+the same order, and a command that relies on that order causes no drift.
+
 The cost is a second run of each command, memory for a second state, and a pass over the state for
 each failure after a change. `@command(undo=False)` opts out for commands that raise before they
 change anything. If all commands of an object opt out, it has no shadow copy until a command of
@@ -13,23 +18,29 @@ another object uses it (`replog.objects.joint`).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections import deque
+from collections.abc import Callable, Collection, Iterable
 from functools import partial
-from typing import Any, NoReturn
+from itertools import islice
+from typing import Any, Final, NoReturn
 
+from replog.cluster_version import VERSION_16
 from replog.objects.calls import encode
+from replog.objects.encoding.converters import MAPPINGS
 from replog.objects.moments import Moment, at, current, source_of
-from replog.objects.replicated import Replicated, set_state, with_state
+from replog.objects.replicated import Applying, Replicated, set_state, with_state
 from replog.objects.rollback.comparison import unchanged_attributes
-from replog.objects.rollback.copying import Copier, DeepCopier
-from replog.objects.rollback.merging import without_change
+from replog.objects.rollback.copying import IMMUTABLE, Copier, DeepCopier
+from replog.objects.rollback.merging import without_change, without_own_change
 from replog.objects.rollback.muting import muted_logging
+from replog.objects.rollback.saving import SavedState
 from replog.objects.routing import CopyOf
 from replog.system.interrupts import reraise_if_interrupt
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog")
 
+_CONTAINERS: Final = (set, list, deque, *MAPPINGS)
 Step = bytes | int | Moment
 """An encoded command, a time that `advance` was called with, or the moment of the next of these."""
 Attempt = Callable[[Replicated], object]
@@ -42,11 +53,11 @@ class ScratchCopies:
     """Gives a repeated run a copy of each object that it reaches, made at the first access."""
 
     def __init__(
-        self, source_of_copy: CopyOf, shadows: Iterable[ShadowCopy] = (), *, reorder_sets: bool = False
+        self, source_of_copy: CopyOf, shadows: Iterable[ShadowCopy] = (), copier: type[Copier] = Copier
     ) -> None:
-        """The objects of `shadows` lead to those instead. See `ShadowCopy.rerun` for the rest."""
+        """The objects of `shadows` lead to those instead."""
         self.by_id = {id(each.original): each.instance for each in shadows}
-        self._source_of_copy, self._copier = source_of_copy, _SetReorderer if reorder_sets else Copier
+        self._source_of_copy, self._copier = source_of_copy, copier
 
     def __call__(self, instance: Replicated) -> Replicated:
         if (found := self.by_id.get(id(instance))) is None:
@@ -58,8 +69,13 @@ class ScratchCopies:
 class ShadowCopy:
     """A copy of `original`, and the successful steps that it has not replayed yet."""
 
-    def __init__(self, original: Replicated, run: Callable[[Replicated, bytes], object], isolate: Isolate) -> None:
+    def __init__(
+        self, original: Replicated, run: Callable[[Replicated, bytes], object], isolate: Isolate, machine: Applying
+    ) -> None:
         """`run` applies an encoded command to an object."""
+        self._machine = machine
+        self.is_proven = True
+        """No step has been repeated on the copy since it was known to equal the original."""
         self.steps: list[Step] = []
         self.moment: Moment | None = None
         """The time and seed of the last step that asked for them, which may still be running."""
@@ -73,9 +89,41 @@ class ShadowCopy:
 
     def reset(self, attributes: dict[str, Any] | None = None) -> None:
         """Restart from the original's state. `attributes` is a copy of it, if there is one."""
+        if attributes is None:
+            attributes = self._copy_of_original()
         self.steps.clear()
-        self.may_differ = False
-        set_state(self.instance, _copy_state(self.original) if attributes is None else attributes)
+        self.may_differ, self.is_proven = False, True
+        set_state(self.instance, attributes)
+
+    def _copy_of_original(self) -> dict[str, Any]:
+        """A copy of a set has another order than the set, so the original gets such a copy too."""
+        if self._machine.cluster_version < VERSION_16:
+            return _copy_state(self.original)
+        try:
+            return self._copy_with_sets(Copier)
+        except RecursionError:
+            return self._copy_with_sets(DeepCopier)
+
+    def _copy_with_sets(self, make_copier: type[Copier]) -> dict[str, Any]:
+        state, copier, copies, with_sets = vars(self.original), make_copier(), {}, []
+        for name, value in state.items():
+            known = len(copier.copies)
+            copies[name] = copier.one(value)
+            if set in map(type, islice(copier.copies.values(), known, None)):
+                with_sets.append(name)
+        if with_sets:
+            copier = make_copier()
+            set_state(self.original, state | {name: copier.one(state[name]) for name in with_sets})
+        return copies
+
+    def align_sets(self) -> None:
+        """Restart from the original, unless no step has run and its attributes are all empty.
+
+        A program may still refer to the empty sets with which it has created the object.
+        """
+        containers = (each for each in vars(self.original).values() if type(each) not in IMMUTABLE)
+        if self.steps or not self.is_proven or not all(type(each) in _CONTAINERS and not each for each in containers):
+            self.reset()
 
     def note_varying(self, step: Step) -> None:
         """Record a step whose replay may store other values."""
@@ -91,6 +139,7 @@ class ShadowCopy:
         steps, self.steps[:] = self.steps[:], []
         if not steps:
             return True
+        self.is_proven &= all(type(step) is Moment for step in steps)
         try:
             with muted_logging, at(self.moment):
                 self._isolate(partial(self._replay, steps), self.instance)
@@ -120,7 +169,7 @@ class ShadowCopy:
 
         Exceptions propagate. `reorder_sets` simulates another node.
         """
-        copy = self._copy(_SetReorderer() if reorder_sets else Copier())
+        copy = self._copy(SetReorderer() if reorder_sets else Copier())
         with muted_logging, at(self.moment):
             result = encode_result(self._isolate(lambda each: self._run(each, step), copy))
         return vars(copy), result
@@ -136,12 +185,26 @@ class ShadowCopy:
     def after_failure(self, attempt: Attempt, copier: Copier | None = None) -> dict[str, Any]:
         """The state that `attempt` leaves in a copy of the shadow copy."""
         copy = self._copy(copier or Copier())
+        self.repeat_failure(attempt, copy)
+        return vars(copy)
+
+    def repeat_failure(self, attempt: Attempt, copy: Replicated) -> None:
         with muted_logging, at(self.moment):
             try:
                 self._isolate(attempt, copy)
             except BaseException as error:  # noqa: BLE001 - it is expected to raise
                 reraise_if_interrupt(error)
-        return vars(copy)
+
+    def undo_drifted(self, saved: SavedState, drifted: Collection[str]) -> None:
+        """Undo a failed step that the copy has repeated, and restart from the result.
+
+        In the `drifted` attributes, only the places that the repetition has changed are restored.
+        """
+        now, after = vars(self.original), vars(self.instance)
+        state = saved.live | {name: without_own_change(now[name], saved.live[name], after[name]) for name in drifted}
+        self.original._replog_cache = self.instance._replog_cache = None
+        set_state(self.original, state)
+        self.reset()
 
     def undo_change(self, after: dict[str, Any]) -> None:
         """Undo only the difference between the copy and `after`, and restart from the result."""
@@ -151,9 +214,13 @@ class ShadowCopy:
         set_state(self.original, state)
         self.reset()
 
-    def undo(self) -> None:
-        """Give the original the state of the copy, which has caught up."""
+    def undo(self, saved: SavedState | None = None) -> None:
+        """Give the original the state of the copy, which has caught up; or give both `saved`."""
         self.original._replog_cache = self.instance._replog_cache = None
+        if saved is not None:
+            set_state(self.original, saved.live)
+            self.reset(saved.shadow)
+            return
         now, before, copier = vars(self.original), vars(self.instance), Copier()
         try:
             unchanged = unchanged_attributes(now, before)
@@ -195,7 +262,7 @@ def _encode_alike(one: object, other: object) -> bool:
         return False
 
 
-class _SetReorderer(Copier):
+class SetReorderer(Copier):
     """Gives each set a larger hash table, which changes its iteration order."""
 
     def one(self, value: Any) -> Any:
@@ -206,6 +273,16 @@ class _SetReorderer(Copier):
         found |= others
         for other in others:
             found.remove(other)  # `found -= others` would make the table smaller
+        return found
+
+
+class SetScrambler(SetReorderer):
+    """Also changes the member that `pop` takes from a set of consecutive integers."""
+
+    def one(self, value: Any) -> Any:
+        found = super().one(value)
+        if type(value) is set:
+            found.update([found.pop() for _ in range(len(found) // 2)])  # `pop` continues behind them
         return found
 
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 import pytest
 
 import replog
-from replog.cluster_version import VERSION_11
+from replog.cluster_version import VERSION_11, VERSION_16
 from replog.objects.hosted import REPEATED_CALLS
 from replog.system.shifted_clocks import shifted_clocks
 from tests.unit.objects.samples import alone, apply, encoded
@@ -36,9 +36,17 @@ class Stamps(replog.Replicated):
         self.stamps.append(0)
 
 
-def hosted(instance, version=VERSION_11):
+VERSION = {}
+
+
+@pytest.fixture(autouse=True, params=[VERSION_11, VERSION_16])
+def cluster_version(request):
+    VERSION["default"] = request.param
+
+
+def hosted(instance, version=None):
     machine = alone(instance)
-    machine.set_cluster_version(version)
+    machine.set_cluster_version(version or VERSION["default"])
     return instance, machine
 
 
@@ -156,6 +164,9 @@ def test_a_loop_over_a_set_is_rolled_back_wherever_it_fails():
     apply(machine, tickets.sweep)
     apply(machine, tickets.issue, False)
     tickets.tags = set(range(624, -1, -16))  # equal, but in another order than in the shadow copy
+    if machine.cluster_version >= VERSION_16:  # both get the same order whenever one is copied
+        machine.hosted["Tickets"].shadow.reset()
+        apply(machine, tickets.issue, False)
     before = state_of(tickets)
 
     assert apply(machine, tickets.sweep).kind == "ValueError"

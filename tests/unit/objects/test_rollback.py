@@ -16,7 +16,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import replog
-from replog.cluster_version import VERSION_2, VERSION_3, VERSION_4, VERSION_5
+from replog.cluster_version import VERSION_2, VERSION_3, VERSION_4, VERSION_5, VERSION_16
 from replog.objects.encoding.survey import survey
 from replog.statemachine import CommandError
 from tests.unit.objects.samples import alone, apply
@@ -131,7 +131,7 @@ class Store(replog.Replicated):
         self.queue[0] = self.shelf.rows[0]
 
 
-def hosted(size, version=VERSION_5):
+def hosted(size, version=VERSION_16):
     store = Store(size)
     machine = alone(store)
     machine.set_cluster_version(version)
@@ -140,6 +140,7 @@ def hosted(size, version=VERSION_5):
 
 def check_rollback(store, machine, changes):
     before = exact(copy.deepcopy(vars(store)))
+    machine.hosted["Store"].shadow.is_proven = False  # as after any successful command
 
     assert isinstance(apply(machine, store.fail, changes), CommandError)
 
@@ -149,16 +150,17 @@ def check_rollback(store, machine, changes):
     survey("Store", {"live": vars(store), "shadow": vars(shadow)})  # raises for an alias
 
 
+@pytest.mark.parametrize("version", [VERSION_5, VERSION_16])
 @pytest.mark.parametrize("size", [3, 40])
-def test_each_kind_of_change_is_rolled_back(size):
-    store, machine = hosted(size)
+def test_each_kind_of_change_is_rolled_back(size, version):
+    store, machine = hosted(size, version)
     for name in CHANGES:
         check_rollback(store, machine, [(name, 1)])
 
 
-@pytest.fixture(scope="module")
-def shared():
-    return hosted(34)
+@pytest.fixture(scope="module", params=[VERSION_5, VERSION_16])
+def shared(request):
+    return hosted(34, request.param)
 
 
 @pytest.mark.long
@@ -239,7 +241,7 @@ class Pool(replog.Replicated):
             raise ValueError("overloaded")
 
 
-@pytest.mark.parametrize("version", [VERSION_2, VERSION_3, VERSION_4, VERSION_5])
+@pytest.mark.parametrize("version", [VERSION_2, VERSION_3, VERSION_4, VERSION_5, VERSION_16])
 def test_mutable_set_members_and_dict_keys_are_rolled_back(version):
     machine = alone(pool := Pool())
     machine.set_cluster_version(version)

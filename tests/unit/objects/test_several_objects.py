@@ -184,7 +184,7 @@ def test_generated_commands_leave_what_plain_objects_have(seed, caplog):
 
 def test_a_refusal_after_reading_other_objects_needs_no_rollback(monkeypatch):
     machine, rollbacks = hosting(live := objects()), []
-    monkeypatch.setattr(ShadowCopy, "undo", lambda shadow: rollbacks.append(shadow))
+    monkeypatch.setattr(ShadowCopy, "undo", lambda *arguments: rollbacks.append(arguments))
 
     assert apply(machine, live["shop"].validate, 3).kind == "KeyError"
 

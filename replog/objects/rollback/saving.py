@@ -1,0 +1,78 @@
+"""Saves the state of a shadow copy before a failed step is repeated on it.
+
+That run shows whether the shadow copy has drifted, but destroys the previous state, which both the
+object and the shadow copy must get back. Each of them keeps its own values where the two agree, so
+only the parts of a container that the step has changed are copied.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from operator import is_
+from typing import Any, Final, NamedTuple
+
+from replog.objects.encoding.converters import MAPPINGS
+from replog.objects.rollback.comparison import are_same, looks_flat, unchanged_attributes
+from replog.objects.rollback.copying import Copier, DeepCopier
+
+_ITEMS_PER_PART: Final = 500
+_CONTAINERS: Final = (*MAPPINGS, list)
+
+
+class SavedState(NamedTuple):
+    """Two equal states that share no mutable value. Their sets iterate in the same order."""
+
+    live: dict[str, Any]
+    shadow: dict[str, Any]
+
+
+def save(live: dict[str, Any], shadow: dict[str, Any]) -> SavedState:
+    """Return the state `shadow` twice. The first reuses parts of `live`, the second its own."""
+    try:
+        saver = _Saver()
+        others = {name: live[name] for name in live if type(shadow.get(name)) not in _CONTAINERS}
+        kept = unchanged_attributes(others, shadow, saver.seen)
+        pairs = {
+            name: (live[name], value) if name in kept else saver.both(live.get(name), value)
+            for name, value in shadow.items()
+        }
+    except Exception:  # noqa: BLE001 - deep nesting, or an application's `__eq__` or `__hash__`
+        return SavedState(DeepCopier().one(shadow), DeepCopier().one(shadow))
+    return SavedState(*({name: pair[side] for name, pair in pairs.items()} for side in (0, 1)))
+
+
+class _Saver:
+    def __init__(self) -> None:
+        self._copiers = Copier(), Copier()
+        self.seen: set[int] = set()
+
+    def both(self, live: Any, before: Any) -> tuple[Any, Any]:
+        cls = type(before)
+        if type(live) is not cls or cls not in _CONTAINERS or looks_flat(before):
+            return self._copies(before)
+        if id(before) in self._copiers[0].copies:  # an invalid state has it twice
+            return self._copies(before)
+        if cls is not list and not all(map(is_, Copier().each(list(before)), before)):  # a key is mutable
+            return self._copies(before)
+        results = before.copy(), before.copy()
+        for copier, result in zip(self._copiers, results, strict=True):
+            copier.copies[id(before)] = result
+        olds, news = (iter(before), iter(live)) if cls is list else (iter(before.values()), map(live.get, before))
+        keys, start = iter(range(0) if cls is list else before), 0
+        while old := list(islice(olds, _ITEMS_PER_PART)):
+            new = list(islice(news, _ITEMS_PER_PART))
+            # The two results also refer to the items of `before`.
+            is_same = are_same(new, old, self.seen, other_references=2)
+            parts = [new] if is_same else [copier.each(old) for copier in self._copiers]
+            own_keys = list(islice(keys, _ITEMS_PER_PART))
+            for result, part in zip(results, parts, strict=False):
+                if cls is list:
+                    result[start : start + len(old)] = part
+                else:
+                    for key, value in zip(own_keys, part, strict=True):
+                        result[key] = value
+            start += len(old)
+        return results
+
+    def _copies(self, value: Any) -> tuple[Any, Any]:
+        return self._copiers[0].one(value), self._copiers[1].one(value)

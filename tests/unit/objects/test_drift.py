@@ -1,0 +1,201 @@
+"""A rollback does not copy back a shadow copy that has drifted, whatever has made it drift."""
+
+from __future__ import annotations
+
+import copy
+import itertools
+from dataclasses import dataclass, field
+from io import BytesIO
+from random import Random
+
+import pydantic
+import pytest
+
+import replog
+from replog.objects import Dict
+from replog.objects.hosted import CHECKED_CALLS
+from replog.objects.rollback.copying import Copier
+from tests.unit.objects.samples import apply, snapshot
+from tests.unit.objects.test_several_objects import hosting
+
+OUTSIDE = {}
+"""Stands for a source of values that no search of the code recognizes."""
+
+
+@pytest.fixture(autouse=True)
+def outside():
+    OUTSIDE.update(number=itertools.count(1).__next__, choice=Random(1).choice)
+
+
+@dataclass
+class Row:
+    free: set[int | str] = field(default_factory=set)
+
+
+class Hall(replog.Replicated):
+    def __init__(self) -> None:
+        self.free: set[int | str] = set()
+        self.rows: dict[int, Row] = {0: Row()}
+        self.seats: dict[int, int | str] = {}
+
+    @replog.command
+    def open(self, seats: list[int | str], is_nested: bool) -> None:
+        (self.rows[0].free if is_nested else self.free).update(seats)
+
+    @replog.command
+    def book(self, customer: int, is_paid: bool = True) -> int | str:
+        seat = self.seats[customer] = (self.free or self.rows[0].free).pop()
+        if not is_paid:
+            raise ValueError
+        return seat
+
+    @replog.command
+    def draw(self, customer: int, is_paid: bool = True) -> int | str:
+        seat = self.seats[customer] = OUTSIDE["choice"](sorted(self.free))
+        self.free.remove(seat)
+        if not is_paid:
+            raise ValueError
+        return seat
+
+    @replog.command
+    def cancel(self, customer: int) -> None:
+        (self.free or self.rows[0].free).add(self.seats.pop(customer))
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+@pytest.mark.parametrize("kind", [int, str])
+@pytest.mark.parametrize("size", [2_000, 12_000])
+def test_a_command_that_takes_any_member_of_a_set_is_rolled_back_exactly(size, kind, is_nested, caplog):
+    machine, told = hosting(hall := Hall()), {}
+    apply(machine, hall.open, list(map(kind, range(size))), is_nested)
+    for number in range(200):
+        told[number] = apply(machine, hall.book, number)
+        if number % 10 == 9:
+            apply(machine, hall.cancel, number - 5)
+            del told[number - 5]
+        if number % 50 == 49:
+            assert apply(machine, hall.book, -1, False).kind == "ValueError"
+            assert hall.seats == told
+        if number == 120:
+            machine.restore(BytesIO(snapshot(machine)))
+
+    assert sorted([*hall.free, *hall.rows[0].free, *told.values()]) == sorted(map(kind, range(size)))
+    assert caplog.text.count("Hall.book does not do the same on every node") == 1
+    assert "Hall.cancel" not in caplog.text
+
+
+def test_a_seat_that_was_drawn_at_random_is_not_sold_again(caplog):
+    machine, told = hosting(hall := Hall()), {}
+    apply(machine, hall.open, list(range(1_200)), False)
+    for number in range(600):
+        told[number] = apply(machine, hall.draw, number)
+        if number % 50 == 49:
+            apply(machine, hall.draw, -1, False)
+
+    assert hall.seats == told
+    assert hall.free.isdisjoint(told.values())
+    assert "Hall.draw does not do the same on every node" in caplog.text
+
+
+@dataclass
+class Ticket:
+    code: int
+    notes: list[str] = field(default_factory=list)
+
+
+class Model(pydantic.BaseModel):
+    code: int
+    notes: list[str] = []
+
+
+class Desk(replog.Replicated):
+    def __init__(self, size: int, codes: Dict[int, int], kind: type = Ticket) -> None:
+        self.codes = codes
+        self.tickets: dict[int, Ticket | Model] = {-number: kind(code=0) for number in range(1, size)}
+        self.history: list[int] = []
+        self.failures = 0
+
+    @replog.command
+    def issue(self, key: int, varies: bool, is_shared: bool = False) -> None:
+        code = OUTSIDE["number"]() if varies else 0
+        self.tickets[key] = Ticket(code)
+        self.history.append(code)
+        if is_shared:
+            self.codes.set(key, code)
+
+    @replog.command
+    def lottery(self, key: int) -> None:
+        self.tickets[key] = Ticket(replog.random().randrange(10**9))
+
+    @replog.command
+    def fail(self, key: int, is_shared: bool = False) -> None:
+        self.failures += 1
+        self.tickets[key].notes.append("failed")
+        self.tickets[10**6] = Ticket(0)
+        self.history.append(0)
+        if is_shared:
+            self.codes.set(10**6, 0)
+        raise ValueError
+
+    @replog.command
+    def spoil(self) -> None:
+        self.failures = "no int"
+
+
+def with_drift(size, *, is_shared=False):
+    desk = Desk(size, codes := Dict[int, int]())
+    machine = hosting([desk, codes])
+    for key in range(CHECKED_CALLS + 5):
+        assert apply(machine, desk.issue, key, key >= CHECKED_CALLS, is_shared) is None
+    return machine, desk, codes
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+@pytest.mark.parametrize("size", [1, 12_000])
+@pytest.mark.parametrize("key", [0, CHECKED_CALLS])
+def test_a_failure_keeps_values_from_an_unrecognized_source(key, size, is_shared, caplog):
+    machine, desk, codes = with_drift(size, is_shared=is_shared)
+    apply(machine, desk.lottery, 500)
+    apply(machine, desk.issue, 501, True, is_shared)
+    acknowledged = copy.deepcopy([vars(desk), vars(codes)])
+
+    assert apply(machine, desk.fail, key, is_shared).kind == "ValueError"
+
+    assert [vars(desk), vars(codes)] == acknowledged
+    assert "Desk.issue does not do the same on every node" in caplog.text
+    assert "Desk.lottery" not in caplog.text
+
+
+def test_a_refused_call_keeps_values_from_an_unrecognized_source():
+    machine, desk, _ = with_drift(1)
+    acknowledged = copy.deepcopy(vars(desk))
+
+    assert apply(machine, desk.spoil).kind == "TypeError"
+
+    assert vars(desk) == acknowledged
+
+
+def test_a_slow_failure_keeps_values_from_an_unrecognized_source():
+    machine, desk, _ = with_drift(1)
+    acknowledged = copy.deepcopy(vars(desk))
+    machine.hosted["Desk"].is_copy_faster = lambda _: True
+
+    apply(machine, desk.fail, 0)
+
+    assert vars(desk) == acknowledged
+
+
+@pytest.mark.parametrize("kind", [Ticket, Model])
+def test_the_verification_copies_only_the_part_of_a_container_that_has_changed(kind, monkeypatch, caplog):
+    desk = Desk(12_000, codes := Dict[int, int](), kind)
+    machine, copied, one = hosting([desk, codes]), [], Copier.one
+    apply(machine, desk.issue, 0, False)
+    acknowledged = copy.deepcopy(vars(desk))
+    monkeypatch.setattr(Copier, "one", lambda self, value: copied.append(type(value)) or one(self, value))
+
+    for _ in range(2):
+        apply(machine, desk.fail, -6_000)
+
+    assert vars(desk) == acknowledged
+    assert 0 < copied.count(kind) <= 2_000
+    assert "ERROR" not in caplog.text
