@@ -8,10 +8,10 @@ import signal
 import sys
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import cached_property
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from replog.deploy.host import Failure, Host, Result, Streams
 from replog.deploy.layout import generated_compose_file
@@ -129,6 +129,9 @@ class Cluster(ABC):
     def check_links(self) -> None:  # noqa: B027 - the nodes on one host share a network
         """Raise `Failure` if a node that restarted could not connect to the others again."""
 
+    def check_can_start(self, nodes: Sequence[str]) -> None:  # noqa: B027 - on one host, any trial shows it
+        """Raise `Failure` if one of these nodes could not get a new container. No node stops."""
+
     @abstractmethod
     def restart_count(self, node: str) -> str: ...
 
@@ -227,6 +230,16 @@ class Cluster(ABC):
                 self.host.say(re.sub(r"\x1b\[[\d;]*m", "", self.log_tail(node)).rstrip(), stderr=True)
                 raise Failure(f"{node} keeps stopping")
             time.sleep(1)
+
+
+def current_container(containers: Iterable[dict[str, Any]]) -> dict[str, Any] | None:
+    """Return the one of a node's inspected containers that runs, or else the one that ran last.
+
+    A node has two if Compose was interrupted while it replaced the node's container.
+    """
+    return max(
+        containers, key=lambda each: (each["State"]["Status"] == "running", each["State"]["StartedAt"]), default=None
+    )
 
 
 def members_in(output: str, *roles: str) -> list[str]:

@@ -29,6 +29,8 @@ def _restore(cluster: Cluster, options: BackupOptions) -> None:
     # The image may be that of a release without some options, as when an upgrade is undone.
     usage = cluster.offline("node1", "backup", "restore", "--help", streams=Streams.CAPTURED).output
     _rehearse(cluster, options, usage)
+    cluster.check_links()
+    cluster.check_can_start(cluster.reachable_nodes())
     lock(cluster)
     reset(cluster, cluster.reachable_nodes())
     unchecked = ["--no-check"] if "--no-check" in usage else []  # the rehearsal has decided

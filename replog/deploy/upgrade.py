@@ -28,6 +28,7 @@ def upgrade(cluster: Cluster, *, builds: bool, checks: bool) -> None:
     with cluster.new_image() if builds else nullcontext():
         cluster.issue_certificates(is_quiet=True)
         cluster.offline("node1", "-euc", _CHECK, "check", "yes" if checks else "", program="sh").checked()
+        cluster.check_can_start(cluster.current_nodes())
     _warn_of_unknown_settings(cluster)  # after the long output of the build
     _replace_nodes(cluster)
     cluster.show_status()

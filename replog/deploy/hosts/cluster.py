@@ -12,7 +12,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from replog.deploy import env_file
 from replog.deploy.cluster import FIVE, THREE, Cluster, members_in
@@ -285,7 +285,15 @@ class SeveralHosts(Cluster):
 
     def inside(self, node: str, *command: str, streams: Streams = Streams.SHOWN) -> Result:
         station = self.station(node)
-        return Host(station.engine.environment).run("docker", "exec", station.project, *command, streams=streams)
+        try:
+            container, problem = station.running_id(), f"{station.name} is not running"
+        except Failure as failure:  # callers treat a lost host like a node that is down
+            container, problem = "", str(failure)
+        if not container:
+            if streams is not Streams.SILENT:
+                self.warn(problem)
+            return Result(1, "")
+        return Host(station.engine.environment).run("docker", "exec", container, *command, streams=streams)
 
     def offline(
         self,
@@ -308,13 +316,14 @@ class SeveralHosts(Cluster):
     def start(self, nodes: Sequence[str], *options: str) -> None:
         for node in nodes:
             self.host.say(f"== {self.station(node).name}")
+            self.station(node).tidy_containers()
             self._compose(node, "up", "--detach", *options, "node").checked()
 
     def stop(self, nodes: Sequence[str]) -> None:
         running = [self.station(node) for node in nodes if self.station(node).container() is not None]
         if running:
             self.host.say(f"Stopping {', '.join(station.node for station in running)}.")
-        for_each(running, lambda station: station.engine.docker("stop", station.project))
+        for_each(running, Station.stop_container)
 
     def remove(self, nodes: Sequence[str]) -> None:
         for_each(map(self.station, nodes), Station.remove_container)
@@ -337,6 +346,22 @@ class SeveralHosts(Cluster):
         ready = {node: each for node, each in self.stations.items() if self.is_ready(node)}
         checks.check_network(ready, list(ready))
 
+    def check_can_start(self, nodes: Sequence[str]) -> None:
+        def check(node: str) -> None:
+            station = self.station(node)
+            try:
+                station.tidy_containers()
+                if station.has_volumes() and station.has_image():
+                    self.offline(node, program="true", streams=Streams.CAPTURED).checked()
+                else:
+                    self._compose(node, "config", "--quiet").checked()
+            except Failure as failure:
+                refusal = f"{station.name} cannot get a new container, so no node was stopped"
+                raise Failure(f"{failure}\n{refusal}".lstrip()) from None
+
+        self.host.say("Checking that the hosts can start containers.", stderr=True)
+        for_each(nodes, check)
+
     def show_status(self, contact: str = "node1") -> None:
         """A new node gets the image that the cluster runs, but the settings of this clone."""
         super().show_status(contact)
@@ -347,16 +372,23 @@ class SeveralHosts(Cluster):
                 f" run: {self.program} upgrade --no-build"
             )
 
+    def _container(self, node: str) -> dict[str, Any]:
+        if (container := self.station(node).container()) is None:
+            raise Failure(f"{self.station(node).name} has no container")
+        return container
+
     def restart_count(self, node: str) -> str:
-        station = self.station(node)
-        return station.engine.docker("container", "inspect", "--format", "{{.RestartCount}}", station.project)
+        return str(self._container(node)["RestartCount"])
 
     def log_tail(self, node: str) -> str:
         station = self.station(node)  # a node logs to its standard error, which the user sees
-        return Host(station.engine.environment).run("docker", "logs", "--tail=5", station.project).output
+        return Host(station.engine.environment).run("docker", "logs", "--tail=5", self._container(node)["Id"]).output
 
     def log_command(self, node: str) -> str:
-        return f"docker --host ssh://{self.inventory.machines[node].ssh} logs {self.inventory.project}"
+        name = self.inventory.project
+        with suppress(Failure):
+            name = self._container(node)["Name"].lstrip("/")
+        return f"docker --host ssh://{self.inventory.machines[node].ssh} logs {name}"
 
     # -- The image, the certificates and the backups ----------------------------------------------
 

@@ -12,7 +12,7 @@ import tarfile
 from typing import Final
 
 from replog.config import AUTHORITY_FILE
-from replog.deploy.cluster import DATA, THREE
+from replog.deploy.cluster import DATA, THREE, current_container
 from replog.deploy.host import Failure, Streams
 from replog.deploy.hosts import images
 from replog.deploy.hosts.certificates import make_kept_directory, set_aside
@@ -59,8 +59,9 @@ def _copy(cluster: SeveralHosts, source: OneHost) -> None:
         cluster.host.say(f"Each host gets up to {size} MiB of data. The cluster will be down during those copies.")
     # The nodes keep their code, unless the hosts have another architecture.
     local = images.local_engine(cluster.station(nodes[0]))
-    (container,) = json.loads(source.docker("inspect", *source.containers(nodes[0])))
-    cluster.check_fit(nodes, (local, images.of_container(local, container)) if local is not None else None)
+    container = current_container(json.loads(source.docker("inspect", *source.containers(nodes[0]))))
+    cluster.check_fit(nodes, (local, images.of_container(local, container)) if local and container else None)
+    cluster.check_can_start(nodes)
     _take_authority(cluster, source)
     cluster.equip(nodes, is_checked=True)
     cluster.with_keys(f"for each in node*; do touch $each/{MOVING}; sync $each; done")

@@ -49,6 +49,7 @@ def _release(cluster: SeveralHosts, node: str, new: Machine, members: list[str])
     cluster.remedy = "the cluster was not changed"
     cluster.assign({node: new})
     cluster.check_fit([node])
+    cluster.check_can_start([node])
     if node in members:
         cluster.host.say(f"Removing {node} from the cluster.")
         # The cluster refuses this unless a majority of the remaining voters responds.

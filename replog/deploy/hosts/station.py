@@ -6,7 +6,7 @@ import json
 from collections.abc import Sequence
 from typing import Any, Final
 
-from replog.deploy.cluster import DATA
+from replog.deploy.cluster import DATA, current_container
 from replog.deploy.host import Failure
 from replog.deploy.hosts.engine import BRIEFLY, Engine, Stream
 from replog.deploy.hosts.inventory import Inventory
@@ -38,18 +38,55 @@ class Station:
                 f"{failure}\n  Docker must run there, and `docker info` must work for the SSH user without sudo."
             ) from None
 
+    def _container_ids(self, *conditions: str) -> list[str]:
+        """Find the node's containers by Compose's labels, since their names can be temporary.
+
+        Compose replaces a container in five steps: it creates the successor under a temporary name,
+        stops and removes the former one, and renames and starts the successor. After an
+        interruption, the node can therefore have two containers, or one with another name.
+        """
+        labels = (f"project={self.project}", "service=node", "oneoff=False")
+        filters = (*(f"label=com.docker.compose.{each}" for each in labels), *conditions)
+        return self.engine.docker("ps", "--all", "--quiet", *(f"--filter={each}" for each in filters)).split()
+
+    def _containers(self) -> list[dict[str, Any]]:
+        ids = self._container_ids()
+        return json.loads(self.engine.docker("container", "inspect", *ids)) if ids else []
+
     def container(self) -> dict[str, Any] | None:
         """Return what Docker knows of the node's container, or None if there is none."""
-        found = self.engine.docker("ps", "--all", "--quiet", "--filter", f"name=^/?{self.project}$")
-        return json.loads(self.engine.docker("container", "inspect", found))[0] if found else None
+        return current_container(self._containers())
+
+    def running_id(self) -> str:
+        """Return the id of the container in which the node runs; empty if it does not run."""
+        return next(iter(self._container_ids("status=running")), "")
 
     def is_running(self) -> bool:
-        return (container := self.container()) is not None and container["State"]["Status"] == "running"
+        return bool(self.running_id())
+
+    def tidy_containers(self) -> None:
+        """Leave at most one container, under its usual name. A running node keeps running.
+
+        Compose would not rename it, and of two containers it might remove the one that runs.
+        """
+        containers = self._containers()
+        if (kept := current_container(containers)) is None:
+            return
+        self._remove([each["Id"] for each in containers if each is not kept])
+        if kept["Name"] != f"/{self.project}":
+            self.engine.docker("rename", kept["Id"], self.project)
+
+    def stop_container(self) -> None:
+        if ids := self._container_ids():
+            self.engine.docker("stop", *ids)
 
     def remove_container(self) -> None:
-        if self.container() is not None:
-            self.engine.docker("stop", self.project)
-            self.engine.docker("rm", self.project)
+        self._remove(self._container_ids())
+
+    def _remove(self, ids: Sequence[str]) -> None:
+        if ids:
+            self.engine.docker("stop", *ids)
+            self.engine.docker("rm", *ids)
 
     def has_image(self) -> bool:
         self._has_image = self._has_image or bool(self.engine.image_id(self.image))
