@@ -174,18 +174,41 @@ class OneHost(Cluster):
 
     # -- The image, the certificates and the backups ----------------------------------------------
 
+    def _image_id(self, name: str) -> str:
+        """Return the id of an image; empty if there is none of that name."""
+        found = self.host.run("docker", "image", "inspect", "--format", "{{.Id}}", name, streams=Streams.SILENT)
+        return found.output.strip() if found.has_succeeded else ""
+
+    def _untag(self, name: str) -> None:
+        """With --force, Docker also takes the name from an image that containers still use."""
+        self.host.run("docker", "image", "rm", "--force", "--no-prune", name, streams=Streams.SILENT)
+
     @contextmanager
     def new_image(self) -> Iterator[None]:
-        # If a rejected image kept the name, the next `up` would deploy it to all nodes at once.
-        name = self.docker("inspect", "--format", "{{.Config.Image}}", self.containers(*FIVE)[0])
-        former = self.host.run("docker", "image", "inspect", "--format", "{{.Id}}", name, streams=Streams.SILENT)
+        """If a rejected image kept the name, the next `up` would deploy it to all nodes at once.
+
+        The former image gets a second name meanwhile, because containerd's image store forgets one
+        that has none.
+        """
+        containers = self.containers(*FIVE)
+        name = self.docker("inspect", "--format", "{{.Config.Image}}", containers[0])
+        spare_name = f"{name}-before-upgrade"
+        # If a killed upgrade has left the spare name, `name` leads to an unchecked image.
+        former = self._image_id(spare_name)
+        if former not in self.docker("inspect", "--format", "{{.Image}}", *containers).split():
+            former = self._image_id(name)
+        if former:
+            self.docker("tag", former, spare_name)
         try:
             self.build()
             yield
         except BaseException:
-            if former.has_succeeded:
-                self.host.run("docker", "tag", former.output.strip(), name)
+            if not former:
+                self._untag(name)
+            elif self.host.run("docker", "tag", former, name).has_succeeded:
+                self._untag(spare_name)
             raise
+        self._untag(spare_name)
 
     def build(self) -> None:
         self.compose("build", "certificates")

@@ -79,7 +79,7 @@ def test_no_second_node_is_stopped_and_a_repetition_begins_with_the_first(upgrad
 
     assert (done.returncode, replaced) == (1, ["node1"])
     assert broken in done.stderr
-    assert not (tmp_path / "tagged").exists()
+    assert (tmp_path / "tagged").read_text() != "tag former-id live-name\n"
     done, replaced = upgrade()
     assert (done.returncode, replaced[0]) == (0, broken)
 

@@ -75,19 +75,25 @@ def distribute(host: Host, source: Engine, image: str, stations: Sequence[Statio
     in_transit = tagged(outdated[0], "in-transit")  # the id can differ between Docker's image stores
     source.docker("tag", identity, in_transit)
 
+    changed: list[Station] = []
+
     def put_in_force(station: Station) -> None:
         if present[station]:
             station.engine.attempt("image", "rm", tagged(station, "former"))
             station.engine.docker("tag", station.image, tagged(station, "former"))
+            changed.append(station)
         station.engine.docker("tag", in_transit, station.image)
 
     try:
         _copy(host, source, in_transit, [each for each in outdated if each.engine.identity != source.identity])
         for_each(outdated, put_in_force)
+    except BaseException:
+        take_back(changed)
+        raise
     finally:
         for engine in (source, *(station.engine for station in outdated)):
             engine.attempt("image", "rm", in_transit)
-    return [station for station in outdated if present[station]]
+    return changed
 
 
 def _copy(host: Host, source: Engine, image: str, stations: Sequence[Station]) -> None:

@@ -11,7 +11,7 @@ import pytest
 from replog.deploy import recovery, upgrade
 from replog.deploy.cluster import THREE
 from replog.deploy.host import Failure, Host, Result
-from replog.deploy.hosts import checks
+from replog.deploy.hosts import checks, images
 from replog.deploy.hosts.cluster import SeveralHosts
 from replog.deploy.hosts.engine import Engine
 from replog.deploy.hosts.station import Station
@@ -231,3 +231,25 @@ def test_no_node_stops_if_the_last_one_could_not_start_again(cluster, daemons, c
     del daemons["node3"].containers[:-1]
     deploy(cluster, daemons)
     assert daemons["node3"].summary() == [(NAME, "new", "running")]
+
+
+@pytest.mark.parametrize("error", [Failure, KeyboardInterrupt])
+def test_no_host_keeps_an_unchecked_image_if_another_cannot_take_it(cluster, daemons, monkeypatch, error):
+    name, docker = cluster.station("node1").image, daemons["node3"].docker
+
+    def copy(_host, _source, image, _stations):
+        for daemon in daemons.values():
+            daemon.tags[image] = "new"
+
+    def failing(*words):
+        if words[0] == "tag" and words[1].endswith("in-transit"):
+            raise error("the connection is lost")
+        return docker(*words)
+
+    monkeypatch.setattr(images, "_copy", copy)
+    daemons["node1"].tags["built"], daemons["node3"].docker = "new", failing
+
+    with pytest.raises(error):
+        images.distribute(Host(), cluster.station("node1").engine, "built", [*cluster.stations.values()])
+
+    assert [each.tags[name] for each in daemons.values()] == ["old"] * 3
