@@ -18,7 +18,7 @@ from replog.cli.output import JSON_OPTION, print_result, print_warning, say
 from replog.deploy import env_file, layout, scaffold
 from replog.deploy.cluster import FIVE
 from replog.deploy.host import Failure, Host
-from replog.deploy.hosts import inventory
+from replog.deploy.hosts import inventory, local_cluster
 from replog.deploy.hosts import setup as hosts_setup
 from replog.deploy.hosts.inventory import Machine
 from replog.deploy.hosts.ssh import machines_from
@@ -168,7 +168,10 @@ def _set_up_clone(
     outcomes[local] = "created" if before is None else "kept" if before == host.read(local) else "extended"
     if backups := create_backup_directory(host, home):
         outcomes[backups] = "created"
-    outcomes |= hosts_setup.write_files(deployment.home, name, machines, [*map(Path, layout.homes(host))])
+    for path, outcome in hosts_setup.write_files(
+        host, deployment.home, name, machines, [*map(Path, layout.homes(host))]
+    ).items():
+        outcomes[path] = "created" if outcomes.get(path) == "created" else outcome
     endpoints, certificates = access_to(home)
     report = {"project": name, "service": deployment.service, "app": deployment.app, "directory": home}
     return report | {"endpoint": endpoints[0], "certificates": certificates}
@@ -203,6 +206,11 @@ def _print_warnings(host: Host, deployments: list[Deployment], files: dict[str, 
     if files.get(env_file.FILE, "kept") != "kept" and scaffold.uses_pydantic_settings(host):
         print_warning('pydantic-settings rejects the variables of Compose in .env, unless you set extra="ignore"')
     for each in deployments:
+        if (each.home / inventory.FILE).exists() and local_cluster.shares_settings(host, each.home):
+            print_warning(
+                f"the cluster of {each.app} on this machine keeps its backup location and its secrets, which are"
+                " also those of the hosts, until you run `replog compose move` or `replog compose up`"
+            )
         for module in module_names(each.app):
             if doubt := _doubt_about(module, each.app):
                 print_warning(doubt)

@@ -14,6 +14,8 @@ from replog.deploy.host import Host
 COMPOSE_FILES: Final = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 """The names that Compose looks for."""
 SETTINGS: Final = "replog.env"
+LOCAL_SETTINGS: Final = "replog.local.env"
+"""In a project with hosts, the settings in which a cluster under `docker compose` differs."""
 LOCAL: Final = ".replog"
 """The directory for what belongs to one clone, and never to git."""
 WHEELS: Final = f"{LOCAL}/wheels"
@@ -62,7 +64,7 @@ def app_of(host: Host, home: str) -> str | None:
 
 def check_env_files(host: Host, home: str) -> None:
     """Raise `Failure` if an editor has saved one of them in a form that Compose would misread."""
-    for name in (env_file.FILE, SETTINGS, SECRETS):
+    for name in (env_file.FILE, SETTINGS, LOCAL_SETTINGS, SECRETS):
         host.check_plain_text(Path(home, name).as_posix())
 
 

@@ -17,7 +17,7 @@ from typing import Any, Final
 from replog.deploy import env_file
 from replog.deploy.cluster import FIVE, THREE, Cluster, members_in
 from replog.deploy.host import Failure, Host, Result, Streams
-from replog.deploy.hosts import backup_files, checks, images, inventory, secrets_file
+from replog.deploy.hosts import backup_files, checks, images, inventory, local_cluster, secrets_file
 from replog.deploy.hosts.certificates import Certificates
 from replog.deploy.hosts.engine import BRIEFLY, Engine, for_each
 from replog.deploy.hosts.inventory import COMPOSE_FILE, FILE, Inventory, Machine
@@ -139,8 +139,26 @@ class SeveralHosts(Cluster):
             self.members(contact)
         containers = for_each(self._in_cluster(), Station.container).values()
         newest = max(filter(None, containers), key=lambda each: each["Created"], default=None)
+        if newest is not None:
+            self._separate_local_cluster()
         if notice := secrets_file.reconcile(self.host, newest):
             self.warn(notice)
+
+    def _separate_local_cluster(self) -> None:
+        """From the first start of a node on the hosts, the backup location is theirs alone."""
+        try:
+            changed = local_cluster.separate(self.host, Path())
+        except OSError as error:
+            self.warn(
+                f"warning: cannot write {error.filename} ({error.strerror}), so a cluster under"
+                f" `{self.compose_name}` would use the hosts' backup location and secrets"
+            )
+            return
+        if changed:
+            self.warn(
+                f"commit {' and '.join(changed)}, so that no cluster under `{self.compose_name}` gets the hosts'"
+                f" backup location or secrets. If one is running, apply that with: {self.compose_name} up --detach"
+            )
 
     def is_moving(self) -> bool:
         return bool(self.with_keys(f"find . -name {MOVING}"))
@@ -314,6 +332,7 @@ class SeveralHosts(Cluster):
         )
 
     def start(self, nodes: Sequence[str], *options: str) -> None:
+        self._separate_local_cluster()
         for node in nodes:
             self.host.say(f"== {self.station(node).name}")
             self.station(node).tidy_containers()

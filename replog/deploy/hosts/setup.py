@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Final
 
 from replog.deploy.cluster import FIVE, THREE
-from replog.deploy.host import Failure
-from replog.deploy.hosts import inventory
+from replog.deploy.host import Failure, Host
+from replog.deploy.hosts import inventory, local_cluster
 from replog.deploy.hosts.certificates import make_kept_directory
 from replog.deploy.hosts.inventory import COMPOSE_FILE, FILE, Inventory, Machine
 from replog.deploy.layout import FIRST_PORT
@@ -31,7 +31,9 @@ def check_choice(machines: Sequence[Machine], homes: Sequence[Path]) -> None:
             )
 
 
-def write_files(home: Path, local_project: str, machines: Sequence[Machine], others: Sequence[Path]) -> dict[str, str]:
+def write_files(
+    host: Host, home: Path, local_project: str, machines: Sequence[Machine], others: Sequence[Path]
+) -> dict[str, str]:
     """Write what `home` lacks, if it has or now gets machines. Returns each file's outcome.
 
     `others` are the deployments of the project's other services, which have their own ports.
@@ -48,4 +50,7 @@ def write_files(home: Path, local_project: str, machines: Sequence[Machine], oth
     if not (home / COMPOSE_FILE).exists():
         (home / COMPOSE_FILE).write_bytes(_TEMPLATE.read_bytes())
     make_kept_directory(listed, home)
+    # A cluster that has run here may be the production one, which needs its backup until it moves.
+    if not (local_cluster.has_been_started(home) and local_cluster.shares_settings(host, home)):
+        outcomes |= local_cluster.separate(host, home)
     return outcomes
