@@ -50,6 +50,8 @@ class SystemEntry(IntEnum):
     """All client sessions end, because the cluster was restored. From cluster version 4 on."""
     CODE_SWITCH = 0x12
     """Defined in `replog.replica.sessions.code`. From cluster version 9 on."""
+    ABANDON = 0x13
+    """Defined in `replog.replica.sessions.format`. From cluster version 16 on."""
     CLOCK_RECORD = 0x1C
     """Defined in `replog.replica.log.clock_records`. From cluster version 10 on."""
 

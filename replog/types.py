@@ -127,9 +127,15 @@ class Numbers(NamedTuple):
     """The client will not retry numbers up to this one, and no longer needs their results."""
     drawn: Time = 0
     """The cluster time, as known to the client, when it generated the session id."""
+    is_ordered: bool = False
+    """No lower number of the session may take effect after these commands."""
+    after: int = 0
+    """With `is_ordered`: the number that must be in the log before these commands."""
 
 
 NO_NUMBERS: Final = Numbers()
+MISSING_PREDECESSOR: Final = "the number of the preceding command"
+"""The `Busy.what` of commands that were refused because `Numbers.after` is not in the log."""
 
 
 class Origin(NamedTuple):

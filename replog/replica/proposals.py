@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 from typing import Final
 
+from replog.cluster_version import VERSION_16
 from replog.errors import Busy, DiskFull, MalformedMessage, NotLeader, ProposalTooLarge, ReplogError
 from replog.replica.audit.trust import Use
 from replog.replica.context import ReplicaContext
@@ -21,9 +22,10 @@ from replog.replica.effects import Fail
 from replog.replica.inputs import CommandGroup
 from replog.replica.log.clock_records import ClockRecords
 from replog.replica.sessions.format import VERSIONS, SessionChange, SessionOperation, encode_changes
+from replog.replica.sessions.order import LoggedNumbers
 from replog.replica.state import ReplicatedState
 from replog.statemachine import ScreensCommands
-from replog.types import NO_NUMBERS, EntryId, EntryKind, Index, NodeId, Numbers
+from replog.types import MISSING_PREDECESSOR, NO_NUMBERS, EntryId, EntryKind, Index, NodeId, Numbers
 
 _PAUSE_MS: Final = 1_000
 _HELD_COMMAND_BYTES: Final = 256
@@ -65,6 +67,7 @@ class Proposals:
         """None unless the state machine needs them."""
         self._own = Numbers()
         """The next sequence numbers for local proposals in the current term."""
+        self._logged = LoggedNumbers(state.applier.sessions)
         self._settled: dict[int, int] = {}
         """By session: the client's acknowledged number, not yet recorded in the log."""
         self._recording: Index = 0
@@ -157,6 +160,10 @@ class Proposals:
         sessions, session = self._applier.sessions, numbers.session
         if self._core.is_leader and session == self._core.term and not self._has_given(numbers, len(payloads)):
             return MalformedMessage(f"session {session} belongs to the leader, which never issued {numbers.first}")
+        highest = self._logged.highest(session, self._core.term)
+        is_ordered = numbers.is_ordered and self._core.is_leader and self._application.cluster_version >= VERSION_16
+        if is_ordered and numbers.after > highest:
+            return Busy(MISSING_PREDECESSOR, numbers.after, highest)
         if numbers.opens and self._core.is_leader and session not in sessions:
             now = self._clock.now(self._core.term)
             change = SessionChange(SessionOperation.OPEN, session, numbers.drawn)
@@ -166,9 +173,14 @@ class Proposals:
             )
             if refusal is not None:
                 return refusal
+        if is_ordered and numbers.first - 1 > highest:
+            change = SessionChange(SessionOperation.ABANDON, session, numbers.first - 1)
+            if (refusal := self._append(EntryKind.SYSTEM, [encode_changes([change])])) is not None:
+                return refusal
         refusal = self._append(EntryKind.COMMAND, payloads, numbers)
         if refusal is not None:
             return refusal
+        self._logged.appended(session, max(highest, numbers.first + len(payloads) - 1), self._core.last_index)
         if numbers.settled and session in sessions:
             self._settled[session] = numbers.settled
         return numbers
@@ -240,6 +252,7 @@ class Proposals:
 
     def tick(self) -> None:
         """Log what only the leader knows: clients' acknowledgements, and the passage of time."""
+        self._logged.forget_applied(self._applier.applied_index)
         if not self.must_hold:
             self._settle()
             self._wake()
@@ -314,9 +327,10 @@ def _follows(group: CommandGroup, following: CommandGroup) -> bool:
     numbers = following[2]
     if before is None or numbers is None:
         return before is numbers  # both use this node's session
-    return (numbers.session, numbers.opens, numbers.first) == (
+    return (numbers.session, numbers.opens, numbers.is_ordered, numbers.first) == (
         before.session,
         before.opens,
+        before.is_ordered,
         before.first + len(payloads),
     )
 

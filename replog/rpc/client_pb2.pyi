@@ -65,7 +65,7 @@ class Hello(_message.Message):
     def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., oldest_version: _Optional[int] = ..., wants_leader: bool = ..., wants_changes: bool = ...) -> None: ...
 
 class Propose(_message.Message):
-    __slots__ = ("commands", "together", "hand_on", "session", "first_number", "opens", "settled", "drawn", "history", "on_behalf_of")
+    __slots__ = ("commands", "together", "hand_on", "session", "first_number", "opens", "settled", "drawn", "history", "on_behalf_of", "is_ordered", "after")
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
     TOGETHER_FIELD_NUMBER: _ClassVar[int]
     HAND_ON_FIELD_NUMBER: _ClassVar[int]
@@ -76,6 +76,8 @@ class Propose(_message.Message):
     DRAWN_FIELD_NUMBER: _ClassVar[int]
     HISTORY_FIELD_NUMBER: _ClassVar[int]
     ON_BEHALF_OF_FIELD_NUMBER: _ClassVar[int]
+    IS_ORDERED_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
     commands: _containers.RepeatedScalarFieldContainer[bytes]
     together: bool
     hand_on: bool
@@ -86,7 +88,9 @@ class Propose(_message.Message):
     drawn: int
     history: str
     on_behalf_of: str
-    def __init__(self, commands: _Optional[_Iterable[bytes]] = ..., together: bool = ..., hand_on: bool = ..., session: _Optional[int] = ..., first_number: _Optional[int] = ..., opens: bool = ..., settled: _Optional[int] = ..., drawn: _Optional[int] = ..., history: _Optional[str] = ..., on_behalf_of: _Optional[str] = ...) -> None: ...
+    is_ordered: bool
+    after: int
+    def __init__(self, commands: _Optional[_Iterable[bytes]] = ..., together: bool = ..., hand_on: bool = ..., session: _Optional[int] = ..., first_number: _Optional[int] = ..., opens: bool = ..., settled: _Optional[int] = ..., drawn: _Optional[int] = ..., history: _Optional[str] = ..., on_behalf_of: _Optional[str] = ..., is_ordered: bool = ..., after: _Optional[int] = ...) -> None: ...
 
 class Query(_message.Message):
     __slots__ = ("requests", "consistency", "staleness_max_ms", "timeout_ms", "wanted_ms", "wants_index", "wait_ms")

@@ -231,4 +231,7 @@ def _numbers_of(propose: pb.Propose) -> Numbers:
         raise MalformedMessage(
             f"propose.session: found {propose.session}, client sessions start at {CLIENT_SESSION_MIN}"
         )
-    return Numbers(propose.session, first, propose.opens, propose.settled, propose.drawn)
+    if propose.after >= first:
+        raise MalformedMessage(f"propose.after: found {propose.after}, which is not below first_number = {first}")
+    order = propose.is_ordered, propose.after
+    return Numbers(propose.session, first, propose.opens, propose.settled, propose.drawn, *order)

@@ -30,6 +30,8 @@ class SessionOperation(IntEnum):
     """Open the session, unless it is open or may have expired. `value` is its creation time."""
     ACKNOWLEDGE = SystemEntry.ACKNOWLEDGE.value
     """The client has received all results up to sequence number `value`."""
+    ABANDON = SystemEntry.ABANDON.value
+    """The numbers up to `value` that have not been applied yet are never applied."""
 
 
 class SessionChange(NamedTuple):

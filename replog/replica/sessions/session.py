@@ -67,6 +67,11 @@ class Session:
         del runs[:run]
         return self.result_count - count, self.result_bytes - size
 
+    def abandon(self, number: int) -> None:
+        """Treat all numbers up to `number` as used. The cached results stay."""
+        self.highest = max(self.highest, number)
+        self.missing = [(max(first, number + 1), last) for first, last in self.missing if last > number]
+
     def acknowledge(self, number: int) -> tuple[int, int]:
         """Drop the results up to `number`. Returns the dropped count and bytes."""
         self.acknowledged = number

@@ -9,6 +9,9 @@ applied again, and gets the cached result::
                    acknowledged     ^   ^     ^ highest
                                     missing: 5 was lost in transit, and may still arrive
 
+From cluster version 16 on, a client's numbers arrive in order, so its session has no such gap
+(`replog.replica.sessions.order`).
+
 The table is derived from the log alone, so it is identical on all nodes, and it is part of every
 snapshot.
 
@@ -117,6 +120,11 @@ class Sessions:
 
     def __contains__(self, session: int) -> bool:
         return session in self._sessions
+
+    def highest(self, session: int) -> int:
+        """The highest number of `session` that was applied or abandoned; 0 if it is not open."""
+        held = self._sessions.get(session)
+        return held.highest if held is not None else 0
 
     # -- commands ---------------------------------------------------------------------------------
 
@@ -293,7 +301,11 @@ class Sessions:
             if operation is SessionOperation.OPEN:
                 if session not in self._sessions:
                     self._open(session, value)
-            elif session in self._sessions:
+            elif session not in self._sessions:
+                continue
+            elif operation is SessionOperation.ABANDON:
+                self._use(session).abandon(value)
+            else:
                 self._acknowledge(session, value)
 
     def end_all(self) -> None:
