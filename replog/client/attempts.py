@@ -2,7 +2,8 @@
 
 The first attempt goes straight to an open connection, without a task. Only a call that must wait or
 has failed gets a task, which retries until the deadline as `replog.client.retry` allows. The
-connected nodes announce the next leader, which ends the backoff.
+connected nodes announce the next leader, which ends the backoff. Of the client's own batches of
+commands, only the oldest has such attempts (`replog.client.pipeline`).
 """
 
 from __future__ import annotations
@@ -17,13 +18,16 @@ from typing import Final
 from tenacity import AsyncRetrying, RetryCallState, retry_if_exception
 
 from replog.client.call import Call, Due
+from replog.client.connection import NodeConnection
 from replog.client.connections import Connections
 from replog.client.leader_tracker import LeaderTracker
+from replog.client.pipeline import Pipeline, PipelinedCall
 from replog.client.retry import Retry, decide, pause_seconds_max
 from replog.client.sessions import SessionSource
-from replog.errors import ClientClosed, NotLeader, OutcomeUnknown, ReplogError, SessionExpired, Unavailable
+from replog.errors import Busy, ClientClosed, NotLeader, OutcomeUnknown, ReplogError, SessionExpired, Unavailable
 from replog.net.backoff import jittered_backoff
 from replog.net.scheduling import Tasks, cancel_and_wait, sleep_unless
+from replog.types import MISSING_PREDECESSOR
 
 HINTS_IN_A_ROW_MAX: Final = 4
 """Redirects followed without backoff. Two nodes that each take the other for the leader would
@@ -46,7 +50,7 @@ class Attempts:
     ) -> None:
         """`through_others`: if the leader is unreachable, let another node forward commands."""
         self.retries = 0
-        """Total number of retries."""
+        """The number of retries, without those of `pipeline`."""
         self.closed = False
         self._tracker = tracker
         self._connections = connections
@@ -54,6 +58,7 @@ class Attempts:
         self._through_others = through_others
         self._calls = Tasks()
         self._deadlines = Deadlines()
+        self.pipeline = Pipeline(self._attempt, lambda: connections.get(tracker.current))
 
     def begin(self, call: Call, preferred: str = "") -> None:
         """Make the first attempt, immediately if a connection is open.
@@ -64,6 +69,12 @@ class Attempts:
             call.end(ClientClosed())
             return
         self._deadlines.add(call)
+        if isinstance(call, PipelinedCall):
+            self.pipeline.add(call)
+        else:
+            self._attempt(call, preferred)
+
+    def _attempt(self, call: Call, preferred: str = "") -> None:
         connection = (self._connections.get(preferred) if preferred else None) or self._connections.get(
             self._tracker.current
         )
@@ -73,12 +84,28 @@ class Attempts:
             self._tracker.announced(connection.welcome.leader, connection.welcome.leader_address)
             self._drive(call)
         else:
+            self._submit(call, connection)
+
+    def _submit(self, call: Call, connection: NodeConnection) -> None:
+        self.retries += call.last_error is not None
+        if isinstance(call, PipelinedCall):
+            self.pipeline.submit(call, connection)
+        else:
             connection.submit(call)
 
     def on_failure(self, call: Call, error: ReplogError) -> None:
         """Handle a failed attempt: wake or start the call's retry task, or fail the call."""
         if isinstance(error, OutcomeUnknown):
             call.maybe_appended = True
+        is_out_of_order = isinstance(error, Busy) and error.what == MISSING_PREDECESSOR
+        if isinstance(call, PipelinedCall):
+            if not self.pipeline.failed(call, error):
+                if decide(error) is Retry.NO or self.closed:
+                    call.end(error)
+                return
+        elif is_out_of_order:  # only the client for which this one forwards can send the predecessor
+            call.end(error)
+            return
         if isinstance(error, SessionExpired):
             self._sessions.cluster_time = error.time
             if not call.renew_session():
@@ -90,7 +117,7 @@ class Attempts:
             call.hinted = self._tracker.hinted(error.leader, error.address, by=call.sent_to)
             call.needs_forwarding = self._through_others and error.leader is not None and not call.hinted
         else:
-            call.hinted = isinstance(error, SessionExpired)
+            call.hinted = is_out_of_order or isinstance(error, SessionExpired)
             if decide(error) is Retry.ELSEWHERE:
                 self._tracker.move_on_from(call.sent_to)
         if decide(error) is Retry.ELSEWHERE:
@@ -111,7 +138,9 @@ class Attempts:
         return self._deadlines.has_calls
 
     async def close(self) -> None:
-        """Cancel all retries."""
+        """Cancel all retries, and fail the batches that wait for them."""
+        for call in [each for each in self.pipeline if not each.is_submitted]:
+            call.client_closed()
         await cancel_and_wait(*self._calls)
 
     def _drive(self, call: Call) -> None:
@@ -140,14 +169,15 @@ class Attempts:
                 connection = await self._connections.to_leader()
             except ReplogError as error:
                 call.last_error = error
+                if isinstance(call, PipelinedCall):
+                    self.pipeline.last_error = error
                 call.leader_announced = self._connections.leader_announced
                 call.open = False  # a caller who joined now would get only the remaining time
                 raise
             if call.size_bytes > _LARGE_BYTES and connection.is_to_follower:
                 call.needs_forwarding = self._through_others
-            self.retries += call.last_error is not None
             call.attempt = asyncio.get_running_loop().create_future()
-            connection.submit(call)
+            self._submit(call, connection)
             await call.attempt
 
         try:

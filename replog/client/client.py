@@ -2,9 +2,8 @@
 
 Commands proposed in one loop iteration, or while a write is pending, are sent as one batch; each
 caller keeps its own future. A failed batch is retried until its deadline (`replog.client.retry`),
-and sessions deduplicate the retries (`replog.client.sessions`). A caller that awaits each result
-keeps its order. Concurrent batches may be reordered when the leader changes, except for those of
-`replog.client.ordered`.
+and sessions deduplicate the retries (`replog.client.sessions`). Batches take effect in the order in
+which they were started (`replog.client.pipeline`).
 """
 
 from __future__ import annotations
@@ -25,6 +24,8 @@ from replog.client.follow import FollowCall, LongPolls, wait_for
 from replog.client.futures import ignore_error
 from replog.client.leader_tracker import LeaderTracker
 from replog.client.ordered import OrderedCall, OrderedProposals
+from replog.client.parts import joined
+from replog.client.pipeline import PipelinedCall
 from replog.client.requests import (
     BATCH_BYTES_MAX,
     CONSISTENCIES,
@@ -40,7 +41,7 @@ from replog.client.requests import (
 from replog.client.sessions import NumberedBatch, SessionSource
 from replog.config import check_address, check_choice
 from replog.deprecated import attributes
-from replog.errors import ClientClosed, ConfigError, OutcomeUnknown, ReplogError, TryLater, Unavailable
+from replog.errors import ClientClosed, ConfigError, TryLater, Unavailable
 from replog.leases.stalls import Stalls
 from replog.net.certificates import Certificates
 from replog.security.audit import on_behalf_of
@@ -63,7 +64,7 @@ _QueryKey = tuple[float | None, Consistency, float | None]
 _PLAIN: _QueryKey = (None, "linearizable", None)
 _P = ParamSpec("_P")
 _Key = TypeVar("_Key", float | None, _QueryKey)
-_BatchCall = TypeVar("_BatchCall", ProposeCall, QueryCall, ConnectCall)
+_BatchCall = TypeVar("_BatchCall", QueryCall, ConnectCall)
 
 
 class ReplogClient(ObjectAccess):
@@ -75,7 +76,7 @@ class ReplogClient(ObjectAccess):
 
     Commands and queries are `bytes`. Other types raise `TypeError`, including `bytearray` and
     `memoryview`, which could change while in flight. Each command is applied exactly once, however
-    often it is retried.
+    often it is retried, and a client's commands take effect in the order in which they start.
 
     A request's `timeout`, in seconds, covers all its attempts. Requests can raise:
 
@@ -128,7 +129,8 @@ class ReplogClient(ObjectAccess):
             self._leader_tracker, self._connections, self._sessions, through_others=through_others
         )
         self._long_polls = LongPolls(self._attempts, self._timeout, self._enter)
-        self._open_proposals: dict[float | None, ProposeCall] = {}
+        self._open_proposals: dict[float | None, PipelinedCall] = {}
+        """The latest batch, by its timeout. A command that joined an earlier one would overtake."""
         self._replog_open_connects: dict[float | None, ConnectCall] = {}
         self._objects_ready = False
         self._spare_futures: list[asyncio.Future[bytes]] = []
@@ -152,7 +154,7 @@ class ReplogClient(ObjectAccess):
     @property
     def retries(self) -> int:
         """The total number of retries so far."""
-        return self._attempts.retries
+        return self._attempts.retries + self._attempts.pipeline.retries
 
     # -- requests ---------------------------------------------------------------------------------
 
@@ -194,9 +196,9 @@ class ReplogClient(ObjectAccess):
         """Start a batch that other callers can join until it is sent."""
         self._enter()
         seconds = self._timeout if timeout is None else timeout
-        call = ProposeCall(NumberedBatch(self._sessions), timeout=seconds, on_failure=self._attempts.on_failure)
+        call = PipelinedCall(NumberedBatch(self._sessions), timeout=seconds, on_failure=self._attempts.on_failure)
         call.spare = self._spare_futures
-        _keep_open(self._open_proposals, timeout, call)
+        self._open_proposals = {timeout: call}
         future = call.add(command)
         self._attempts.begin(call)
         return future
@@ -229,26 +231,21 @@ class ReplogClient(ObjectAccess):
         if idempotent is not None:
             attributes.warn_of_idempotent()
         check_many_bytes("commands", commands)
-        clock = self._enter().time
-        deadline = clock() + self._seconds(timeout)
-        commands = list(commands)  # the caller may modify its list meanwhile
-        largest_bytes = max(map(len, commands), default=0)
-        results: list[Result] = []
+        self._enter()
+        seconds = self._seconds(timeout)
+        return await self._replog_submit_many(list(commands), seconds) if commands else []
+
+    def _replog_submit_many(self, commands: list[bytes], seconds: float) -> asyncio.Future[list[Result]]:
+        """Start `propose_many`. The list must not change or be empty."""
+        self._enter()
+        calls, largest_bytes = list[PipelinedCall](), max(map(len, commands))
         for part in in_parts(commands):
-            seconds = max(deadline - clock(), 0.0)
-            call = ProposeCall(NumberedBatch(self._sessions), timeout=seconds, on_failure=self._attempts.on_failure)
-            call.largest_bytes, call.on_behalf_of = largest_bytes, on_behalf_of.get()
+            call = PipelinedCall(NumberedBatch(self._sessions), timeout=seconds, on_failure=self._attempts.on_failure)
+            call.largest_bytes, call.on_behalf_of, call.is_part = largest_bytes, on_behalf_of.get(), bool(calls)
             future = call.add_whole(part)
+            calls.append(call)
             self._attempts.begin(call)
-            try:
-                results += await future
-            except ReplogError as error:
-                if results and not isinstance(error, OutcomeUnknown):
-                    raise OutcomeUnknown(
-                        f"the first {len(results)} of {len(commands)} commands are committed, then: {error}"
-                    ) from error
-                raise
-        return results
+        return future if len(calls) == 1 else joined(calls, len(commands))
 
     async def propose_again(self, commands: Sequence[bytes], numbers: Numbers) -> list[Result]:
         """Propose commands again under the session `numbers` of their first attempt.

@@ -1,8 +1,9 @@
-"""Proposes commands so that they are applied in the order of their submission.
+"""Keeps the order of the event log's appends in every cluster version.
 
-A batch keeps its order through any retry, because its commands have consecutive session numbers.
-Two batches in flight do not: a new leader may receive the second one first. So only one batch is
-in flight, and the commands that arrive meanwhile form the next ones.
+Before version 16, a leader does not check the order of batches (`replog.client.pipeline`), and may
+receive the second of two first. So only one batch is in flight, and the commands that arrive
+meanwhile form the next ones. A batch keeps its order through any retry, because its commands have
+consecutive session numbers.
 
 Each command has its own future and deadline. A batch has no deadline, and ends when the outcome of
 its commands is known. Otherwise a delayed request could be applied after the following batch.
@@ -17,7 +18,8 @@ from collections.abc import Callable
 from typing import Final, Generic, TypeVar
 
 from replog.client.call import OnFailure
-from replog.client.requests import BatchCall, ProposeCall
+from replog.client.pipeline import PipelinedCall
+from replog.client.requests import BatchCall
 from replog.client.sessions import NumberedBatch
 from replog.errors import DeadlineExceeded
 from replog.rpc import client_pb2 as pb
@@ -116,7 +118,7 @@ class OrderedProposals(Generic[_Call]):
             call.drop_abandoned()
 
 
-class OrderedCall(ProposeCall):
+class OrderedCall(PipelinedCall):
     """A client's batch, which is retried until its outcome is known or nothing is left to send.
 
     A command that may have been appended keeps its session number when its caller stops waiting.

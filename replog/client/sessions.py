@@ -34,6 +34,14 @@ class ClientSession:
         self.used = self.born = now
         self._unsettled: dict[int, None] = {}
         """The first number of each batch that is still awaited, ascending."""
+        self.abandoned = 0
+        """The highest given-up number that may still arrive, until a later one is answered."""
+        self.has_expired = False
+
+    @property
+    def is_at_rest(self) -> bool:
+        """Whether no command of this session can take effect any more, so a new one may begin."""
+        return not (self._unsettled or self.abandoned)
 
     @property
     def settled(self) -> int:
@@ -67,22 +75,30 @@ class SessionSource:
         """Allocate `count` numbers. Returns their session and the first number."""
         now = self._clock()
         session = self._present
-        if (
-            session is None
-            or now > session.used + _IDLE_SECONDS_MAX
-            or (not session.is_open and now > session.born + _OPENS_SECONDS_MAX)
+        if session is None or (
+            (
+                now > session.used + _IDLE_SECONDS_MAX
+                or (not session.is_open and now > session.born + _OPENS_SECONDS_MAX)
+            )
+            and session.is_at_rest
         ):
             session = self._present = ClientSession(2**63 | self._new_id(), self.cluster_time, now)
         return session, session.take(count, now)
 
     def leave(self, session: ClientSession) -> None:
         """Abandon a session that the cluster has expired."""
+        session.has_expired = True
         if session is self._present:
             self._present = None
 
 
 class NumberedBatch:
     """The session numbers of one batch, allocated when it is first sent."""
+
+    is_ordered = False
+    """See `Numbers.is_ordered`."""
+    _last = 0
+    """The last number of the latest attempt."""
 
     def __init__(self, sessions: SessionSource, given: Numbers | None = None) -> None:
         """`given`: numbers that were allocated elsewhere, such as by a former leader."""
@@ -97,14 +113,33 @@ class NumberedBatch:
         if self._given is not None:
             propose.session, propose.first_number = self._given.session, self._given.first + self._answered
             propose.opens, propose.drawn = self._given.opens, self._given.drawn
+            propose.is_ordered, propose.after = self._given.is_ordered, 0 if self._answered else self._given.after
             return
         if self._session is None:
             self._session, self._first = self._sessions.take(len(propose.commands))
         session = self._session
         propose.session, propose.first_number = session.name, self._first + self._answered
-        propose.settled = session.settled
+        propose.settled, propose.is_ordered = session.settled, self.is_ordered
+        self._last = self._first + self._answered + len(propose.commands) - 1
         if not session.is_open:
             propose.opens, propose.drawn = True, session.drawn
+
+    def number_to_follow(self, previous: NumberedBatch) -> int:
+        """Return `Numbers.after` for a batch that is sent after `previous`.
+
+        A batch of another session cannot take effect, because that session has expired.
+        """
+        return previous._last if previous._session is self._session and not self._answered else 0
+
+    @property
+    def has_expired(self) -> bool:
+        """Whether an earlier batch has found that the session of these numbers has expired."""
+        return self._session is not None and self._session.has_expired
+
+    def abandon(self) -> None:
+        """Give up commands that may still be on their way."""
+        if self._session is not None:
+            self._session.abandoned = max(self._session.abandoned, self._last)
 
     def welcomed(self, cluster_time: Time) -> None:
         """Record the cluster time reported by the node that is about to receive the batch."""
@@ -113,8 +148,10 @@ class NumberedBatch:
     def answered(self, count: int) -> None:
         """The first `count` commands have results, so a retry sends only the rest."""
         self._answered += count
-        if self._session is not None:
-            self._session.is_open = True
+        if (session := self._session) is not None:
+            session.is_open = True
+            if session.abandoned < self._first:
+                session.abandoned = 0
 
     def renew(self) -> bool:
         """Drop the numbers of an expired session. Returns False if they are not this client's."""
