@@ -208,15 +208,7 @@ class LoopThread:
         self._check_process()
         if timeout is not None:
             check_seconds("timeout", timeout)
-        loop = asyncio.get_running_loop()
-        outbox = self._outboxes.get(loop)
-        if outbox is None:
-            for old in list(self._outboxes):  # a copy, since other threads add their loops
-                if old.is_closed():
-                    self._outboxes.pop(old, None)
-            outbox = self._outboxes[loop] = ResultQueue(loop)
-        call = AwaitedCall(begin, outbox)
-        self._add(call)
+        call = self._add_awaited(begin)
         try:
             if timeout is None:
                 return await call.future
@@ -228,6 +220,25 @@ class LoopThread:
             if not call.future.done() or call.future.cancelled():
                 call.future.cancel()
                 self._abandon(call)
+
+    def asubmit(self, begin: Begin[_R]) -> asyncio.Future[_R]:
+        """Like `arun`, but queue the call now, and not when a task first runs."""
+        self._check_process()
+        call = self._add_awaited(begin)
+        call.future.add_done_callback(lambda future: self._abandon(call) if future.cancelled() else None)
+        return call.future
+
+    def _add_awaited(self, begin: Begin[_R]) -> AwaitedCall[_R]:
+        loop = asyncio.get_running_loop()
+        outbox = self._outboxes.get(loop)
+        if outbox is None:
+            for old in list(self._outboxes):  # a copy, since other threads add their loops
+                if old.is_closed():
+                    self._outboxes.pop(old, None)
+            outbox = self._outboxes[loop] = ResultQueue(loop)
+        call = AwaitedCall(begin, outbox)
+        self._add(call)
+        return call
 
     def _check_process(self) -> None:
         if self._is_forked:

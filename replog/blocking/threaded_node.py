@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Self
 from replog.blocking.node import NodeInThread
 from replog.blocking.wrappers import threaded
 from replog.bridge.access import ObjectAccess
-from replog.errors import NodeStopped
+from replog.errors import NodeStopped, ReplogError
 from replog.leases.stalls import Stalls
 from replog.node import on_sigterm
 from replog.node.node import Node
@@ -71,6 +71,10 @@ class ThreadedNode(NodeInThread, ObjectAccess):
 
         If the future is cancelled, the command may still be committed.
         """
+        inner = self._inner
+        if type(self).propose is ThreadedNode.propose:  # a subclass expects its own `propose` to run
+            with suppress(ReplogError, RuntimeError):  # the future of `propose` gets the same error
+                return self._loop_thread.asubmit(lambda: inner.propose(command))
         return asyncio.get_running_loop().create_task(self.propose(command))
 
     async def start(self) -> None:

@@ -128,7 +128,7 @@ class Group:
             self._threads,
         )
         self.forwarded_reads.replica = replica
-        self.owner.propose_again = self.writes.retry_each
+        self.owner.propose_again = self.writes.own.take_back
         self.reads.connect(self.owner)
         self.services.connect(self.owner)
         return self.owner
@@ -172,7 +172,7 @@ class Group:
             elif self.owner is not None:
                 self.owner.close()
             await self.forwarded_reads.close()
-            await self.writes.until_retries_end()
+            await self.writes.own.until_ended()
 
     async def close(self) -> None:
         """Close the storage. Every step runs even if another fails."""

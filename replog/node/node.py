@@ -25,7 +25,7 @@ from replog.client.ordered import OrderedProposals
 from replog.client.requests import READ_ATTEMPT_SECONDS_MAX, Consistency
 from replog.config import ClusterConfig, NodeConfig
 from replog.deprecated import attributes
-from replog.errors import ConfigError, DirectoryLocked, NodeStopped, NotLeader, Unavailable
+from replog.errors import ConfigError, DirectoryLocked, NodeStopped, ReplogError, Unavailable
 from replog.filesystem import OS_FILE_SYSTEM, StrPath
 from replog.leases.stalls import Stalls
 from replog.machine_kind.held import hosted_kinds
@@ -54,7 +54,6 @@ from replog.query_deadline import run_query
 from replog.raft.rules.membership import MembershipChange
 from replog.replica.application.queries import answers_of
 from replog.replica.effects import Result
-from replog.replica.pending import Interrupted
 from replog.service import Service
 from replog.statemachine import StateMachine
 from replog.storage import hard_state
@@ -300,7 +299,8 @@ class Node(EmbeddedAccess):
         """Commit `command`, and return the result of the state machine's `apply`.
 
         On return, the command is durable on a majority, and applied here or on the leader. It is
-        applied exactly once, even across leader changes. By default there is no timeout.
+        applied exactly once, and after the commands that were started on this node before it, even
+        across leader changes. By default there is no timeout.
 
         Raises:
 
@@ -315,22 +315,17 @@ class Node(EmbeddedAccess):
             check_bytes("command", command)
         if timeout is not None:
             return await within(timeout, self.propose(command))
-        owner = self._group.running()
-        if len(command) > owner.inbox.command_bytes_max:  # otherwise the last turn has made these checks
-            owner.replica.check_size(command)
-            if not owner.replica.core.is_leader or owner.disk.stalls:
-                return await self._group.writes.propose_elsewhere(command)
-            if owner.inbox.is_full:
-                await owner.inbox.wait_for_capacity()
-                if self._group.running().disk.stalls:
-                    return await self._group.writes.propose_elsewhere(command)
-        return await owner.inbox.add(command)
+        inbox = self._group.running().inbox
+        if len(command) <= inbox.command_bytes_max:  # the last turn has made all checks
+            return await inbox.add(command)
+        return await self._group.writes.own.submit(command)
 
     def submit(self, command: bytes) -> asyncio.Future[bytes]:
         """Start proposing `command`, and return a future for its result or error.
 
-        On the leader this is cheaper than a task around `propose`; use it to keep thousands of
-        commands in flight. If the future is cancelled, the command may still be committed.
+        This is cheaper than a task around `propose`; use it to keep thousands of commands in
+        flight. If the future is cancelled, the command may still be committed, but not after a
+        later one.
         """
         inbox = self._group.inbox
         if (
@@ -340,6 +335,9 @@ class Node(EmbeddedAccess):
             and get_ident() == self._group.loop_affinity.thread
         ):
             return inbox.add(command)
+        if type(command) is bytes:
+            with suppress(ReplogError, RuntimeError):  # the future of `propose` gets the same error
+                return self._group.writes.own.submit(command)
         return asyncio.get_running_loop().create_task(self.propose(command))
 
     def _replog_propose_in_order(self, command: OrderedCommand, timeout: float | None) -> asyncio.Future[bytes]:
@@ -362,19 +360,8 @@ class Node(EmbeddedAccess):
         commands = list(commands)  # the caller may modify its list meanwhile
         if timeout is not None:
             return await within(timeout, self.propose_many(commands))
-        inbox = self._group.running().inbox
-        if not commands:
-            return []
-        if inbox.is_full:
-            await inbox.wait_for_capacity()
-        future = self._group.writes.propose_local(commands)
-        try:
-            return await future
-        except NotLeader:
-            forwarder = await self._group.writes.forwarder()
-        except Interrupted as interrupted:
-            return await self._group.writes.propose_again(commands, interrupted, future)
-        return await (self.propose_many(commands) if forwarder is None else forwarder.propose_many(commands))
+        self._group.running()
+        return await self._group.writes.own.submit_many(commands) if commands else []
 
     # -- reading ----------------------------------------------------------------------------------
 

@@ -7,16 +7,15 @@ from collections.abc import Sequence
 
 from replog.client.client import ReplogClient
 from replog.errors import NodeStopped, NotLeader, OutcomeUnknown, ReplogError, SessionExpired
-from replog.net.scheduling import Tasks
-from replog.node.driver.waiters import error_of, pass_on
+from replog.node.driver.waiters import error_of
 from replog.node.group_context import GroupContext
+from replog.node.own_commands import OwnCommands
 from replog.node.peer_view import PeerView
 from replog.raft.events import LeaderChanged, MembershipChanged
 from replog.replica.effects import Observe, Result, Waiter
 from replog.replica.pending import Interrupted
 from replog.replica.sessions.table import SESSION_MS_MAX
-from replog.security.audit import on_behalf_of
-from replog.types import NO_NUMBERS, CommandError, Numbers, Refusal
+from replog.types import CommandError, Numbers, Refusal
 
 
 class Writes:
@@ -26,8 +25,9 @@ class Writes:
         self._group = group
         self._peers = peers
         self._client: ReplogClient | None = None
-        self._retries = Tasks()
-        self._may_forward = True
+        self.may_forward = True
+        self.own = OwnCommands(group, self, lambda: peers.context)
+        """The way in for the commands of this node's own callers."""
 
     def propose_local(self, commands: Sequence[bytes], numbers: Numbers | None = None) -> asyncio.Future[list[Result]]:
         """Propose a batch, without forwarding and without waiting for inbox capacity.
@@ -77,7 +77,7 @@ class Writes:
                 except Interrupted as error:
                     if self._group.clock() > ends:
                         raise
-                    interrupted, numbers = error, error.numbers_of(future)
+                    interrupted, numbers = error, numbers if numbers.session else error.numbers_of(future)
                 except NotLeader:
                     forwarder = await self.forwarder()
                     if forwarder is not None:
@@ -98,30 +98,25 @@ class Writes:
         return results
 
     async def propose_elsewhere(self, command: bytes, error: Exception | None = None, waiter: Waiter = None) -> bytes:
-        """Propose a single command that this node cannot append, or whose `waiter` got `error`."""
-        if isinstance(error, Interrupted):
-            (result,) = await self.propose_again([command], error, waiter)
-        elif not on_behalf_of.get() and (forwarder := await self.forwarder()) is not None:
-            return await forwarder.propose(command)  # in a batch with those of other callers
-        else:
-            (result,) = await self.propose_numbered([command], NO_NUMBERS)
+        """Propose a command, or again if its `waiter` got `error`. Only old programs call this."""
+        if not isinstance(error, Interrupted):
+            return await self.own.submit(command)
+        (result,) = await self.propose_again([command], error, waiter)
         if isinstance(result, CommandError):
             raise error_of(result)
         return result
 
-    def retry_each(self, waiters: Sequence[Waiter], commands: Sequence[bytes], error: Exception) -> None:
-        """Hide a leader change from the callers of single commands, who hold plain futures."""
-        for waiter, command in zip(waiters, commands, strict=True):
-            if not waiter.done():
-                retry = self.propose_elsewhere(command, error, waiter)
-                pass_on(self._retries.start(retry, "replog-second-attempt"), waiter)
+    @property
+    def client(self) -> ReplogClient | None:
+        """The client that `forwarder` has created, if any."""
+        return self._client
 
     async def forwarder(self) -> ReplogClient | None:
         """A client for forwarding to the leader. Raises `Unavailable` or `NodeStopped`.
 
         Returns None if it knows no other member, so that the caller tries this node again.
         """
-        if not self._may_forward:
+        if not self.may_forward:
             await asyncio.sleep(0)  # a caller that retries at once must not keep the others from finishing
             raise NodeStopped(f"{self._group.config.node_id} is stopping, and nothing was appended; use another node")
         if self._client is None:
@@ -153,7 +148,7 @@ class Writes:
 
     def stop_forwarding(self) -> None:
         """Refuse to forward further writes. Those in flight continue."""
-        self._may_forward = False
+        self.may_forward = False
 
     def is_forwarding(self) -> bool:
         """Whether a forwarded write waits for its outcome."""
@@ -163,8 +158,3 @@ class Writes:
         self.stop_forwarding()
         if self._client is not None:
             await self._client.close()
-
-    async def until_retries_end(self) -> None:
-        """Wait for the retries in flight, which fail once the owner and the forwarder are gone."""
-        if self._retries:
-            await asyncio.wait(self._retries)

@@ -46,6 +46,7 @@ from replog.replica.effects import (
     Persist,
     Resolve,
     Send,
+    Waiter,
 )
 from replog.replica.inputs import Inputs
 from replog.replica.log.clock_records import ClockRecords
@@ -453,6 +454,14 @@ class Replica:
     def take_unstarted(self) -> Inputs:
         """Remove the requests that this turn has not reached. The caller must fail them."""
         return Inputs() if self._unstarted is None else self._unstarted.take_requests()
+
+    def proposal_waiters(self) -> Iterator[Waiter]:
+        """Yield the waiter of each `CommandGroup` that this replica has taken and not answered."""
+        if (unstarted := self._unstarted) is not None:
+            yield from [unstarted.waiters] if unstarted.waiters else ()
+            yield from (waiter for _, waiter, _ in unstarted.groups)
+        yield from (waiter for groups in self._proposals.held for _, waiter, _ in groups)
+        yield from (run.waiter for run in self.state.applier.pending.runs)
 
     def fail_pending(self) -> Iterator[Fail]:
         """Fail all requests that are waiting for this disk."""

@@ -20,7 +20,7 @@ from replog.config import MIB
 from replog.errors import Busy
 from replog.node.driver.waiters import answer
 from replog.replica.effects import Waiter
-from replog.replica.inputs import Inputs
+from replog.replica.inputs import CommandGroup, Inputs
 from replog.transport.messages import size_of
 from replog.types import Numbers
 
@@ -28,11 +28,19 @@ _OLD_MESSAGES_MAX: Final = 1_024
 _OLD_MESSAGES_BYTES_MAX: Final = 64 * MIB
 
 
+class OwnGroup:
+    """The waiter of a group that must keep its order with the single commands."""
+
+    __slots__ = ()
+
+
 class Inbox:
     """A bounded queue: callers wait while it holds `proposals_max` proposals.
 
-    Single commands and groups queue separately, so that a lease renewal does not wait behind a
-    backlog of batches. One turn takes at most `turn_bytes_max` bytes of each.
+    Single commands and groups queue separately, so that a lease renewal does not wait behind the
+    batches of clients. One turn takes at most `turn_bytes_max` bytes of each, single ones first.
+
+    Invariant: the single commands are older than every group whose waiter is an `OwnGroup`.
     """
 
     def __init__(self, *, proposals_max: int, turn_bytes_max: int) -> None:
@@ -44,8 +52,12 @@ class Inbox:
         self.command_bytes_max = -1
         """The largest command that `add` may take without further checks.
 
-        It is -1 while this node is not the leader, its disk is stalled, or the inbox is full.
+        It is -1 while this node is not the leader, its disk is stalled, the inbox is full, or the
+        command would overtake an earlier one.
         """
+        self.is_fast_path_closed = False
+        """Earlier commands of the node's callers are elsewhere (`replog.node.own_commands`)."""
+        self._has_own_groups = False
         self._create_future = asyncio.get_running_loop().create_future
         """Cached, because `get_running_loop` makes a system call in Python 3.11."""
         self._spare: list[asyncio.Future[bytes]] = []
@@ -78,12 +90,14 @@ class Inbox:
             self.refused += 1
             raise Busy("pending proposals", len(self.inputs.payloads) + self._grouped, self._proposals_max)
 
-    async def wait_for_capacity(self) -> None:
-        """Wait until the owner has taken some proposals."""
-        while self.is_full:
-            waiter = asyncio.get_running_loop().create_future()
-            self._blocked.append(waiter)
-            await waiter
+    async def until_drained(self) -> None:
+        """Wait until the owner has taken some proposals from a full inbox, or all were removed."""
+        waiter = asyncio.get_running_loop().create_future()
+        self._blocked.append(waiter)
+        await waiter
+
+    def close_fast_path(self) -> None:
+        self.is_fast_path_closed, self.command_bytes_max = True, -1
 
     def add(self, command: bytes) -> asyncio.Future[bytes]:
         """Add a single command, and return a future for its result."""
@@ -107,6 +121,20 @@ class Inbox:
         if self.waiter is not None and not self.holds_proposals:
             self.wake()
 
+    def add_own_group(self, payloads: Sequence[bytes], waiter: OwnGroup) -> None:
+        """Add commands that no later single command may overtake."""
+        self._has_own_groups, self.command_bytes_max = True, -1
+        self.add_group(payloads, waiter)
+
+    def take_own(self) -> tuple[list[tuple[bytes, Waiter]], list[Waiter]]:
+        """Remove and return the single commands with their futures, and each `OwnGroup`."""
+        inputs = self.inputs
+        singles, own = list(zip(inputs.payloads, inputs.waiters, strict=True)), _split_own(inputs)
+        inputs.payloads, inputs.waiters, self._has_own_groups = [], [], False
+        self._grouped -= sum([len(payloads) for payloads, _, _ in own])
+        self._unblock()
+        return singles, [waiter for _, waiter, _ in own]
+
     def wake(self) -> None:
         waiter = self.waiter
         if waiter is not None:
@@ -118,7 +146,7 @@ class Inbox:
 
     def admit(self, bytes_max: int) -> None:
         """Set `command_bytes_max` until the next turn."""
-        self.command_bytes_max = -1 if self.is_full else bytes_max
+        self.command_bytes_max = -1 if self.is_full or self.is_fast_path_closed or self._has_own_groups else bytes_max
 
     def wait(self) -> asyncio.Future[None] | None:
         """A future that resolves when input arrives, or None if there is some already."""
@@ -147,10 +175,14 @@ class Inbox:
             count = _fitting(map(len, taken.payloads), self.turn_bytes_max)
             rest.payloads, rest.waiters = taken.payloads[count:], taken.waiters[count:]
             del taken.payloads[count:], taken.waiters[count:]
+        behind_singles = _split_own(taken) if rest.payloads and self._has_own_groups else []
         if len(taken.groups) > 1:
             count = _fitting([sum(map(len, payloads)) for payloads, _, _ in taken.groups], self.turn_bytes_max)
             rest.groups = taken.groups[count:]
             del taken.groups[count:]
+        if self._has_own_groups:
+            rest.groups += behind_singles
+            self._has_own_groups = any(isinstance(waiter, OwnGroup) for _, waiter, _ in rest.groups)
         self.has_rest = bool(rest.payloads or rest.groups)
         self._callers += len(taken.waiters)
         if self._grouped:
@@ -160,7 +192,7 @@ class Inbox:
         return taken
 
     def _unblock(self) -> None:
-        """Wake all blocked callers. Those that find the inbox full again requeue."""
+        """End the waits in `until_drained`."""
         answer(self._blocked, None)
         self._blocked.clear()
 
@@ -178,9 +210,16 @@ class Inbox:
 
         Messages and ticks stay. Blocked callers are woken.
         """
-        self._grouped = 0
+        self._grouped, self._has_own_groups = 0, False
         self._unblock()
         return self.inputs.take_requests()
+
+
+def _split_own(inputs: Inputs) -> list[CommandGroup]:
+    """Remove and return the groups whose waiter is an `OwnGroup`."""
+    own = [each for each in inputs.groups if isinstance(each[1], OwnGroup)]
+    inputs.groups = [each for each in inputs.groups if not isinstance(each[1], OwnGroup)]
+    return own
 
 
 def _fitting(sizes: Iterable[int], bytes_max: int) -> int:

@@ -49,7 +49,7 @@ async def test_a_full_inbox_makes_the_caller_wait_until_the_owner_has_drained_it
     inbox = make_inbox(proposals_max=2)
     inbox.inputs.payloads += [b"a", b"b"]
     inbox.inputs.waiters += [1, 2]
-    waiting = asyncio.ensure_future(inbox.wait_for_capacity())
+    waiting = asyncio.ensure_future(inbox.until_drained())
     await asyncio.sleep(0)
     assert not waiting.done()
 
