@@ -210,7 +210,8 @@ def _busy_nodes(by_node: _ByNode) -> dict[str, str]:
 
 
 def _failures_tolerated(leader: Status) -> int:
-    up = [leader["node_id"], *(peer["node"] for peer in leader["peers"] if peer["recently_active"])]
+    up = {leader["node_id"], *(peer["node"] for peer in leader["peers"] if peer["recently_active"])}
+    up.difference_update(leader.get("stuck_voters", ()))
     return failures_tolerated(up, leader["membership"]["voters"], leader["membership"]["voters_outgoing"])
 
 
@@ -368,6 +369,7 @@ def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_n
     ]
     notes += [f"{node}: {low}" for node, status in by_node.items() if (low := status.get("disk_low"))]
     notes += [f"{node}: {low}" for node, status in by_node.items() if (low := status.get("memory_low"))]
+    notes += [f"{node}: takes no new entries, so it adds no fault tolerance" for node in best.get("stuck_voters", ())]
     notes += rolling
     silent = {row.node for row in rows if not row.answers}
     fenced = {row.node for row in rows if row.fenced_by_epoch or row.fenced}

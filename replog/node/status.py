@@ -163,6 +163,8 @@ class NodeStatus:
     """What counts against that limit, without the page cache."""
     memory_low: str = ""
     """Why memory is too full for ordinary writes; otherwise empty."""
+    stuck_voters: tuple[NodeId, ...] = ()
+    """On the leader: the voters that respond, but are low on space or stay seconds behind."""
     alarms: tuple[ActiveAlarm, ...] = ()
     """The alarms of the key-value store, which make it refuse writes through etcd's API."""
     repairs: tuple[Repair, ...] = ()
@@ -285,6 +287,7 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
         memory_limit_bytes=replica.space.memory.limit_bytes or None,
         memory_used_bytes=replica.space.memory.used_bytes or None,
         memory_low=replica.space.memory.reason(),
+        stuck_voters=replica.stuck_voters(),
         disk_headroom_bytes=replica.space.disk_room_bytes,
         disk_low=replica.space.reason() if owner.disk.full is None else f"{owner.disk.full}; add disk space",
         repairs=(*repairs, *replica.repairs.recent, *(kept.notes() if (kept := replica.receiver.kept) else ())),

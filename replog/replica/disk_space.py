@@ -166,6 +166,13 @@ class SpaceGuard:
             return Unavailable(f"{self._node_id} is low on {resource}, and is handing over leadership")
         if not self.is_low and self._low_peers and not self._has_quorum():
             resource, low = "memory or disk space", sorted(self._low_peers)
+            peers = self._core.status().peers
+            behind = [each.node for each in peers if each.node in low and each.match_index < self._core.committed_index]
+            if behind and not self._is_quorum(self._active().difference(behind)):
+                return DiskFull(
+                    f"not enough {resource} on {', '.join(low)}; nothing was appended. Even deletions wait, since "
+                    f"{behind[0]} is behind: add {resource}, or bring the other voters back"
+                )
         return DiskFull(
             f"not enough {resource} on {', '.join(low)}; nothing was appended. Reads and deletions still work: "
             f"delete data and compact its history, or add {resource}"
@@ -176,15 +183,23 @@ class SpaceGuard:
             self._low_peers[node] = self._now_ticks
             self._set_budget()
 
+    def low_nodes(self) -> set[NodeId]:
+        """The nodes that are low, as far as the leader knows."""
+        return {*self._low_peers, self._node_id} if self.is_low else set(self._low_peers)
+
+    def _active(self) -> set[NodeId]:
+        return {self._node_id, *(peer.node for peer in self._core.status().peers if peer.recently_active)}
+
     def _with_space(self) -> set[NodeId]:
-        """The reachable nodes that are not low, as far as the leader knows."""
-        active = {peer.node for peer in self._core.status().peers if peer.recently_active}
-        return (active - self._low_peers.keys()) | (set() if self.is_low else {self._node_id})
+        """The reachable nodes that are not low."""
+        return self._active() - self.low_nodes()
 
     def _has_quorum(self) -> bool:
-        with_space, membership = self._with_space(), self._core.membership
-        halves = (membership.voters, membership.voters_outgoing)
-        return all(2 * len(with_space.intersection(half)) > len(half) for half in halves if half)
+        return self._is_quorum(self._with_space())
+
+    def _is_quorum(self, nodes: set[NodeId]) -> bool:
+        halves = (self._core.membership.voters, self._core.membership.voters_outgoing)
+        return all(2 * len(nodes.intersection(half)) > len(half) for half in halves if half)
 
     def _successor(self) -> NodeId | None:
         """The voter that could accept commands in place of this node."""

@@ -72,6 +72,7 @@ from replog.replica.messages import (
 )
 from replog.replica.peers.peers import Peers
 from replog.replica.peers.preferred_leader import PreferredLeader
+from replog.replica.peers.stragglers import Stragglers
 from replog.replica.proposals import Proposals
 from replog.replica.read_rounds import ReadRounds
 from replog.replica.repair.coordinator import CorruptionRepair
@@ -136,6 +137,7 @@ class Replica:
         self.repairs, self._agenda = context.journal, context.agenda
         self.state = state = ReplicatedState(context, application, applied_index)
         self.space = space = SpaceGuard(context, memory, state)
+        self._stragglers = Stragglers(context.core, context.cluster.election_timeout_ticks_max)
         self._proposals = Proposals(context, state, space)
         self.peers = peers = Peers(context, state, self._proposals, random_bits)
         if unix_ms is not None and application.needs_wall_clock:
@@ -388,6 +390,7 @@ class Replica:
         yield from self.peers.tick(inputs.now_ticks)
         yield from state.tick(inputs.now_ticks)
         self.corruption.tick()
+        self._stragglers.tick()
         if self.corruption.files is not None:
             yield from self.corruption.files.tick(inputs)
         yield from self._agenda.on_tick.run(inputs)
@@ -529,6 +532,12 @@ class Replica:
             and not self.space.is_low
             and self.state.applier.unapplied_entries <= self.config.node.unapplied_entries_max // 10
         )
+
+    def stuck_voters(self) -> tuple[NodeId, ...]:
+        """On the leader: the voters that respond, but cannot help to commit a write."""
+        if not self.core.is_leader:
+            return ()
+        return tuple(sorted((self._stragglers.nodes() | self.space.low_nodes()) & self.core.membership.all_voters))
 
     def not_leader(self) -> NotLeader:
         """A `NotLeader` error that names the leader, if it is known."""

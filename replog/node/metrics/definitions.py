@@ -61,8 +61,10 @@ class CounterRow(MetricRow):
 def _failures_tolerated(status: NodeStatus, _counts: Counts) -> float:
     if status.role != Role.LEADER.value:
         return float("nan")
-    up = [status.node_id, *(peer.node for peer in status.peers if peer.recently_active)]
-    return failures_tolerated(up, status.membership.voters, status.membership.voters_outgoing)
+    up = {status.node_id, *(peer.node for peer in status.peers if peer.recently_active)}
+    return failures_tolerated(
+        up.difference(status.stuck_voters), status.membership.voters, status.membership.voters_outgoing
+    )
 
 
 METRICS: tuple[MetricRow, ...] = (

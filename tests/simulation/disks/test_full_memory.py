@@ -7,6 +7,8 @@ import asyncio
 import pytest
 
 from replog import DiskFull
+from replog.cli.cluster.calls import ClusterCalls
+from replog.client.cluster_report import report_of
 from replog.config import KIB, MIB
 from replog.testing.shell.hosts import HOST
 from tests.simulation.disks.support import cluster_of, repairs, until, virtual, whole
@@ -114,3 +116,55 @@ async def test_a_write_in_flight_when_memory_runs_out_does_not_block_deletions(m
         cluster.heal()
         assert await client.propose(b"-k") == b"ok"
         assert await write == b"ok"
+
+
+async def tolerated(cluster):
+    """The failures tolerated by `replog status` and by the metric, and the notes of the status."""
+    async with ClusterCalls(list(cluster.addresses.values()), 30, tls="") as calls:
+        report = report_of(await calls.statuses())
+    metric = cluster.nodes[report.leader].registry.get_sample_value("replog_failures_tolerated")
+    return report.failures_tolerated, metric, " ".join(report.notes)
+
+
+@virtual
+async def test_a_voter_that_is_low_on_memory_adds_no_fault_tolerance_and_the_refusal_is_true(monkeypatch):
+    cluster, heaps = limited(monkeypatch)
+    async with cluster, cluster.client() as client:
+        leader, small, other = await whole(cluster)
+        heaps[leader].limit_bytes = heaps[other].limit_bytes = 100 * MIB
+        assert (await tolerated(cluster))[:2] == (1, 1)
+        for number in range(160):
+            await client.propose(b"k%d=%s" % (number, VALUE))
+            await asyncio.sleep(0.02)
+
+        *figures, notes = await tolerated(cluster)
+
+        assert (figures, f"{small}: takes no new entries" in notes) == ([0, 0], True)
+        await cluster.stop(other)
+        await asyncio.sleep(1.2)
+        with pytest.raises(DiskFull, match=f"{small} is behind") as refusal:
+            await client.propose(b"a=1")
+        assert "still work" not in str(refusal.value)
+        heaps[small].limit_bytes = 100 * MIB
+        await cluster.start(other)
+        await whole(cluster)
+        await asyncio.sleep(3)
+        assert (await tolerated(cluster))[:2] == (1, 1)
+
+
+@virtual
+async def test_a_voter_that_answers_but_stays_behind_adds_no_fault_tolerance(monkeypatch):
+    cluster, _ = limited(monkeypatch)
+    async with cluster, cluster.client() as client:
+        _, stuck, _ = await whole(cluster)
+        rollout = cluster.nodes[stuck]._group.owner.replica.rollout
+        rollout.is_draining = True  # it drops appends, and answers heartbeats
+        await client.propose(b"k=1")
+        assert (await tolerated(cluster))[:2] == (1, 1)
+
+        await asyncio.sleep(10)
+
+        assert (await tolerated(cluster))[:2] == (0, 0)
+        rollout.is_draining = False
+        await asyncio.sleep(2)
+        assert (await tolerated(cluster))[:2] == (1, 1)
