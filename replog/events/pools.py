@@ -413,7 +413,8 @@ class Pools:
             if (pool := self.by_name.get(name)) is not None:
                 count = pool.setbacks.count_before(oldest)
                 pool.setbacks.drop_first_letters(count)
-                pool.former_holders.drop_settled(pool.setbacks.has_letter)
+                if count:  # the agenda, which is not replicated, may name a pool too early
+                    pool.former_holders.drop_settled(pool.setbacks.has_letter)
                 self._add_losses(name, count)
                 self._watch_letters(name)
 

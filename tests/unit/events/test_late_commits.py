@@ -179,3 +179,27 @@ def test_the_former_holders_are_bounded_and_go_with_their_letters(make_driver, m
     assert {number: len(holders) for number, (_, holders) in kept.of_letters.items()} == {2: 64, 3: 64}
     driver.apply(protocol.SettleLetters("c", 99, False))
     assert not kept
+
+
+def test_a_restart_does_not_change_which_former_holders_are_forgotten(make_driver, monkeypatch):
+    monkeypatch.setattr(former_holders, "LETTERS_MAX", 2)
+    drivers = [make_driver(version=16) for _ in range(2)]
+    for driver in drivers:
+        driver.append(*((f"job{each}", b"") for each in range(1, 5)))
+        driver.apply(protocol.Join("c", 1, 1000, None, None, "job", True))
+        for number in range(1, 5):
+            driver.advance(8000)
+            late = take(driver, 1)
+            give_up(driver, take(driver, 2))
+            if number == 1:
+                driver.apply(protocol.Append([], {}, late))  # the agenda keeps this letter's position
+            elif number == 3:
+                driver.apply(protocol.DeleteStream("job3", None, None))
+        driver.apply(protocol.SetRetention(25_000, None))
+    drivers[1].checkpoint()()
+    drivers[1].restart()
+
+    for driver in drivers:
+        driver.advance(1)
+
+    assert drivers[0].service.state_digest() == drivers[1].service.state_digest()
