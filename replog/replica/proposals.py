@@ -28,6 +28,8 @@ from replog.statemachine import ScreensCommands
 from replog.types import MISSING_PREDECESSOR, NO_NUMBERS, EntryId, EntryKind, Index, NodeId, Numbers
 
 _PAUSE_MS: Final = 1_000
+_FRAME_BYTES_MAX: Final = 64
+"""An upper bound on what an entry takes in the log beside its payload."""
 _HELD_COMMAND_BYTES: Final = 256
 """The memory that a waiting caller takes beside its command."""
 
@@ -162,6 +164,11 @@ class Proposals:
             return MalformedMessage(f"session {session} belongs to the leader, which never issued {numbers.first}")
         highest = self._logged.highest(session, self._core.term)
         is_ordered = numbers.is_ordered and self._core.is_leader and self._application.cluster_version >= VERSION_16
+        has_gap = is_ordered and numbers.first - 1 > highest
+        # A full disk causes a gap with each refusal. Neither the entry that would close the gap nor
+        # the wait for the predecessor is of use to commands that are refused next.
+        if has_gap and (no_space := self._lack_of_space(payloads)) is not None:
+            return no_space
         if is_ordered and numbers.after > highest:
             return Busy(MISSING_PREDECESSOR, numbers.after, highest)
         if numbers.opens and self._core.is_leader and session not in sessions:
@@ -173,7 +180,7 @@ class Proposals:
             )
             if refusal is not None:
                 return refusal
-        if is_ordered and numbers.first - 1 > highest:
+        if has_gap:
             change = SessionChange(SessionOperation.ABANDON, session, numbers.first - 1)
             if (refusal := self._append(EntryKind.SYSTEM, [encode_changes([change])])) is not None:
                 return refusal
@@ -184,6 +191,11 @@ class Proposals:
         if numbers.settled and session in sessions:
             self._settled[session] = numbers.settled
         return numbers
+
+    def _lack_of_space(self, payloads: Sequence[bytes]) -> ReplogError | None:
+        """Predict the refusal of `_append` for lack of space, without framing the commands."""
+        size_bytes = sum(map(len, payloads)) + _FRAME_BYTES_MAX * (len(payloads) + 2)
+        return self._space.refusal(payloads, size_bytes) if size_bytes > self._space.budget_bytes else None
 
     def _has_given(self, numbers: Numbers, count: int) -> bool:
         """Whether this node has issued these `count` numbers to local proposals."""
