@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import time
 from functools import partial
 from heapq import heapify, heappop, heappush
 from itertools import count
@@ -55,6 +56,8 @@ class Attempts:
         self._tracker = tracker
         self._connections = connections
         self._sessions = sessions
+        self.unordered_sessions = SessionSource(time.monotonic)
+        """For the commands that bypass `pipeline`, whose own session would give them up."""
         self._through_others = through_others
         self._calls = Tasks()
         self._deadlines = Deadlines()
@@ -99,15 +102,18 @@ class Attempts:
             call.maybe_appended = True
         is_out_of_order = isinstance(error, Busy) and error.what == MISSING_PREDECESSOR
         if isinstance(call, PipelinedCall):
+            if decide(error) is Retry.NO:  # the later batches need not be sent again for this
+                call.end(error)
+                return
             if not self.pipeline.failed(call, error):
-                if decide(error) is Retry.NO or self.closed:
+                if self.closed:
                     call.end(error)
                 return
         elif is_out_of_order:  # only the client for which this one forwards can send the predecessor
             call.end(error)
             return
         if isinstance(error, SessionExpired):
-            self._sessions.cluster_time = error.time
+            self._sessions.cluster_time = self.unordered_sessions.cluster_time = error.time
             if not call.renew_session():
                 call.end(error)
                 return
@@ -115,7 +121,8 @@ class Attempts:
         call.leader_announced = self._connections.leader_announced
         if isinstance(error, NotLeader):
             call.hinted = self._tracker.hinted(error.leader, error.address, by=call.sent_to)
-            call.needs_forwarding = self._through_others and error.leader is not None and not call.hinted
+            may_hand_on = self._through_others or self._is_own_leader(error.leader)
+            call.needs_forwarding = may_hand_on and error.leader is not None and not call.hinted
         else:
             call.hinted = is_out_of_order or isinstance(error, SessionExpired)
             if decide(error) is Retry.ELSEWHERE:
@@ -131,6 +138,14 @@ class Attempts:
             call.client_closed()
         else:
             self._drive(call)
+
+    def _is_own_leader(self, node: str | None) -> bool:
+        """Whether this client forwards for the leader `node`, which may not reach its own address.
+
+        Its peers can, and its later commands wait until the forwarded ones have their outcome.
+        """
+        own_welcome = self._connections.own_welcome
+        return own_welcome is not None and own_welcome().leader == node == self._connections.own_node
 
     @property
     def has_calls(self) -> bool:

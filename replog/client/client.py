@@ -39,9 +39,11 @@ from replog.client.requests import (
     in_parts,
 )
 from replog.client.sessions import NumberedBatch, SessionSource
+from replog.client.shorter_timeouts import ShorterTimeout
 from replog.config import check_address, check_choice
 from replog.deprecated import attributes
 from replog.errors import ClientClosed, ConfigError, TryLater, Unavailable
+from replog.leases.renewals import is_renewing
 from replog.leases.stalls import Stalls
 from replog.net.certificates import Certificates
 from replog.security.audit import on_behalf_of
@@ -129,8 +131,9 @@ class ReplogClient(ObjectAccess):
             self._leader_tracker, self._connections, self._sessions, through_others=through_others
         )
         self._long_polls = LongPolls(self._attempts, self._timeout, self._enter)
-        self._open_proposals: dict[float | None, PipelinedCall] = {}
-        """The latest batch, by its timeout. A command that joined an earlier one would overtake."""
+        self._open_proposals: dict[float | None, PipelinedCall | ShorterTimeout] = {}
+        """The ways into the latest batch, by timeout. A command in an older one would overtake."""
+        self._latest_proposal: PipelinedCall | None = None
         self._replog_open_connects: dict[float | None, ConnectCall] = {}
         self._objects_ready = False
         self._spare_futures: list[asyncio.Future[bytes]] = []
@@ -193,12 +196,20 @@ class ReplogClient(ObjectAccess):
         return call.add(command) if call is not None and call.open else self._propose_first(command, None)
 
     def _propose_first(self, command: bytes, timeout: float | None) -> asyncio.Future[bytes]:
-        """Start a batch that other callers can join until it is sent."""
+        """Add the first command with this timeout to the latest batch, or else start a batch."""
         self._enter()
         seconds = self._timeout if timeout is None else timeout
-        call = PipelinedCall(NumberedBatch(self._sessions), timeout=seconds, on_failure=self._attempts.on_failure)
+        if (latest := self._latest_proposal) is not None and latest.open and seconds <= latest.timeout:
+            shorter = self._open_proposals[timeout] = ShorterTimeout(latest, seconds)
+            return shorter.add(command)
+        call: ProposeCall
+        on_failure = self._attempts.on_failure
+        if self._attempts.pipeline.waiting_parts and is_renewing.get():
+            call = ProposeCall(NumberedBatch(self._attempts.unordered_sessions), timeout=seconds, on_failure=on_failure)
+        else:
+            call = PipelinedCall(NumberedBatch(self._sessions), timeout=seconds, on_failure=on_failure)
+            self._open_proposals, self._latest_proposal = {timeout: call}, call
         call.spare = self._spare_futures
-        self._open_proposals = {timeout: call}
         future = call.add(command)
         self._attempts.begin(call)
         return future

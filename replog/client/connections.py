@@ -60,6 +60,8 @@ class Connections:
         """What the node of the latest connection hosts."""
         self.own_welcome: Callable[[], pb.Welcome] | None = None
         """A node that forwards asks itself about a silent node, and needs no other."""
+        self.own_node = ""
+        """The id of that node."""
         self.is_wanted: Callable[[], object] = lambda: True
         """False once the program has dropped the client without closing it."""
         self.leader_announced = asyncio.Event()

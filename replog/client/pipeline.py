@@ -17,8 +17,9 @@ from typing import TYPE_CHECKING, Final
 from replog.client.call import OnFailure
 from replog.client.requests import ProposeCall
 from replog.client.sessions import NumberedBatch
-from replog.errors import DeadlineExceeded, OutcomeUnknown, ReplogError, SessionExpired, Unavailable
+from replog.errors import Busy, DeadlineExceeded, OutcomeUnknown, ReplogError, SessionExpired, Unavailable
 from replog.rpc import client_pb2 as pb
+from replog.types import MISSING_PREDECESSOR
 
 if TYPE_CHECKING:
     from replog.client.connection import NodeConnection
@@ -29,7 +30,7 @@ _WINDOW_AFTER_FAILURE: Final = 8
 Otherwise each refusal under backpressure would send the whole backlog again.
 """
 _OPEN_PART: Final = 1 / 1000
-"""A waiting batch takes more commands for this part of its timeout, which they all share."""
+"""Under backpressure, a waiting batch takes more commands for this part of their timeout."""
 
 
 class PipelinedCall(ProposeCall):
@@ -46,6 +47,8 @@ class PipelinedCall(ProposeCall):
     """A connection has the batch, in its queue or in flight."""
     is_part = False
     """The batch continues the one before it, and is sent only once that one has succeeded."""
+    timers: tuple[asyncio.TimerHandle, ...] = ()
+    """See `replog.client.shorter_timeouts`."""
 
     def __init__(self, numbers: NumberedBatch, *, timeout: float, on_failure: OnFailure) -> None:
         super().__init__(numbers, timeout=timeout, on_failure=on_failure)
@@ -58,7 +61,9 @@ class PipelinedCall(ProposeCall):
         if self._numbers.has_expired and not self.renew_session():
             self.end(SessionExpired(time=welcome.time))
             return False
-        return super().fits(welcome)
+        if self.is_overdue and not self.maybe_appended:
+            self.drop_abandoned()
+        return not self.over and super().fits(welcome)
 
     def fill(self, request: pb.Request) -> None:
         super().fill(request)
@@ -90,6 +95,8 @@ class PipelinedCall(ProposeCall):
 
     def _finish(self) -> None:
         super()._finish()
+        for timer in self.timers:
+            timer.cancel()
         if (pipeline := self.pipeline) is not None:
             self.pipeline = None
             pipeline.remove(self)
@@ -117,6 +124,9 @@ class Pipeline:
         self._connection: NodeConnection | None = None
         self._ranks = count()
         self._window = math.inf
+        self._has_backpressure = False
+        self.waiting_parts = 0
+        """The number of batches with `is_part`. Those behind them may wait for a long time."""
         self._is_advancing_later = False
         self._drained: asyncio.Event | None = None
         self.round = 0
@@ -144,18 +154,21 @@ class Pipeline:
     def add(self, call: PipelinedCall) -> None:
         """Queue a new batch, and send it now if all earlier ones are in flight."""
         call.pipeline, call.rank, last = self, next(self._ranks), self._last
-        self._last = call
+        self._last, self.waiting_parts = call, self.waiting_parts + call.is_part
         if last is None:
             self._first = self._unsent = call
-            self.last_error, self._window = None, math.inf
+            self.last_error, self._window, self._has_backpressure = None, math.inf, False
             self._begin(call)
             return
         last.open, last.following, call.previous = False, call, last
         if self._unsent is None:
             self._unsent = call
             self._advance()
-        if not call.is_submitted:
-            asyncio.get_running_loop().call_later(min(call.timeout, 10) * _OPEN_PART, _close, call)
+        if self.waiting_parts:
+            call.open = False  # a renewal must not join it
+        elif not call.is_submitted:
+            seconds = min(call.timeout, 10) * _OPEN_PART if self._has_backpressure else 0
+            asyncio.get_running_loop().call_later(seconds, _close, call)
 
     def submit(self, call: PipelinedCall, connection: NodeConnection) -> None:
         """Give an attempt of the oldest batch to `connection`, and let the others follow it."""
@@ -184,6 +197,7 @@ class Pipeline:
     def failed(self, call: PipelinedCall, error: ReplogError) -> bool:
         """Note a failed attempt. Returns whether `call` is the oldest, which retries by itself."""
         call.is_submitted = False
+        self._has_backpressure |= isinstance(error, Busy) and error.what != MISSING_PREDECESSOR
         if self._unsent is None or call.rank < self._unsent.rank:
             self._unsent, self._window = call, _WINDOW_AFTER_FAILURE
         if call is self._first:
@@ -195,6 +209,7 @@ class Pipeline:
     def remove(self, call: PipelinedCall) -> None:
         previous, following = call.previous, call.following
         call.previous = call.following = None
+        self.waiting_parts -= call.is_part
         if previous is None:
             self._first = following
         else:

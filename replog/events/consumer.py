@@ -38,6 +38,7 @@ from replog.events.requests import (
 )
 from replog.events.values import NewRecord, Record
 from replog.leases.keeper import RENEWALS
+from replog.leases.renewals import is_renewing
 from replog.validation.arguments import check_seconds, check_timeout, check_type
 
 _TTL_SECONDS_MIN: Final = 0.1
@@ -369,6 +370,7 @@ class Consumer:
         return bool(await through_outages(lambda: self._hold(protocol.Renew(self.name, self._held()))))
 
     async def _keep_renewing(self) -> None:
+        is_renewing.set(True)
         while not self._is_lost:
             await asyncio.sleep(self._ttl / RENEWALS)
             with suppress(ReplogError):  # the holder's next call meets the same error

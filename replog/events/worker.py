@@ -40,6 +40,7 @@ from replog.events.requests import (
 )
 from replog.events.values import Record
 from replog.leases.keeper import RENEWALS
+from replog.leases.renewals import is_renewing
 from replog.validation.arguments import check_number, check_seconds, check_type
 
 ATTEMPTS_DEFAULT: Final = 5
@@ -281,6 +282,7 @@ class Worker(Consumer):
 
     async def _keep_renewing(self) -> None:
         """A record that is committed within a third of `ttl` costs no command."""
+        is_renewing.set(True)
         claims, interval, reviewed_at = self._claims, self._ttl / RENEWALS, _now()
         while True:
             if not claims.held:

@@ -18,6 +18,7 @@ from contextlib import suppress
 from typing import Final
 
 from replog.errors import LeaseLost, NodeStopped, ReplogError
+from replog.leases.renewals import is_renewing
 from replog.leases.stalls import HasStalls, Stalls
 from replog.leases.tasks import LEAVE_SECONDS, PAUSE_SECONDS, in_background, shielded
 
@@ -148,6 +149,7 @@ class LeaseKeeper(ABC):
 
     async def _renew(self, lease: Lease, sent: float) -> None:
         """`sent` is when the last renewal was sent."""
+        is_renewing.set(True)
         clock = asyncio.get_running_loop().time
         while not lease.lost.is_set():
             await asyncio.sleep(max(sent + self._ttl / RENEWALS - clock(), 0.0))

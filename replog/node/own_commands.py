@@ -21,6 +21,7 @@ from replog.client.client import ReplogClient
 from replog.client.futures import set_error, set_result
 from replog.client.requests import BATCH_BYTES_MAX, BATCH_ITEMS_MAX
 from replog.errors import NotLeader, ReplogError
+from replog.leases.renewals import is_renewing
 from replog.net.scheduling import Tasks
 from replog.node.driver.inbox import OwnGroup
 from replog.node.driver.owner import Owner
@@ -128,6 +129,8 @@ class OwnCommands:
         if self._may_forward_now(owner) and not on_behalf_of.get():
             assert self._forwarding.client is not None
             return self._forwarding.client.submit(command)  # in a batch with those of other callers
+        if is_renewing.get() and not self._is_forwarding and _leads(owner):
+            return owner.inbox.add(command)
         return self._start(owner, [command], is_single=True)
 
     def submit_many(self, commands: list[bytes]) -> asyncio.Future[list[Result]]:

@@ -68,7 +68,7 @@ class PeerView:
         )
         client.connect_in(self.context)
         client._forward_for(self.history_id, self._conflict_with)
-        client._connections.own_welcome = self.cluster_view
+        client._connections.own_welcome, client._connections.own_node = self.cluster_view, self._group.config.node_id
         return client
 
     def _conflict_with(self, node: str) -> str:

@@ -40,7 +40,7 @@ class Inbox:
     Single commands and groups queue separately, so that a lease renewal does not wait behind the
     batches of clients. One turn takes at most `turn_bytes_max` bytes of each, single ones first.
 
-    Invariant: the single commands are older than every group whose waiter is an `OwnGroup`.
+    Invariant: the single commands, except renewals, are older than each group of an `OwnGroup`.
     """
 
     def __init__(self, *, proposals_max: int, turn_bytes_max: int) -> None:

@@ -11,6 +11,7 @@ from uuid import uuid4
 import msgspec
 
 from replog.errors import ReplogError
+from replog.leases.renewals import is_renewing
 from replog.leases.tasks import LEAVE_SECONDS, result_of
 from replog.objects.binding import named
 from replog.objects.interface import ObjectCalls
@@ -245,6 +246,7 @@ class DoubleBarrier:
         return self._withdrawals.start(withdraw())
 
     async def _renew(self) -> None:
+        is_renewing.set(True)
         while True:
             await asyncio.sleep(self._ttl / _RENEWALS)
             with suppress(ReplogError):

@@ -1,0 +1,9 @@
+"""Marks the tasks that renew a lease, whose commands may overtake those of the program."""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import Final
+
+is_renewing: Final = ContextVar("replog_is_renewing", default=False)
+"""A task sets this for itself. Behind a long import of its own holder, the lease would expire."""
