@@ -199,16 +199,18 @@ class ReplogClient(ObjectAccess):
         """Add the first command with this timeout to the latest batch, or else start a batch."""
         self._enter()
         seconds = self._timeout if timeout is None else timeout
-        if (latest := self._latest_proposal) is not None and latest.open and seconds <= latest.timeout:
+        # A full disk refuses a whole batch for one of its writes, and must still accept a renewal.
+        latest, is_renewal = self._latest_proposal, is_renewing.get()
+        if latest is not None and latest.open and seconds <= latest.timeout and not is_renewal:
             shorter = self._open_proposals[timeout] = ShorterTimeout(latest, seconds)
             return shorter.add(command)
         call: ProposeCall
         on_failure = self._attempts.on_failure
-        if self._attempts.pipeline.waiting_parts and is_renewing.get():
+        if self._attempts.pipeline.waiting_parts and is_renewal:
             call = ProposeCall(NumberedBatch(self._attempts.unordered_sessions), timeout=seconds, on_failure=on_failure)
         else:
             call = PipelinedCall(NumberedBatch(self._sessions), timeout=seconds, on_failure=on_failure)
-            self._open_proposals, self._latest_proposal = {timeout: call}, call
+            self._open_proposals, self._latest_proposal = {timeout: call}, None if is_renewal else call
         call.spare = self._spare_futures
         future = call.add(command)
         self._attempts.begin(call)

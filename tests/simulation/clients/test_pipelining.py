@@ -281,3 +281,17 @@ async def test_a_command_whose_shorter_timeout_has_passed_unsent_leaves_its_batc
         await cluster.start("n1")
 
         assert (await first, await last, await applied(client)) == (b"0", b"2", [0, 2])
+
+
+@virtual
+async def test_a_renewal_shares_no_batch_with_writes_that_a_full_disk_refuses():
+    async def renew():
+        is_renewing.set(True)
+        return await client.propose(b"delete 1", timeout=20)
+
+    async with VirtualCluster(Deletes, count=1) as cluster, cluster.client() as client:
+        await with_full_disk(cluster, client)
+
+        writes = client.propose(b"a 0", timeout=30), renew(), client.propose(b"a 0")
+
+        assert (await asyncio.gather(*writes, return_exceptions=True))[1] == b"1"
