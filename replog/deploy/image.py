@@ -37,12 +37,15 @@ from replog.deploy.layout import HOME_PREFIX, LOCAL, SUBDIRECTORY, WHEELS, is_be
 from replog.deploy.sources import UNAVAILABLE, Sources, name_of, read_toml
 
 _PYPI: Final = ("pypi.org", "/simple")
+_EXACTLY: Final = ("--no-deps", "--force-reinstall")
+"""The installed package of that name and version may be from another source."""
 
 
 class Pip:
     """Runs pip in `directory`. Whatever requires replog can only get its wheel in `wheels`.
 
-    Likewise, constraints tie each package that has a source of its own to that source.
+    Likewise, constraints tie each package that has a source of its own to that source, and each
+    locked package to its version.
     """
 
     def __init__(self, directory: Path, wheels: Path, scratch: Path) -> None:
@@ -54,6 +57,11 @@ class Pip:
         self._constraint = constraint = scratch / "constraint.txt"
         self._constraints: dict[str, list[str]] = {}
         self._settled: set[str] = set()
+        self._versions = scratch / "versions.txt"
+        """Constraints that apply to the image, and not to the tools that build a package."""
+        self._restrict(self.sources.restrictions)
+        self._decided: set[str] = set()
+        """The packages that pip must not resolve again, because the lock overrides requirements."""
         self._constrain("replog", [f"@ {self._wheel.as_uri()}"])
         self._environment = os.environ | {
             "PIP_CONSTRAINT": str(constraint),
@@ -66,6 +74,13 @@ class Pip:
         command = [sys.executable, "-Pm", "pip", *arguments]
         subprocess.run(command, cwd=self.directory, env=self._environment | variables, check=True)
 
+    def _resolve(self, *arguments: str, **variables: str) -> None:
+        """Install with dependencies. pip fails rather than change a version of the project."""
+        self("install", "--constraint", str(self._versions), *arguments, **variables)
+
+    def _restrict(self, lines: Iterable[str]) -> None:
+        self._versions.write_text("".join(f"{line}\n" for line in lines), encoding="utf-8")
+
     def _constrain(self, name: str, conditions: list[str]) -> None:
         self._constraints[name] = conditions
         lines = (f"{package} {each}\n" for package, listed in self._constraints.items() for each in listed)
@@ -73,11 +88,9 @@ class Pip:
 
     def _settle(self, names: Iterable[str]) -> None:
         """Keep later runs from replacing those of these packages that are installed."""
-        invalidate_caches()
-        versions = {name_of(each.name): each.version for each in reversed([*metadata.distributions()])}
-        for name in versions.keys() & set(names):
+        for name, version in _installed_versions(names).items():
             self._settled.add(name)
-            self._constrain(name, [f"=={versions[name]}"])
+            self._constrain(name, [f"=={version}"])
 
     def _own_wheel(self, name: str) -> Path | None:
         found = (each for each in self.wheels.glob("*.whl") if name_of(each.name.partition("-")[0]) == name)
@@ -95,23 +108,54 @@ class Pip:
                 self._constrain(name, [f"@ {wheel.as_uri()}"])
                 continue
             if is_missing:
-                _warn(
-                    f"{name} has a local source that is not in the build context (see [tool.uv.sources] or"
-                    f" [tool.poetry.dependencies]); if the nodes need it, put its wheel into {WHEELS}"
-                )
+                _warn_of_missing_source(name)
             _provide_git(urls)
             self._constrain(name, [f"@ {url}" for url in urls])
         if any(re.match(r"-i|--(?:extra-)?index-url|--no-index", line) for line in lines):
             self.sources.indexes.clear()
         for name in located:
             self.sources.indexes.pop(name, None)
+            self.sources.archives.pop(name, None)
 
     @property
     def _settings(self) -> dict[str, str]:
         return {name: value for name, value in os.environ.items() if value.lower() not in ("", "0", "false", "no")}
 
-    def install_from_own_indexes(self, lines: Iterable[str]) -> None:
+    def _archives(self, name: str) -> list[str]:
+        """Return the URLs from which a package of `sources.archives` can be installed here."""
+        is_offline = "PIP_NO_INDEX" in self._settings
+        urls = [url for url in self.sources.archives[name] if url.startswith("file:") or not is_offline]
+        if not urls and (wheel := self._own_wheel(name)):
+            return [wheel.as_uri()]
+        return urls
+
+    def _install_from_archives(self, lines: Iterable[str]) -> None:
+        """pip gets no index for these, since that may have the same name and version."""
+        archives = self.sources.archives
+        wanted = [line for line in lines if name_of(line) in archives.keys() - self._settled]
+        sole: list[str] = []
+        several: list[str] = []
+        for line in (each.partition("--hash")[0] for each in wanted):
+            if not (urls := self._archives(name := name_of(line))):
+                _warn_of_missing_source(name)
+            if len(urls) > 1:
+                several.append(line)
+            else:
+                marker = "".join(line.partition(";")[1:])
+                sole.append(f"{name} @ {urls[0] if urls else f'{UNAVAILABLE}/{name}'} {marker}".strip())
+        if sole:  # it may be a source distribution, whose build needs the index
+            self("install", *_EXACTLY, "--", *sole, PIP_CONSTRAINT="")
+        if several:  # pip chooses the archive for this platform
+            links = (f"--find-links={url}" for line in several for url in self._archives(name_of(line)))
+            self("install", *_EXACTLY, "--no-index", *links, "--", *several, PIP_CONSTRAINT="", PIP_FIND_LINKS="")
+        self._settle(map(name_of, wanted))
+        for name in archives.keys() - self._settled:  # another package may require it
+            urls = self._archives(name)
+            self._constrain(name, [f"@ {urls[0] if len(urls) == 1 else f'{UNAVAILABLE}/{name}'}"])
+
+    def _install_from_own_sources(self, lines: list[str]) -> None:
         """Each index gets its own run, since pip would take the highest version of any."""
+        self._install_from_archives(lines)
         if "PIP_NO_INDEX" in self._settings:
             return
         default = self._settings.get("PIP_INDEX_URL", "")
@@ -121,10 +165,9 @@ class Pip:
                 index = default if _place(default) == _place(index) else index  # the variable may have credentials
                 wanted.setdefault(index, []).append(line.partition("--hash")[0])
         for index, listed in wanted.items():
-            options = "--no-deps", "--force-reinstall", "--index-url", index
-            self("install", *options, "--", *listed, PIP_CONSTRAINT="", PIP_EXTRA_INDEX_URL="")
+            self("install", *_EXACTLY, "--index-url", index, "--", *listed, PIP_CONSTRAINT="", PIP_EXTRA_INDEX_URL="")
             self._settle(map(name_of, listed))
-        for name in self.sources.indexes.keys() - self._settled:
+        for name in self.sources.indexes.keys() - self._settled - self.sources.archives.keys():
             self._constrain(name, [f"@ {UNAVAILABLE}/{name}"])
 
     def install_lock(self) -> bool:
@@ -146,29 +189,90 @@ class Pip:
             _warn(f"the lock file {lock.name} is not used, since {lock.stem} could not export it")
             return False
         # A lock does not pin a local library, so that is installed later, from its source.
-        lines = [line for line in lines if name_of(line) and not re.search(r"@\s*file:", line)]
-        self.sources.indexes |= {name: bound[name] for name in map(name_of, lines) if name in bound}
-        self.install_from_own_indexes(lines)
-        if rest := [line for line in lines if name_of(line) not in self.sources.indexes]:
+        local = [line for line in lines if not name_of(line) or re.search(r"@\s*file:", line)]
+        lines = [line for line in lines if line not in local]
+        locked = {*map(name_of, lines)}
+        self.sources.indexes |= {name: bound[name] for name in locked & bound.keys()}
+        for name in self.sources.archives.keys() - locked:  # only a development group needs it
+            del self.sources.archives[name]
+        self._install_from_own_sources(lines)
+        rest = [line for line in lines if name_of(line) not in {*self.sources.indexes, *self.sources.archives}]
+        elsewhere = {name: url for name, url in indexes.items() if _place(url) != _PYPI}
+        self._install_from_default_index(rest, lock, elsewhere)
+        self._restrict(f"{name}=={version}" for name, version in _installed_versions(locked).items())
+        if self.sources.overridden and lock.name == "uv.lock":
+            self._install_local_libraries(local, lock)
+            self._decided = (locked | self.sources.overridden | {*locks.local_names_in(lock).values()}) - {"replog"}
+        self.add_replog(lock.name)
+        return True
+
+    def _install_from_default_index(self, lines: list[str], lock: Path, elsewhere: dict[str, str]) -> None:
+        """`elsewhere` has the index of each package that the lock does not take from PyPI.
+
+        The default index may be a mirror of that one or not, which only the hashes can show.
+        """
+        hashes = locks.hashes_in(lock)
+        doubtful = [line for line in lines if name_of(line) in elsewhere and not self._own_wheel(name_of(line))]
+        if hashed := [line for line in doubtful if hashes[name_of(line)]]:
+            listed = (" --hash=".join([line, *hashes[name_of(line)]]) for line in hashed)
+            (path := self.scratch / f"hashes-of-{lock.name}.txt").write_text("\n".join(listed), encoding="utf-8")
+            self("install", *_EXACTLY, "--requirement", str(path), PIP_CONSTRAINT="")
+        if "PIP_INDEX_URL" not in self._settings:  # otherwise the user vouches for that index
+            unhashed = [line for line in doubtful if line not in hashed]
+            self.sources.indexes |= {name: elsewhere[name] for name in map(name_of, unhashed)}
+            self._install_from_own_sources(unhashed)
+        if rest := [line for line in lines if line not in hashed and name_of(line) not in self.sources.indexes]:
             _provide_git(rest)
             self("install", "--no-deps", "--", *rest, PIP_CONSTRAINT="")
             self._settle(name_of(line) for line in rest if "@" in line)
-            self("install", str(self._wheel))  # this replog may need newer packages than the locked one
-        return True
+
+    def _install_local_libraries(self, lines: list[str], lock: Path) -> None:
+        """By its name, a library outside of the build context can come from the user's wheel."""
+        names, wanted = locks.local_names_in(lock), []
+        for path, separator, marker in (line.partition(" ;") for line in lines):
+            name = names.get(Path(path), "")
+            wanted.append(f"{name if name in self.sources.locations else path}{separator}{marker}")
+        if wanted:
+            self("install", *_EXACTLY, "--", *wanted)
+
+    def add_replog(self, origin: str) -> None:
+        """Install what replog needs, and keep the versions that `origin` has chosen."""
+        try:
+            self._resolve(str(self._wheel))
+        except subprocess.CalledProcessError:
+            sys.stderr.write(f"ERROR: replog cannot be installed with the versions in {origin}; see above\n")
+            raise
+
+    def check(self) -> None:
+        """Fail if a requirement is not met, unless the lock has overridden it."""
+        if not self._decided:
+            self("check")
+            return
+        command = [sys.executable, "-Pm", "pip", "check"]
+        done = subprocess.run(command, env=self._environment, stdout=subprocess.PIPE, text=True, check=False)
+        trusted = self._decided | {name_of(_pyproject(self.directory).get("project", {}).get("name", ""))}
+        problems = [
+            line
+            for line in done.stdout.splitlines()
+            if name_of(line) not in trusted or re.search(r"(?i)(requires|requirement) replog(?![\w.-])", line)
+        ]
+        if done.returncode and (problems or not done.stdout):
+            sys.exit("\n".join(problems))
 
     def install(self, listed: Iterable[str]) -> None:
+        listed = (each for each in listed if name_of(each) not in self._decided)
         if lines := [requirements.without_source_of_replog(each.strip()) for each in listed]:
             # A branch in the project's metadata must not replace the commit of its lock file.
             lines = [re.sub(r"@\s*\S+", "", line) if name_of(line) in self._settled else line for line in lines]
             self._prepare(lines)
-            self("install", "--", *map(requirements.without_extras_of_replog, lines))
+            self._resolve("--", *map(requirements.without_extras_of_replog, lines))
 
     def install_file(self, path: Path) -> list[str]:
         """Install all but the project itself, and return the file's lines."""
         self.follow_sources(lines := requirements.rewrite(path))
         if lines:
             self._prepare(lines)
-            self("install", "--requirement", str(path))
+            self._resolve("--requirement", str(path))
             self._settle(self._located_by(lines))  # the project's metadata may name the index or a branch
         return lines
 
@@ -181,11 +285,17 @@ class Pip:
 
     def _prepare(self, lines: list[str]) -> None:
         _provide_git(lines)
-        self.install_from_own_indexes([*lines, *self.sources.requirements])
+        self._install_from_own_sources([*lines, *self.sources.requirements])
         # pip 23.0 cannot combine extras with a constraint that is a URL, so they get their own run.
         extras = filter(None, (re.match(r"replog(\[.*?\])[^;]*(.*)", line) for line in lines))
         if wanted := [f"replog{found[1]} @ {self._wheel.as_uri()} {found[2]}".strip() for found in extras]:
-            self("install", *wanted, PIP_CONSTRAINT="")
+            self._resolve(*wanted, PIP_CONSTRAINT="")
+
+
+def _installed_versions(names: Iterable[str]) -> dict[str, str]:
+    invalidate_caches()
+    versions = {name_of(each.name): each.version for each in reversed([*metadata.distributions()])}
+    return {name: versions[name] for name in sorted(versions.keys() & set(names))}
 
 
 def _provide_git(lines: Iterable[str]) -> None:
@@ -197,6 +307,13 @@ def _provide_git(lines: Iterable[str]) -> None:
 
 def _warn(message: str) -> None:
     sys.stderr.write(f"WARNING: {message}\n")
+
+
+def _warn_of_missing_source(name: str) -> None:
+    _warn(
+        f"{name} has a local source that is not in the build context (see uv.lock, [tool.uv.sources] or"
+        f" [tool.poetry.dependencies]); if the nodes need it, put its wheel into {WHEELS}"
+    )
 
 
 def _place(url: str) -> tuple[str, str]:
@@ -219,7 +336,7 @@ def _is_package(directory: Path, pyproject: dict[str, Any]) -> bool:
 
 def install_dependencies(pip: Pip) -> None:
     pinned = pip.directory / "requirements.txt"
-    if pip.sources.locations or pip.sources.declared_indexes:
+    if pip.sources.locations or pip.sources.declared_indexes or pip.sources.links or pip.sources.archives:
         return  # which names are safe to look up depends on files that this step lacks
     if not pinned.exists() and pip.install_lock():
         return
@@ -239,6 +356,8 @@ def install_project(pip: Pip) -> None:
     if not pinned.exists():
         pip.follow_sources([])
         is_locked = pip.install_lock()
+    if pip.sources.restrictions and not is_locked:  # they may concern a package that only replog needs
+        pip.add_replog("the overrides and constraints of [tool.uv]")
     itself = list(filter(None, map(requirements.ITSELF.fullmatch, lines)))
     if itself or _is_package(pip.directory, pyproject):
         # pip would follow a URL of replog in the project's own metadata. The build context has no
@@ -258,7 +377,7 @@ def install_project(pip: Pip) -> None:
         pip.install(str(pip.directory / each["path"]) for each in tables if "path" in each and not each.get("optional"))
     else:
         pip.install(pyproject.get("project", {}).get("dependencies", []))
-    pip("check")
+    pip.check()
 
 
 def _required_by(wheel: Path, extras: str) -> list[str]:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from replog.deploy import requirements
-from replog.deploy.sources import name_of, read_toml, with_host
+from replog.deploy.sources import archives_of, name_of, read_toml, with_host
 
 _TOOLS: Final = {
     "uv": (["uv"], "export --quiet --frozen --no-default-groups --no-emit-project --no-hashes --output-file"),
@@ -42,4 +42,23 @@ def indexes_in(lock: Path) -> dict[str, str]:
         name: each.get("registry") or each["url"]
         for name, each in sources.items()
         if "registry" in each or each.get("type") == "legacy"
+    }
+
+
+def hashes_in(lock: Path) -> dict[str, list[str]]:
+    """Return the hashes of each package's files, for all of its versions in a `uv.lock`."""
+    hashes: dict[str, list[str]] = {}
+    for package in read_toml(lock).get("package", []):
+        found = (each["hash"] for each in archives_of(package) if "hash" in each)
+        hashes.setdefault(name_of(package["name"]), []).extend(found)
+    return hashes
+
+
+def local_names_in(lock: Path) -> dict[Path, str]:
+    """Return the name of the package at each path of a `uv.lock`, which an export leaves out."""
+    return {
+        Path(path): name_of(package["name"])
+        for package in read_toml(lock).get("package", [])
+        for kind, path in package.get("source", {}).items()
+        if kind in ("directory", "editable", "path")
     }

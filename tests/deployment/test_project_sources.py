@@ -1,11 +1,15 @@
 """The image has the packages that uv or Poetry would install, and no namesakes from the index."""
 
+import hashlib
 import os
 import shutil
 import site
 import subprocess
 import sys
+import threading
 import zipfile
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
@@ -22,14 +26,16 @@ UV_INDEX = UV + 'own-lib.index = "own"\n[[tool.uv.index]]\nname = "own"\nurl = "
 GIT = 'own-lib = {git = "ROOT/repository", branch = "main"}\n'
 
 
-def publish(index, name, version, origin):
+def publish(index, name, version, origin, requires=(), tag="py3-none-any", *, has_hashes=False):
     (folder := index / name.replace("_", "-")).mkdir(parents=True, exist_ok=True)
-    with zipfile.ZipFile(folder / f"{name}-{version}-py3-none-any.whl", "w") as wheel:
+    with zipfile.ZipFile(folder / f"{name}-{version}-{tag}.whl", "w") as wheel:
         wheel.writestr(f"{name}.py", f"print({origin!r})")
         metadata = f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n"
+        metadata += "".join(f"Requires-Dist: {each}\n" for each in requires)
         for file, text in {"METADATA": metadata, "WHEEL": "Wheel-Version: 1.0\n", "RECORD": ""}.items():
             wheel.writestr(f"{name}-{version}.dist-info/{file}", text)
-    links = "".join(f'<a href="{each.name}">{each.name}</a>' for each in folder.glob("*.whl"))
+    digests = {each.name: f"#sha256={hashlib.sha256(each.read_bytes()).hexdigest()}" for each in folder.glob("*.whl")}
+    links = "".join(f'<a href="{file}{digest if has_hashes else ""}">{file}</a>' for file, digest in digests.items())
     (folder / "index.html").write_text(f"<!DOCTYPE html>{links}")
 
 
@@ -42,7 +48,11 @@ def library(folder, name, code, more=""):
 
 def commit(repository, code):
     (repository / "own_lib.py").write_text(code)
-    for command in ("init -qb main", "add .", "-c user.name=t -c user.email=t@localhost commit -qm change"):
+    for command in (
+        "init -qb main",
+        "add .",
+        "-c user.name=t -c user.email=t@localhost commit --allow-empty -qm change",
+    ):
         subprocess.run(["git", *command.split()], cwd=repository, check=True)
 
 
@@ -58,7 +68,17 @@ def wheels(tmp_path_factory):
 
 
 @pytest.fixture
-def build(wheels, tmp_path):
+def served(tmp_path):
+    """The URL of `tmp_path`. uv records an index in a directory as a path, and not as a URL."""
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=tmp_path)) as server:
+        (thread := threading.Thread(target=server.serve_forever, args=(0.01,))).start()
+        yield f"http://127.0.0.1:{server.server_port}"
+        server.shutdown()
+        thread.join()
+
+
+@pytest.fixture
+def build(wheels, tmp_path, served):
     """Returns what an import of `own_lib` prints in the image, or the output of a failed build."""
     source, python, index = tmp_path / "app", tmp_path / "venv/bin/python", tmp_path / "index"
     for name in ("own_lib", "base"):
@@ -73,19 +93,23 @@ def build(wheels, tmp_path):
     (packages,) = tmp_path.glob("venv/lib/*/site-packages")
     (packages / "tests.pth").write_text(f"import site; site.addsitedir({site.getsitepackages()[0]!r})")
     environment = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), "PIP_CONFIG_FILE": os.devnull}
-    environment |= dict.fromkeys(("PIP_INDEX_URL", "UV_DEFAULT_INDEX"), index.as_uri())
+    environment |= dict.fromkeys(("PIP_INDEX_URL", "UV_DEFAULT_INDEX"), f"{served}/index")
 
-    def build(pyproject, locker=None, requirements=None):
+    def build(pyproject, locker=None, requirements=None, *, locked_with=None, then=None, module="own_lib"):
         (source / "pyproject.toml").write_text(pyproject.replace("ROOT", f"file://localhost{tmp_path}"))
         if locker:
             tools = environment | {"PYTHONPATH": str(wheels / "developer"), "UV_PYTHON": sys.executable}
+            tools |= {"UV_DEFAULT_INDEX": locked_with} if locked_with else {}
             subprocess.run([python, "-m", locker, "lock"], cwd=source, env=tools, check=True)
             publish(index, "own_lib", "10", "newer than the lock")
             commit(tmp_path / "repository", "print('newer than the lock')")
         if requirements:
             (source / "requirements.txt").write_text(requirements)
-        early = shutil.copytree(source, tmp_path / "early", ignore=shutil.ignore_patterns("libs"))
-        steps = [STEP, "dependencies", early, wheels], [STEP, "project", source, wheels], ["import own_lib"]
+        if then:
+            then()
+        shutil.rmtree(early := tmp_path / "early", ignore_errors=True)
+        shutil.copytree(source, early, ignore=shutil.ignore_patterns("libs", "vendor", "uv.toml"))
+        steps = [STEP, "dependencies", early, wheels], [STEP, "project", source, wheels], [f"import {module}"]
         for step in steps:
             done = subprocess.run([python, "-c", *step], cwd=source, env=environment, capture_output=True, text=True)
             if done.returncode:
@@ -168,3 +192,125 @@ def test_a_server_gets_the_project_with_its_libraries_and_without_its_secrets(ho
 @pytest.mark.parametrize("source", ['path = "../elsewhere"', "workspace = true"])
 def test_a_library_outside_of_the_build_context_fails_the_build(source, build):
     assert "own-lib has a local source that is not in the build context" in build(f"{UV}own-lib.{source}\n")
+
+
+LINKS = '[tool.uv]\nfind-links = ["vendor/own-lib"]\n'
+FOLDER_INDEX = UV + 'own-lib.index = "own"\n[[tool.uv.index]]\nname = "own"\nexplicit = true\n'
+PINNED = NEEDS.replace("Own_Lib", "own-lib==9")
+THROUGH_USER = NEEDS.replace("Own_Lib", "user")
+
+
+@pytest.fixture
+def vendor(tmp_path, build):
+    """A folder of the project with a package whose name and version the default index has too."""
+    publish(tmp_path / "app/vendor", "own_lib", "9", "vendor")
+    publish(tmp_path / "index", "user", "1", "user", ["own-lib==9"])
+    return tmp_path / "app/vendor"
+
+
+@pytest.mark.parametrize(
+    ("pyproject", "locker", "requirements"),
+    [
+        pytest.param(PINNED + LINKS, "uv", None, id="locked links"),
+        pytest.param(PINNED + LINKS, None, None, id="links"),
+        pytest.param(PINNED + LINKS, "uv", "own-lib==9", id="exported lock"),
+        pytest.param(THROUGH_USER + LINKS, "uv", None, id="locked and indirect"),
+        pytest.param(THROUGH_USER + LINKS, None, None, id="indirect"),
+        pytest.param(FOLDER_INDEX + 'url = "vendor/own-lib"\nformat = "flat"\n', "uv", None, id="flat index"),
+        pytest.param(PINNED + '[[tool.uv.index]]\nurl = "vendor"\n', "uv", None, id="index in a folder"),
+    ],
+)
+def test_a_wheel_in_a_folder_is_not_replaced_by_its_namesake(pyproject, locker, requirements, build, vendor):
+    assert build(pyproject, locker, requirements) == "vendor"
+
+
+@pytest.mark.parametrize("locker", ["uv", None])
+def test_the_folder_can_be_named_in_uv_toml_and_have_wheels_for_several_platforms(locker, build, vendor):
+    publish(vendor, "own_lib", "9", "for Windows", tag="py3-none-win_amd64")
+    (vendor.parent / "uv.toml").write_text(LINKS.removeprefix("[tool.uv]\n"))
+
+    assert build(PINNED, locker) == "vendor"
+
+
+def test_a_locked_wheel_from_a_page_of_links_comes_from_there(build, vendor, served):
+    assert build(PINNED + LINKS.replace("vendor/own-lib", f"{served}/app/vendor/own-lib/"), "uv") == "vendor"
+
+
+def test_a_locked_folder_outside_of_the_build_context_needs_its_wheel(build, vendor, wheels, tmp_path, request):
+    refused = build(PINNED + LINKS, "uv", then=lambda: vendor.rename(tmp_path / "outside"))
+    assert "own-lib has a local source that is not in the build context" in refused
+
+    copy = shutil.copy(next(tmp_path.glob("outside/own-lib/*.whl")), wheels)
+    request.addfinalizer(lambda: os.remove(copy))
+    assert build(PINNED + LINKS) == "vendor"
+
+
+@pytest.mark.parametrize("is_mirror", [True, False])
+def test_the_default_index_replaces_that_of_the_lock_only_with_the_same_files(is_mirror, build, served, tmp_path):
+    publish(tmp_path / "company", "own_lib", "9", "company", has_hashes=True)
+    if is_mirror:
+        shutil.copytree(tmp_path / "company", tmp_path / "index", dirs_exist_ok=True)
+
+    result = build(PINNED, "uv", locked_with=f"{served}/company")
+
+    assert result == "company" if is_mirror else "DO NOT MATCH THE HASHES" in result
+
+
+OVERRIDE = '[tool.uv]\noverride-dependencies = ["own-lib==1"]\n'
+THROUGH_LIBRARY = NEEDS.replace("Own_Lib", "outer") + OVERRIDE + '[tool.uv.sources]\nouter.path = "libs/outer"\n'
+
+
+@pytest.fixture
+def older(tmp_path, build):
+    """A version of `own_lib` that nothing allows, and packages that require the newer one."""
+    publish(tmp_path / "index", "own_lib", "1", "older")
+    publish(tmp_path / "index", "user", "1", "user", ["own-lib==9"])
+    sources = '[tool.uv.sources]\nbase.path = "../base"\n'
+    library(tmp_path / "app/libs/outer", "outer", "import base, own_lib", f'dependencies = ["base", "user"]\n{sources}')
+
+
+@pytest.mark.parametrize("pyproject", [PINNED, THROUGH_USER], ids=["direct", "indirect"])
+def test_an_override_in_the_lock_stays_in_force(pyproject, build, older):
+    assert build(pyproject + OVERRIDE, "uv") == "older"
+
+
+def test_an_override_also_applies_to_local_libraries_and_to_a_packaged_project(build, older, tmp_path):
+    (tmp_path / "app/shop.py").write_text("import outer")
+    backend = '[build-system]\nrequires = ["flit_core"]\nbuild-backend = "flit_core.buildapi"\n'
+    pyproject = backend + THROUGH_LIBRARY.replace("dependencies = [", 'description = ""\ndependencies = [', 1)
+
+    assert build(pyproject, "uv", module="shop").split() == ["local", "older"]
+
+
+def test_an_excluded_dependency_stays_out(build, older):
+    assert "No module named 'own_lib'" in build(THROUGH_USER + '[tool.uv]\nexclude-dependencies = ["own-lib"]\n', "uv")
+
+
+@pytest.mark.parametrize("requirements", [None, "own-lib==1"])
+def test_without_the_lock_an_override_is_kept_or_named(requirements, build, older):
+    assert "(constraint) own-lib==1" in build(PINNED + OVERRIDE, requirements=requirements)
+    assert build(NEEDS + OVERRIDE, requirements=requirements) == "older"
+
+
+def test_a_locked_version_is_not_replaced_for_a_newer_requirement(build, older, tmp_path):
+    def edit():
+        (tmp_path / "app/pyproject.toml").write_text(PINNED)
+
+    assert "(constraint) own-lib==1" in build(PINNED.replace("==9", "==1"), "uv", then=edit)
+    assert build(PINNED, "uv") == "index"
+
+
+def test_a_dependency_that_the_lock_lacks_is_added(build, older, tmp_path):
+    def edit():
+        (tmp_path / "app/pyproject.toml").write_text(PINNED.replace('["', '["base", "') + OVERRIDE)
+
+    assert build(PINNED + OVERRIDE, "uv", then=edit, module="base, own_lib").split() == ["index", "older"]
+
+
+def test_a_locked_version_that_replog_cannot_use_is_named(build, tmp_path):
+    publish(tmp_path / "index", "typer", "0.0.1", "too old")
+
+    refused = build(NEEDS.replace('"Own_Lib"', '"own-lib", "typer==0.0.1"'), "uv")
+
+    assert "(constraint) typer==0.0.1" in refused
+    assert "uv.lock" in refused
