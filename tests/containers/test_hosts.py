@@ -197,11 +197,14 @@ def check_keys(operator, machines):
 
 def check_a_teammate(first, teammate, machines):
     first.shell("echo 'AWS_SECRET_ACCESS_KEY=dum/my+' >>.replog/secrets.env")
+    project = inventory.read(first.directory).project
+    machines.shell("beta", f"docker rename {project} 0123456789ab_{project}")  # as Ctrl-C can leave it
     first.shell("replog compose upgrade --no-build")
     first.commit()
     teammate.shell(f"git clone -q {first.directory} .")
     teammate.follow("Work in a team")
-    project = inventory.read(first.directory).project
+    assert "dum/my+" in teammate.shell("cat .replog/secrets.env")
+    assert "dum/my+" not in teammate.shell(f"{' '.join(images.compose_command())} config")
     assert machines.shell("beta", f"docker exec {project} printenv AWS_SECRET_ACCESS_KEY") == "dum/my+\n"
     before = first.containers("alpha")
     teammate.shell("replog compose up")
@@ -256,7 +259,9 @@ def test_from_one_host_to_five_and_through_a_recovery(operators, machines):
     operator.interrupt("replog compose move", at="Copying the data of node2")
     assert "unfinished" in operator.refusal("replog compose up")
     operator.shell(f"replog compose unlock; {' '.join(images.compose_command())} up --detach")
+    assert "replog.local.env" not in operator.shell("cat compose.yaml")
     operator.follow("Move a cluster from one host")
+    assert "env_file: [replog.env, replog.local.env]" in operator.shell("cat compose.yaml")
     call = """replog objects call Visits.add '{"page": "home"}' -e alpha:7001 --certificates .replog/client"""
     assert int(operator.shell(call)) == 3
     operator.shell("replog compose move")  # a repetition must not copy the former data again
