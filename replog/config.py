@@ -509,7 +509,9 @@ class NodeConfig:
     """Stored objects, attributes and fields to delete if this node's code does not have them.
 
     It lets an unchanged earlier release start after a later one has added them. The startup error
-    names each, as in `Shop.orders[].tax`. Remove the setting once the rollback is complete.
+    names each, as in `Shop.orders[].tax`. If the later release has removed one instead, this
+    confirms that it restarts from its initial value. Remove the setting once the rollback is
+    complete.
     """
     _deprecated: tuple[tuple[str, object], ...] = field(default=(), repr=False, compare=False)
     """The deprecated settings that were given (`replog.deprecated.settings`), with their values."""

@@ -78,6 +78,9 @@ def removed(*names: str, migrations: int = 1) -> Declaration:
     parameters. Among the objects of a node, they are whole objects: `[shop, removed("Mails")]`, or
     `{"shop": shop, "mails": removed()}`.
 
+    The cluster remembers the removal, and refuses code that has the name again. To add it anew,
+    keep the declaration beside it until that release is deployed.
+
     `migrations=3` on a class says that its migrations up to version 3 were deleted.
     """
     if type(migrations) is not int or migrations < 1:
@@ -129,7 +132,9 @@ def migration(version: int, /, *, previous: Callable[[], Replicated] | None = No
     """Mark a method that takes the state to `version`. A class without migrations has version 1.
 
     The method runs once, at the same log index on every node, when every member has it. Like a
-    command, it must be deterministic. A new cluster starts at the latest version and skips it.
+    command, it must be deterministic. A new cluster starts at the latest version and skips it. An
+    object that is added to a cluster skips its migrations up to the first that reads another
+    object. The cluster records the method's name, so a rename needs `renamed_from`.
 
     Use `previous` if the type of an attribute changes, or what a command does. It is the previous
     version of the class, or a function that creates its object. Nodes run that class until the

@@ -34,10 +34,9 @@ from replog.objects.encoding.values import describe
 from replog.objects.evolution.announcements import Announcements, advertisement
 from replog.objects.evolution.compatibility import Code, decode_call
 from replog.objects.evolution.lineage import ObjectLineage
-from replog.objects.evolution.migration_records import MigrationRecord
 from replog.objects.evolution.older_view import install_view, versions_of_view
 from replog.objects.evolution.rolling_back import declare_discarded
-from replog.objects.evolution.switches import SchemaSwitches
+from replog.objects.evolution.switches import Rehearsal, SchemaSwitches, has_pending_start
 from replog.objects.evolution.versions import (
     VERSIONS_QUERY,
     Announcement,
@@ -144,8 +143,8 @@ class ObjectMachine(VersionedStateMachine):
         self._decode_newest, self._newest_methods = self._decode, self._methods
         self._announcements = Announcements(self.code)
         self.__switches = SchemaSwitches(self.code)
-        self.__rehearsed: tuple[SchemaSwitch, Index] | None = None
-        self.__migrated: dict[str, list[MigrationRecord]] = {}
+        self.__rehearsed: tuple[SchemaSwitch, Index, int] | None = None
+        self.__rehearsal = Rehearsal({}, {})
         self._runners: dict[type[msgspec.Struct], Runner] = {}
         """The runners of the admitted commands."""
         self._checked: dict[str, int] = {}
@@ -445,18 +444,25 @@ class ObjectMachine(VersionedStateMachine):
         return self.__switches.due(self.versions) is not None
 
     def _replog_is_unmigrated(self) -> bool:
-        held = ((self.versions.stored(each.names), each.active) for each in self.code.lineages.values())
+        lineages = self.code.lineages.values()
+        if any(has_pending_start(self.versions, each) for each in lineages) or self.code.mistakes(self.versions):
+            return True
+        held = ((self.versions.stored(each.names), each.active) for each in lineages)
         return any(stored is not None and stored.version < active.schema.version for stored, active in held)
 
     def _replog_schema_switch(self, node: NodeId, members: Sequence[NodeId], last_command: Index) -> bytes:
         switch = self.__switches.due(self.versions) or SchemaSwitch()
-        if self.__rehearsed != (switch, last_command):  # a slow rehearsal may have cost the leadership
-            self.__migrated = self.__switches.rehearse(self.versions, switch)
-            self.__rehearsed = switch, last_command
+        conditions = switch, last_command, self.cluster_version
+        if self.__rehearsed != conditions:  # a slow rehearsal may have cost the leadership
+            self.__rehearsal = self.__switches.rehearse(self.versions, switch, self.cluster_version)
+            self.__rehearsed = conditions
         news = Announcement(list(members), {node: self.commands}, {node: self.code.schema}, switch=switch)
         if self.cluster_version >= VERSION_15:
             news.cluster_version = self.cluster_version
-            news.switch = msgspec.structs.replace(switch, migrated=self.__migrated)
+            news.switch = msgspec.structs.replace(switch, migrated=self.__rehearsal.migrated)
+        if self.cluster_version >= VERSION_16:
+            news.starts = self.__rehearsal.starts
+            self.code.add_history(news, self.versions)
         return encode(news)
 
     def _replog_failed_migrations(self) -> Sequence[str]:
@@ -481,7 +487,8 @@ class ObjectMachine(VersionedStateMachine):
             for each in self.code.lineages.values():
                 old, new = before.stored(each.names), after.stored(each.names)
                 moment = clock.moment(time, f"migration {new.version} {new.name}" if new else "")
-                prepared.append((each, old, new, each.prepare(old, new, moment, before)))
+                start = news.starts.get(new.name) if new else None
+                prepared.append((each, old, new, each.prepare(old, new, moment, before, start)))
             for each, old, _, install in prepared:
                 if self._replog_on_reset is not None and install is not None and old and old.state is not None:
                     for name in each.active.written_additions(old.state):
@@ -506,9 +513,7 @@ class ObjectMachine(VersionedStateMachine):
     def _replog_may_suspend(
         self, node: NodeId, announcements: Sequence[tuple[Index, bytes]], *, has_other_code: bool
     ) -> bool:
-        last = self.versions.copy()
-        for _, news in announcements:
-            last.announce(msgspec.msgpack.decode(news, type=Announcement))
+        last = self.__versions_after(announcements)
         if not _allows_suspension(last):
             return False
         if self.__awaits_exact_state and not self.code.refusals(last):
@@ -519,12 +524,22 @@ class ObjectMachine(VersionedStateMachine):
             self.code.preview(self.versions, announcements, lambda _first, _end: ())
         except IncompatibleSchema:
             return False
+        if mistakes := self.code.mistakes(last):  # a member that still awaits its upgrade has what was removed
+            return mistakes == self.code.revivals(last) and self.code.has_schema(last.schemas.get(node))
         return has_other_code
 
     def preview(
         self, announcements: Sequence[tuple[Index, bytes]], commands: Callable[[Index, Index | None], Iterable[bytes]]
     ) -> None:
         self.code.preview(self.versions, announcements, commands)
+        if problems := self.code.mistakes(last := self.__versions_after(announcements)):
+            raise self.code.refusal(problems, last)
+
+    def __versions_after(self, announcements: Sequence[tuple[Index, bytes]]) -> Versions:
+        last = self.versions.copy()
+        for _, news in announcements:
+            last.announce(msgspec.msgpack.decode(news, type=Announcement))
+        return last
 
     def _replog_has_timers(self) -> bool:
         own = (lineage for name, lineage in self.code.lineages.items() if name not in _BUILT_IN)

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import ast
 import gc
+import inspect
 import warnings
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from hashlib import blake2b
+from textwrap import dedent
 from threading import Lock
 from types import CodeType
 from typing import Any, Final
@@ -35,6 +38,19 @@ def parse_source(source: str | bytes, mode: str = "exec") -> Any:
     finally:
         if was_enabled:
             gc.enable()
+
+
+def body_digest(function: Callable[..., Any]) -> str:
+    """Identify the statements of `function`, whatever their layout; empty if it has no source."""
+    try:
+        with without_warnings():
+            (definition,) = parse_source(dedent(inspect.getsource(function))).body
+    except (OSError, TypeError, SyntaxError, ValueError):
+        return ""
+    if not isinstance(definition, ast.FunctionDef):
+        return ""
+    statements = definition.body[ast.get_docstring(definition) is not None :]
+    return blake2b("\n".join(map(ast.unparse, statements)).encode(), digest_size=8).hexdigest()
 
 
 def nested_code(code: CodeType) -> Iterator[CodeType]:

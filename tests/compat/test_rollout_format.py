@@ -1,6 +1,7 @@
 """The records of a change of code stay readable, and their digests reproducible."""
 
 import json
+from dataclasses import replace
 from io import BytesIO
 from pathlib import Path
 
@@ -17,8 +18,10 @@ from replog.testing import virtual_time
 from tests.compat.format_1 import load
 from tests.data.compat.generate import BANK, objects
 from tests.data.compat.generate_history import BAD, GOOD
+from tests.data.compat.generate_release_history import DEPLOYED
 from tests.data.compat.generate_rollout import cluster_with
 from tests.data.compat.generate_schema_switch import service
+from tests.simulation.rollout.depots import Depots
 from tests.simulation.rollout.histories import Model
 from tests.simulation.rollout.test_histories import History
 
@@ -102,3 +105,16 @@ async def test_a_release_that_was_deployed_under_format_15_can_be_rolled_back():
     async with cluster:
         assert await cluster.roll_back(GOOD, BAD) == 1
         await cluster.compare()
+
+
+@virtual_time
+async def test_a_node_of_format_16_replays_its_releases_and_remembers_them():
+    fixture, cluster = FIXTURE.with_name("release-history-16"), Depots("alone", DEPLOYED)
+    cluster.till, cluster.items, cluster.counter = json.loads((fixture / "expected.json").read_text())
+    load(cluster.disks["n1"], fixture / "n1")
+    claim_copy(cluster.disks["n1"], "data")
+
+    async with cluster:
+        await cluster.compare()
+        assert "Shop.counter was removed" in await cluster.refusal_of(replace(DEPLOYED, has_counter=True, removed=()))
+        assert "would never run" in await cluster.refusal_of(replace(DEPLOYED, migrations=("double",)))

@@ -8,12 +8,13 @@ from functools import lru_cache
 
 import msgspec
 
-from replog.cluster_version import VERSION_4, VERSION_5, VERSION_10, VERSION_14
+from replog.cluster_version import VERSION_4, VERSION_5, VERSION_10, VERSION_14, VERSION_16
 from replog.errors import IncompatibleSchema
 from replog.objects.calls import encode
 from replog.objects.encoding.schema import Schema, names_in
 from replog.objects.encoding.shapes import Command
 from replog.objects.evolution.compatibility import Code
+from replog.objects.evolution.lineage import ObjectLineage
 from replog.objects.evolution.versions import (
     Announcement,
     Commands,
@@ -82,7 +83,9 @@ class Announcements:
             if follows_code and cluster_version >= VERSION_14:
                 news.switch = SchemaSwitch()
             else:
-                news.migrate = self._due_migrations(versions, members, {**versions.schemas, **schemas}, cluster_version)
+                self._add_due_migrations(news, versions, {**versions.schemas, **schemas}, cluster_version)
+            if cluster_version >= VERSION_16:
+                self._code.add_history(news, versions)
             if cluster_version >= VERSION_5 and cluster_version > versions.cluster_version:
                 news.cluster_version = cluster_version
             if not versions.schemas:
@@ -99,24 +102,29 @@ class Announcements:
         if (
             versions.members == news.members
             and is_known
-            and not (news.migrate or news.parameters or news.cluster_version)
+            and not (news.migrate or news.starts or news.parameters or news.cluster_version)
+            and versions.history_with(news) == (versions.deleted, versions.known_migrations)
         ):
             return None
         return news if news.schemas or not versions.schemas else None
 
-    def _due_migrations(
-        self, versions: Versions, members: Sequence[NodeId], schemas: Mapping[NodeId, Schema], cluster_version: int
-    ) -> list[str]:
-        """The objects that every member can migrate.
+    def _add_due_migrations(
+        self, news: Announcement, versions: Versions, schemas: Mapping[NodeId, Schema], cluster_version: int
+    ) -> None:
+        """Let `news` migrate the objects for which every member can, and start the added ones.
 
         A migration that failed in the log would stop every node, so it is tried on a copy first.
         """
-        if not members or not schemas.keys() >= set(members):
-            return []
-        due = []
+        if not (members := news.members) or not schemas.keys() >= set(members):
+            return
+        if mistakes := self._code.mistakes(versions):
+            self.failures += mistakes
+            return
         for name, agreed in agreed_objects([self._code.schema, *(schemas[node] for node in members)]).items():
             lineage = self._code.lineages[name]
             stored = versions.stored(lineage.names)
+            if versions.needs_start(name, agreed):
+                self._add_start(news, lineage)
             if stored is None or stored.version >= agreed.version:
                 continue
             try:
@@ -128,8 +136,17 @@ class Announcements:
                 self.failures.append(" ".join(f"{name} stays at version {stored.version}: {error.problems[0]}".split()))
             else:
                 self._rehearsed.add(name)
-                due.append(name)
-        return due
+                news.migrate.append(name)
+
+    def _add_start(self, news: Announcement, lineage: ObjectLineage) -> None:
+        try:
+            with muted_logging, at(Moment.local()):
+                lineage.from_start(start := lineage.start_version(), lineage.newest.schema.version)
+        except IncompatibleSchema as error:
+            logger.exception("%s cannot be added: %s", lineage.names[0], error.problems[0])
+            self.failures.append(" ".join(f"{lineage.names[0]} cannot be added: {error.problems[0]}".split()))
+        else:
+            news.starts[lineage.names[0]] = start
 
 
 def _with_older_commands(commands: dict[NodeId, Commands], schemas: Mapping[NodeId, Schema]) -> dict[NodeId, Commands]:

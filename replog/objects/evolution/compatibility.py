@@ -6,7 +6,7 @@ would break callers, for the check before a deployment.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import combinations
 from typing import Any
@@ -38,6 +38,7 @@ from replog.objects.encoding.shapes import Command, Shape, extends
 from replog.objects.evolution import remedies
 from replog.objects.evolution.lineage import CallReader, Generation, ObjectLineage, check_unique
 from replog.objects.evolution.migration_records import can_undo, irreplaceable, skipped
+from replog.objects.evolution.mistakes import Mistakes
 from replog.objects.evolution.rolling_back import undo_renames
 from replog.objects.evolution.versions import Announcement, Stored, Tag, Versions, name_of, object_of
 from replog.types import Index
@@ -67,10 +68,12 @@ class Trial:
 class Code:
     """The objects of this version of the application, which it compares with the cluster's."""
 
-    def __init__(self, lineages: Iterable[ObjectLineage], removed: Iterable[str]) -> None:
+    def __init__(self, lineages: Iterable[ObjectLineage], removed: Collection[str]) -> None:
         """Collect the schema of the objects. Raises `WrongClass` if two claim the same name."""
         self.lineages = {each.names[0]: each for each in lineages}
-        self.schema = Schema({name: each.newest.schema for name, each in self.lineages.items()}, sorted(set(removed)))
+        gone, renewed = set(removed) - self.lineages.keys(), set(removed) & self.lineages.keys()
+        self.schema = Schema({name: each.newest.schema for name, each in self.lineages.items()}, sorted(gone))
+        self._mistakes = Mistakes(self.lineages, self.schema, renewed)
         former = {name: each.former for name, each in self.schema.objects.items()}
         check_unique("objects", former | {"removed(...)": self.schema.removed})
         self.by_any_name = {name: each for each in self.lineages.values() for name in each.names}
@@ -297,6 +300,19 @@ class Code:
             found += self._wrong_assumptions(versions, lineage, generation)
         return list(dict.fromkeys(found))
 
+    def mistakes(self, versions: Versions) -> list[str]:
+        """Return the reasons why this code, although it can hold the state, would lose data."""
+        return list(dict.fromkeys([*self._mistakes.of_migrations(versions), *self.revivals(versions)]))
+
+    def revivals(self, versions: Versions) -> list[str]:
+        """Return those of the `mistakes` that concern something which a release has deleted."""
+        return list(dict.fromkeys(self._mistakes.revivals(versions, self.discard)))
+
+    def add_history(self, news: Announcement, versions: Versions) -> None:
+        """Let `news` state the removals and migrations of this code, unless it is refused."""
+        if not self.mistakes(versions):
+            news.removals, news.migrations = self._mistakes.removals(versions, self.discard), self._mistakes.migrations
+
     def skipped_migrations(self, versions: Versions, lineage: ObjectLineage) -> list[str]:
         """Return a message for each past migration that this code expects to run once more."""
         stored, own = versions.stored(lineage.names), lineage.newest
@@ -311,6 +327,8 @@ class Code:
     def refusal(self, problems: list[str], versions: Versions) -> IncompatibleSchema:
         """Return the error for `problems`, with all else that a rollback would have to confirm."""
         problems = [*problems, *self.missing_members(versions)]
+        if remedies.are_discardable(problems):
+            problems = list(dict.fromkeys([*problems, *self.revivals(versions)]))
         error = IncompatibleSchema(remedies.with_setting(problems, self.discard))
         error.problems = IncompatibleSchema(problems).problems  # the setting is no further problem
         return error
@@ -385,6 +403,9 @@ class Code:
         found = [UpgradeFinding(each) for each in (*self.refusals(versions), *self._reassigned(versions))]
         if any(generation is None for _, _, generation in self._held(versions)):
             return list(dict.fromkeys(found))
+        found += map(UpgradeFinding, mistakes := self.mistakes(versions))
+        if not mistakes:
+            found += (UpgradeFinding(each, is_error=False) for each in self._mistakes.edited_migrations(versions))
         found += map(UpgradeFinding, self._ambiguities(versions, versions.offered()))
         for lineage, stored, generation in self._held(versions):
             found += map(UpgradeFinding, self.skipped_migrations(versions, lineage))

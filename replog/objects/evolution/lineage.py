@@ -15,8 +15,8 @@ application it has. So a version takes effect at one index (`replog.objects.evol
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Collection, Iterable
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from enum import Flag
 from functools import cached_property
 from itertools import chain, count
@@ -303,15 +303,19 @@ class ObjectLineage:
         return install
 
     def prepare(
-        self, before: Stored | None, after: Stored | None, moment: Moment, versions: Versions
+        self, before: Stored | None, after: Stored | None, moment: Moment, versions: Versions, start: int | None = None
     ) -> Callable[[], None] | None:
         """Convert a copy of the state for an announcement, and return a function to install it.
 
-        Returns None if the state stays as it is. `versions` is the value before the announcement.
-        Raises `IncompatibleSchema`.
+        Returns None if the state stays as it is. `versions` is the value before the announcement,
+        and `start` the version at which it lets an added object start. Raises `IncompatibleSchema`.
         """
         if after is None:
             return None
+        if before is None and start is not None and start < after.version:
+            with moments.at(moment):
+                generation, attributes = self.from_start(start, after.version)
+            return self.replace(generation, attributes, moment)
         if before is None:
             generation = self.holding(after)
             if generation is self.active and (not versions.admitted or after.state is None):
@@ -338,6 +342,27 @@ class ObjectLineage:
             install()
 
         return reset_and_install
+
+    def start_version(self) -> int:
+        """Return the version at which the object starts if it is added to a cluster.
+
+        It has no data of its own yet, so it skips its migrations up to the first one that reads
+        another object. Raises `IncompatibleSchema` if one fails.
+        """
+        newest, readers = self.newest.schema.version, list[int]()
+        if (oldest := self.generations[-1].base) < newest:
+            self.from_start(oldest, newest, readers=readers)
+        return min(readers, default=newest + 1) - 1
+
+    def from_start(
+        self, start: int, target: int, records: list[MigrationRecord] | None = None, readers: list[int] | None = None
+    ) -> tuple[Generation, Attributes]:
+        """Like `migrated`, from the initial state of the class that holds version `start`."""
+        if (generation := self.at(start)) is None:
+            raise IncompatibleSchema([remedies.missing_first_migration(self.names[0], start)])
+        initial = generation.hosted.state.encode(generation.detached({}))
+        stored = Stored(self.names[0], start, None)
+        return self._run_migrations(generation, initial, stored, target, if_rounded, records, readers)
 
     def restore_ints(self, stored: Stored | None) -> None:
         """Turn floats back into ints wherever the recorded schema still has an `int`.
@@ -366,37 +391,48 @@ class ObjectLineage:
         before it announces it. The attributes in `kept` are left out, and what each migration
         writes is added to `records`. Raises `IncompatibleSchema` if a migration fails.
         """
-        generation, doing = self.active, f"encoding the state of {self.names[0]}"
-        keeps = if_rounded if keeps_ints else None
-        try:
+        generation, keeps = self.active, if_rounded if keeps_ints else None
+        with _reporting(f"encoding the state of {self.names[0]}"):
             values = {
                 name: each for name, each in vars(live_view(generation.hosted.instance)).items() if name not in kept
             }
             attributes: Attributes = generation.hosted.state.encode(generation.instance_with(values))
             if stored.state is not None:
                 attributes = generation.upgraded(generation.downgraded(attributes, stored.state, keeps), stored.state)
-            for version in range(stored.version + 1, min(target, self.newest.schema.version) + 1):
-                old, generation = generation, self.holding(stored._replace(version=version))
-                function = generation.migrations[version].function
-                doing = f"the migration {function.__qualname__} to version {version}"
+        return self._run_migrations(generation, attributes, stored, target, keeps, records)
+
+    def _run_migrations(
+        self,
+        generation: Generation,
+        attributes: Attributes,
+        stored: Stored,
+        target: int,
+        keeps: Keeps,
+        records: list[MigrationRecord] | None,
+        readers: list[int] | None = None,
+    ) -> tuple[Generation, Attributes]:
+        """`readers` gets the version of each migration that reads another object."""
+        for version in range(stored.version + 1, min(target, self.newest.schema.version) + 1):
+            old, generation = generation, self.holding(stored._replace(version=version))
+            function = generation.migrations[version].function
+            with _reporting(f"the migration {function.__qualname__} to version {version}"):
                 codec, before = generation.hosted.state, None
                 if generation is old:
                     instance = generation.detached(attributes)
                     before = codec.encode(instance) if records is not None and old is self.active else None
-                    if self._migrate(function, instance):
-                        before = None  # it may have moved the other object's data here
+                    has_read = self._migrate(function, instance)
                 else:
                     instance = generation.detached(_carried_over(old, generation, attributes, keeps))
-                    self._migrate(function, instance, old.detached(attributes))
+                    has_read = self._migrate(function, instance, old.detached(attributes))
                 # A migration may pass mistyped values on, but must not introduce the first one.
                 attributes = codec.encode(instance, strictly=not any(map(has_mistyped, attributes.values())))
                 codec.check_restored(codec.survey(instance), attributes)
-                if records is not None:
-                    records.append(_record_of(version, generation, stored.state, before, attributes))
-        except BaseException as error:
-            reraise_if_interrupt(error)
-            problem = f"{doing} failed: {type(error).__name__}: {readable(error)}; deploy a corrected version"
-            raise IncompatibleSchema([problem]) from error
+                if records is not None:  # one that has read another object may have moved its data here
+                    records.append(
+                        _record_of(version, generation, stored.state, None if has_read else before, attributes)
+                    )
+            if has_read and readers is not None:
+                readers.append(version)
         return generation, attributes
 
     def _migrate(self, function: Callable[..., Any], instance: Replicated, *old: Replicated) -> bool:
@@ -423,6 +459,17 @@ class ObjectLineage:
                     " that change in a migration of that object, or in a command"
                 )
         return bool(reached)
+
+
+@contextmanager
+def _reporting(doing: str) -> Iterator[None]:
+    """Raise whatever the application's code raises as `IncompatibleSchema`."""
+    try:
+        yield
+    except BaseException as error:
+        reraise_if_interrupt(error)
+        problem = f"{doing} failed: {type(error).__name__}: {readable(error)}; deploy a corrected version"
+        raise IncompatibleSchema([problem]) from error
 
 
 def _record_of(

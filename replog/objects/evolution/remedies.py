@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from replog.objects.encoding.schema import Difference
@@ -17,11 +17,16 @@ def _discarding(path: str) -> str:
     return f", or add {path!r} to the setting `discard` to delete that data"
 
 
+def are_discardable(problems: list[str]) -> bool:
+    """Whether the setting `discard` solves all `problems`."""
+    return all(map(_DISCARD_ADVICE.search, problems))
+
+
 def with_setting(problems: list[str], discarded: Mapping[str, str]) -> list[str]:
     """If `discard` solves all `problems`, append its value, with what is `discarded` already."""
-    found = [_DISCARD_ADVICE.search(each) for each in problems]
-    if not all(found):
+    if not are_discardable(problems):
         return problems
+    found = map(_DISCARD_ADVICE.search, problems)
     present = [f"{path}={member}" if member else path for path, member in discarded.items()]
     value = ",".join(dict.fromkeys([*present, *(each[1] for each in found if each)]))
     return [*problems, f"To roll back and delete all of that, start each node with REPLOG_DISCARD={shlex.quote(value)}"]
@@ -72,6 +77,56 @@ def skipped_migration(path: str, migration: int, version: int) -> str:
     return (
         f"{path} was filled by the migration to version {migration} and has been discarded since, but that migration"
         f" does not run again. Fill it in a @replog.migration({version + 1})"
+    )
+
+
+def revived(path: str) -> str:
+    """The message for code that has an object, attribute or field which a release has removed."""
+    owner, _, name = path.rpartition(".")
+    where = "on its class" if owner else "among the node's objects"
+    return (
+        f"{path} was removed by a release, so its values are lost, and this code would continue with initial ones."
+        f" To add it anew, declare replog.removed({name!r}) {where} beside it, or fill it in a migration."
+        f" {_ROLLED_BACK}, or add {path!r} to the setting `discard` to accept that loss"
+    )
+
+
+def other_migration(migration: str, version: int, known: Sequence[str], stored_version: int) -> str:
+    """The message for a migration whose number another one has taken, as on another branch."""
+    return (
+        f"{migration} would never run, because the cluster has reached version {version} with another migration,"
+        f" {known[0]}. Keep that one as it was, and number this one {stored_version + 1}. If you have only renamed it,"
+        f" declare @replog.renamed_from({known[0]!r}) on it"
+    )
+
+
+def repeated_migration(migration: str, version: int, earlier: int) -> str:
+    return (
+        f"{migration} has already run as the migration to version {earlier}, and would run again for version"
+        f" {version}. Give it its former number, or another name if it should run twice"
+    )
+
+
+def edited_migration(migration: str, stored_version: int) -> str:
+    return (
+        f"{migration} has changed since it ran, and does not run again. If the data needs that change, make it in a"
+        f" @replog.migration({stored_version + 1})"
+    )
+
+
+def migration_needs_version_16(name: str) -> str:
+    return (
+        f"the added object {name} has a migration that reads another object, which needs cluster version 16. Upgrade"
+        " replog on all members first"
+    )
+
+
+def missing_first_migration(name: str, version: int) -> str:
+    """The message for code that cannot replay the migrations of an added object."""
+    return (
+        f"{name} was added at version {version}, and the code lacks its migrations from there; keep them until this"
+        " node has taken a snapshot since. To take one, stop the node cleanly or run `replog snapshot take`, while it"
+        " has the code with the migrations"
     )
 
 

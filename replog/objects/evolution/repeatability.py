@@ -88,13 +88,17 @@ def varying_migrations(code: Code, versions: Versions) -> Iterator[str]:
     """
     for name, lineage in code.lineages.items():
         stored = versions.stored(lineage.names)
-        is_due = stored is not None and stored.version < lineage.newest.schema.version
-        if stored is not None and is_due and _varies(partial(_migrated, lineage, stored, versions.keeps_ints)):
+        is_due = versions.is_added(lineage.names) if stored is None else stored.version < lineage.newest.schema.version
+        if is_due and _varies(partial(_migrated, lineage, stored, versions.keeps_ints)):
             yield f"the migration of {name} gives another state each time that it runs. {REPLACEMENTS}"
 
 
-def _migrated(lineage: ObjectLineage, stored: Stored, keeps_ints: bool) -> dict[str, Any]:
-    generation, attributes = lineage.migrated(stored, lineage.newest.schema.version, keeps_ints=keeps_ints)
+def _migrated(lineage: ObjectLineage, stored: Stored | None, keeps_ints: bool) -> dict[str, Any]:
+    newest = lineage.newest.schema.version
+    if stored is None:
+        generation, attributes = lineage.from_start(lineage.start_version(), newest)
+    else:
+        generation, attributes = lineage.migrated(stored, newest, keeps_ints=keeps_ints)
     return generation.hosted.state.decode(attributes)
 
 

@@ -12,16 +12,32 @@ object before cluster version 15, from which on the commands of other objects ca
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import NamedTuple
 
-from replog.cluster_version import VERSION_14, VERSION_15
+from replog.cluster_version import VERSION_14, VERSION_15, VERSION_16
 from replog.errors import IncompatibleSchema
 from replog.objects.encoding.schema import ObjectSchema, accepts, bare
+from replog.objects.evolution import remedies
 from replog.objects.evolution.compatibility import Code
 from replog.objects.evolution.lineage import Generation, ObjectLineage
 from replog.objects.evolution.migration_records import MigrationRecord
 from replog.objects.evolution.versions import SchemaSwitch, Stored, Tag, Versions, agreed_objects, object_of
 from replog.objects.moments import Moment, at
 from replog.objects.rollback.muting import muted_logging
+
+
+class Rehearsal(NamedTuple):
+    migrated: dict[str, list[MigrationRecord]]
+    """What the migrations of each object write."""
+    starts: dict[str, int]
+    """See `Announcement.starts`."""
+
+
+def has_pending_start(versions: Versions, lineage: ObjectLineage) -> bool:
+    """Whether the object is added to the cluster, and a leader must decide where it starts."""
+    schema = lineage.newest.schema
+    has_migrations = versions.cluster_version >= VERSION_15 and schema.version > 1 and versions.is_added(lineage.names)
+    return has_migrations or versions.needs_start(lineage.names[0], schema)
 
 
 class SchemaSwitches:
@@ -37,13 +53,18 @@ class SchemaSwitches:
         states = {}
         for name, lineage in self._code.lineages.items():
             stored = versions.stored(lineage.names)
-            if stored is None and versions.cluster_version >= VERSION_15 and self._has_own_classes(versions):
+            is_reachable = versions.cluster_version >= VERSION_15 and self._has_own_classes(versions)
+            if stored is None and (is_reachable or has_pending_start(versions, lineage)):
                 states[name] = self._state_at(versions, lineage.newest, lineage.newest.schema.version)
             elif stored is not None and (target := self._target(versions, lineage, stored)) is not None:
                 states[name] = target
         withdrawn = [tag for tag, _ in versions.commands() if not self._can_apply(versions, tag)]
         admitted = sorted(set(self._new_signatures(versions))) if versions.cluster_version >= VERSION_15 else []
-        return SchemaSwitch(states, withdrawn, admitted) if states or withdrawn or admitted else None
+        return (
+            SchemaSwitch(states, withdrawn, admitted)
+            if states or withdrawn or admitted or self._code.mistakes(versions)
+            else None
+        )
 
     def _new_signatures(self, versions: Versions) -> Iterator[Tag]:
         """Yield this code's tags for the commands in use, which its own programs call already."""
@@ -89,24 +110,27 @@ class SchemaSwitches:
         parameters = versions.parameters.get(tag)
         return reader.method.tag == tag or parameters is None or accepts(reader.schema.parameters, parameters)
 
-    def rehearse(self, versions: Versions, switch: SchemaSwitch) -> dict[str, list[MigrationRecord]]:
+    def rehearse(self, versions: Versions, switch: SchemaSwitch, cluster_version: int) -> Rehearsal:
         """Convert copies of the objects, since a failure in the log would reach every node.
 
-        Returns what their migrations write. Raises `IncompatibleSchema`, after which `due` may
-        leave a failed migration out.
+        Raises `IncompatibleSchema`, after which `due` may leave a failed migration out.
         """
-        migrated: dict[str, list[MigrationRecord]] = {}
+        if problems := self._code.mistakes(versions):
+            raise self._code.refusal(problems, versions)
+        rehearsal = Rehearsal({}, {})
         for name, target in switch.states.items():
             if problem := self._failed.get((name, target.version)):
                 raise IncompatibleSchema([problem])
             lineage = self._code.lineages[name]
             before, after = versions.stored(lineage.names), Stored(name, target.version, target.state)
             if before is None:
+                if has_pending_start(versions, lineage):
+                    self._rehearse_start(lineage, rehearsal, cluster_version)
                 continue
             try:
                 with muted_logging, at(moment := Moment.local()):
                     if before.version < after.version:
-                        records = migrated[name] = []
+                        records = rehearsal.migrated[name] = []
                         lineage.migrated(before, after.version, keeps_ints=versions.keeps_ints, records=records)
                     elif problems := self._code.skipped_migrations(versions, lineage):
                         raise IncompatibleSchema(problems)  # noqa: TRY301 - it is remembered like the others
@@ -115,7 +139,21 @@ class SchemaSwitches:
             except IncompatibleSchema as error:
                 problem = self._failed[name, target.version] = f"{name} stays at version {before.version}: {error}"
                 raise IncompatibleSchema([problem]) from error
-        return migrated
+        return rehearsal
+
+    def _rehearse_start(self, lineage: ObjectLineage, rehearsal: Rehearsal, cluster_version: int) -> None:
+        name, newest, records = lineage.names[0], lineage.newest.schema.version, list[MigrationRecord]()
+        try:
+            with muted_logging, at(Moment.local()):
+                lineage.from_start(start := lineage.start_version(), newest, records)
+        except IncompatibleSchema as error:
+            problem = self._failed[name, newest] = f"{name} cannot be added: {error}"
+            raise IncompatibleSchema([problem]) from error
+        if cluster_version >= VERSION_16:
+            rehearsal.starts[name] = start
+            rehearsal.migrated.update({name: records} if records else {})
+        elif records:
+            raise IncompatibleSchema([remedies.migration_needs_version_16(name)])
 
     def retry_failed(self) -> None:
         self._failed.clear()

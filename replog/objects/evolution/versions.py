@@ -35,14 +35,15 @@ the code in force and waits for no member (`replog.objects.evolution.switches`).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
 
-from replog.cluster_version import VERSION_7, VERSION_15
+from replog.cluster_version import VERSION_7, VERSION_15, VERSION_16
 from replog.objects.encoding.schema import ObjectSchema, Schema, accepts, added_defaults, bare, differences, names_in
 from replog.objects.encoding.shapes import Command, Shape
+from replog.objects.evolution.history import KnownMigrations, absent, spellings, with_migrations
 from replog.objects.evolution.migration_records import MigrationRecord
 from replog.objects.evolution.renames import Renames, with_declared
 
@@ -100,6 +101,15 @@ class Announcement(msgspec.Struct, omit_defaults=True):
 
     A recorded state then changes when all members agree on another one.
     """
+    removals: list[str] = []
+    """From cluster version 16 on: the paths that the leader's code declares as removed."""
+    migrations: KnownMigrations = {}
+    """From cluster version 16 on: the migrations of the leader's code."""
+    starts: dict[str, int] = {}
+    """From cluster version 16 on: the version at which each added object starts.
+
+    Its later migrations run at once. The leader has tried them on a copy.
+    """
 
 
 class RecordedState(msgspec.Struct):
@@ -144,11 +154,15 @@ class Versions(msgspec.Struct, omit_defaults=True):
     """From cluster version 15 on: all renames that a member has ever declared."""
     migrated: dict[str, list[MigrationRecord]] = {}
     """From cluster version 15 on: the migrations that have led to each object's version."""
+    deleted: list[str] = []
+    """From cluster version 16 on: the paths that a release has removed, and none has added anew."""
+    known_migrations: KnownMigrations = {}
+    """From cluster version 16 on: which migration each version of an object stands for."""
 
     def copy(self) -> Versions:
         """A copy that later announcements do not change."""
         admitted = {name: dict(tags) for name, tags in self.admitted.items()}
-        names = ("schemas", "parameters", "recorded", "state_versions", "migrated")
+        names = ("schemas", "parameters", "recorded", "state_versions", "migrated", "known_migrations")
         copies = {name: dict(getattr(self, name)) for name in names}
         return msgspec.structs.replace(self, admitted=admitted, **copies)
 
@@ -165,9 +179,16 @@ class Versions(msgspec.Struct, omit_defaults=True):
         self.announced = {node: known[node] for node in news.members if node in known}
         self.schemas = {node: schemas[node] for node in news.members if node in schemas}
         if self.schemas:
-            self._announce_schemas(news.migrate, news.switch)
+            self._announce_schemas(news.migrate, news.switch, news.starts)
+            self.deleted, self.known_migrations = self.history_with(news)
         else:
             self._announce_commands(news.targets)
+
+    def history_with(self, news: Announcement) -> tuple[list[str], KnownMigrations]:
+        """Return `deleted` and `known_migrations` with what `news` adds in the recorded states."""
+        deleted = absent([*self.deleted, *news.removals], self.states(), self.renames) if self.recorded else []
+        versions = {name: self.state_versions[name] for name in self.recorded}
+        return deleted, with_migrations(self.known_migrations, news.migrations, versions)
 
     def _announce_commands(self, targets: Mapping[str, Target]) -> None:
         """Admit and withdraw commands by the rules of cluster versions 2 and 3, without schemas."""
@@ -205,11 +226,14 @@ class Versions(msgspec.Struct, omit_defaults=True):
 
     # -- cluster version 4 ------------------------------------------------------------------------
 
-    def _announce_schemas(self, migrate: Sequence[str], switch: SchemaSwitch | None) -> None:
+    def _announce_schemas(self, migrate: Sequence[str], switch: SchemaSwitch | None, starts: Container[str]) -> None:
         schemas = list(self.schemas.values())
         is_complete = len(schemas) == len(self.members)
         self._record_parameters()
         agreed = agreed_objects(schemas) if is_complete else {}
+        objects = (item for each in schemas for item in each.objects.items())
+        waiting = {name for name, each in objects if name not in starts and self.needs_start(name, each)}
+        agreed = {name: each for name, each in agreed.items() if name not in waiting}
         if switch is not None:
             for name, state in switch.states.items():
                 self._record(name, state, may_migrate=True, may_undo=True)
@@ -229,6 +253,7 @@ class Versions(msgspec.Struct, omit_defaults=True):
             for tag, command in sorted(offered.items())
             if (is_complete or (command.since == 1 and not self.admitted))
             and (object_of(tag) in settled or not self._is_recorded(object_of(tag)))
+            and object_of(tag) not in waiting
             and self._all_read(tag)
         ]
         self._admit(commands, targets_of(schemas))
@@ -244,6 +269,7 @@ class Versions(msgspec.Struct, omit_defaults=True):
                 self.recorded.pop(name, None)
                 self.state_versions.pop(name, None)
                 self.migrated.pop(name, None)
+                self.known_migrations.pop(name, None)
 
     def _would_convert(self, name: str, agreed: ObjectSchema) -> bool:
         stored = self.stored([name, *agreed.former])
@@ -271,6 +297,9 @@ class Versions(msgspec.Struct, omit_defaults=True):
             self.state_versions.pop(stored.name, None)
             if records := [each for each in self.migrated.pop(stored.name, ()) if each.version <= agreed.version]:
                 self.migrated[name] = records
+            known = self.known_migrations.pop(stored.name, {})
+            if kept := {version: each for version, each in known.items() if version <= agreed.version}:
+                self.known_migrations[name] = kept
         self.recorded[name] = RecordedState(agreed.state, agreed.initial)
         self.state_versions[name] = agreed.version
         return True
@@ -308,6 +337,22 @@ class Versions(msgspec.Struct, omit_defaults=True):
     def keeps_ints(self) -> bool:
         """Whether a recorded `int` stays one in code that declares a `float` in its place."""
         return self.cluster_version >= VERSION_7
+
+    def states(self) -> dict[str, Shape]:
+        return {name: each.state for name, each in self.recorded.items()}
+
+    def is_added(self, names: Sequence[str]) -> bool:
+        """Whether the object is new, while the cluster is not."""
+        return bool(self.recorded) and self.stored(names) is None
+
+    def needs_start(self, name: str, schema: ObjectSchema) -> bool:
+        """Whether an added object is recorded only when a leader has put it in `starts`.
+
+        It may have a migration to run, or stand for an object that was deleted.
+        """
+        if self.cluster_version < VERSION_16 or not self.is_added([name, *schema.former]):
+            return False
+        return schema.version > 1 or not set(self.deleted).isdisjoint(spellings(name, self.renames))
 
     def admits(self, tag: Tag) -> bool:
         return tag in self.admitted.get(name_of(tag), ())

@@ -95,12 +95,12 @@ class Release:
         )
 
     def followed_by(self, **changes):
-        """Return the release with `changes`, which declares all that it lacks as removed."""
+        """Return the release with `changes`, which keeps each removal declared, also if it ends."""
         new = replace(self, **changes)
         return replace(
             new,
-            removed_fields=tuple(sorted({*self.fields, *self.removed_fields} - {*new.fields})),
-            removed_attributes=tuple(sorted({*self.attributes, *self.removed_attributes} - {*new.attributes})),
+            removed_fields=tuple(sorted({*self.fields} - {*new.fields} | {*self.removed_fields})),
+            removed_attributes=tuple(sorted({*self.attributes} - {*new.attributes} | {*self.removed_attributes})),
         )
 
     def rolled_back_to(self, old):

@@ -25,8 +25,8 @@ _MODULES = ("shop_settings", "shop_program")
 class Service(VirtualCluster):
     """Each start imports the node's own files, so the nodes have real fingerprints."""
 
-    def __init__(self, release=None, count=3, *, is_per_host=False, **node_options):
-        super().__init__(self._machine, count=count, cluster_options=FAST, node_options=node_options)
+    def __init__(self, release=None, count=3, *, is_per_host=False, cluster_options=FAST, **node_options):
+        super().__init__(self._machine, count=count, cluster_options=cluster_options, node_options=node_options)
         self.sources = dict.fromkeys(self.names, (release or Release()).source)
         self.settings = {name: f"HOST = {name if is_per_host else ''!r}\n" for name in self.names}
         self.acknowledged = {}

@@ -19,6 +19,11 @@ from tests.simulation.rollout.test_large_states import (
 )
 from tests.simulation.rollout.test_programs import deployment
 from tests.simulation.rollout.test_reads import direct_reads, direct_reads_without_a_digest
+from tests.simulation.rollout.test_release_mistakes import (
+    a_removal_is_rolled_back,
+    branches_ship,
+    stock_moves_to_a_new_object,
+)
 from tests.simulation.rollout.test_remedies import (
     the_acknowledging_node_is_awaited,
     the_previous_code_on_one_node_unblocks,
@@ -138,6 +143,18 @@ MUTANTS = {
     "any migration can be undone by discarding": (
         partial(history, ["converting migration"]),
         Edit(f"{_EVOLUTION}.compatibility", "Code._held", "not later or", "True or"),
+    ),
+    "an added object skips its migrations": (
+        partial(stock_moves_to_a_new_object, "alone"),
+        Edit(f"{_EVOLUTION}.lineage", "ObjectLineage.start_version", "min(readers, default=newest + 1) - 1", "newest"),
+    ),
+    "a migration is known by its number": (
+        partial(branches_ship, way="alone"),
+        Edit(f"{_EVOLUTION}.history", "with_migrations", "version <= versions.get(name, 1)", "False"),
+    ),
+    "a removal is forgotten": (
+        partial(a_removal_is_rolled_back, "alone"),
+        Edit(f"{_EVOLUTION}.versions", "Versions.history_with", "*news.removals", ""),
     ),
     "commands run on a view": (
         the_last_old_node_is_read_directly,

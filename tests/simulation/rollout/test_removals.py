@@ -35,6 +35,8 @@ async def a_majority_is_killed_and_rolled_back(changes, *, together=False):
     new = changed(OLD, changes)
     async with Service(OLD) as service:
         await deploy_with_snapshots(service, new, upgraded := service.names[:2])
+        fields = [f"Shop.orders[].{name}" for name in new.removed_fields]
+        service._node_options["discard"] = [*fields, *(f"Shop.{name}" for name in new.removed_attributes)]
         if together:  # the cluster may pause until a node has the new code again
             for name in upgraded:
                 service.kill(name)

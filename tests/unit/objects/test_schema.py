@@ -292,7 +292,7 @@ def step(version, **options):
         (lambda: counter(replog.removed), "takes names as strings"),
         (lambda: replog.renamed_from("Old")(Counter()), r"use replog\.named"),
         (lambda: [counter(replog.renamed_from("Counter")), Counter()], "`Counter` is claimed by both"),
-        (lambda: [Counter(), replog.removed("Counter")], "`Counter` is claimed by both"),
+        (lambda: [counter(replog.renamed_from("Old")), replog.removed("Old")], "`Old` is claimed by both"),
         (lambda: counter(a=replog.renamed_from("get")(replog.query(lambda _: 1))), "`get` is claimed by both"),
         (lambda: counter(a=step(2), b=step(2)), "two migrations to version 2"),
         (lambda: counter(a=step(2), b=step(4)), "the migration to version 3 is missing"),

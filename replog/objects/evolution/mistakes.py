@@ -1,0 +1,150 @@
+"""Finds the releases that could hold a cluster's state, but would silently lose data in it.
+
+Such code would continue on a value that was deleted, or would skip or repeat a migration. It is
+judged only by the latest announcement: the log may pass through states that a rollback has undone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from replog.cluster_version import VERSION_16
+from replog.objects.code_search import names_used
+from replog.objects.declarations import Migration, declared
+from replog.objects.encoding import records
+from replog.objects.encoding.schema import Schema, current_name, differences
+from replog.objects.evolution import remedies
+from replog.objects.evolution.history import (
+    KnownMigration,
+    KnownMigrations,
+    absent,
+    declared_removals,
+    spellings,
+    steps_of,
+)
+from replog.objects.evolution.lineage import Generation, ObjectLineage
+from replog.objects.evolution.renames import with_declared
+from replog.objects.evolution.versions import Stored, Versions
+from replog.text.source import body_digest
+
+
+class Mistakes:
+    """Compares one release with the history of a cluster."""
+
+    def __init__(self, lineages: Mapping[str, ObjectLineage], schema: Schema, renewed: set[str]) -> None:
+        """`renewed` has the objects that the release both hosts and declares as removed."""
+        self._lineages, self._schema, self._renewed = lineages, schema, renewed
+        self.migrations: KnownMigrations = {
+            name: {version: _identity(each) for version, each in _migrations(lineage).items()}
+            for name, lineage in lineages.items()
+            if _migrations(lineage)
+        }
+
+    def removals(self, versions: Versions, discard: Mapping[str, str]) -> list[str]:
+        """Return the paths that this code deletes, except those that the operator has given up."""
+        renames = with_declared(versions.renames, [self._schema])
+        return [path for path in declared_removals(self._schema) if discard.keys().isdisjoint(spellings(path, renames))]
+
+    def revivals(self, versions: Versions, discard: Mapping[str, str]) -> Iterator[str]:
+        """Yield a message for each deleted path that this code has without saying why."""
+        if not (deleted := set(_deleted(versions))):
+            return
+        renames = with_declared(versions.renames, [self._schema])
+        for lineage in self._lineages.values():
+            for path in self._unexplained_additions(versions, lineage):
+                if not deleted.isdisjoint(names := spellings(path, renames)) and discard.keys().isdisjoint(names):
+                    yield remedies.revived(path)
+
+    def _unexplained_additions(self, versions: Versions, lineage: ObjectLineage) -> Iterator[str]:
+        stored = versions.stored(lineage.names)
+        if stored is None:
+            yield from () if lineage.names[0] in self._renewed else lineage.names[:1]
+            return
+        for generation in dict.fromkeys([lineage.at(stored.version) or lineage.newest, lineage.newest]):
+            own = generation.schema.state
+            for each in differences(stored.state or own, own, stored.name):
+                if each.kind == "added" and not _is_added_anew(
+                    each.path, generation, _pending(lineage, stored, generation)
+                ):
+                    yield each.path
+
+    def of_migrations(self, versions: Versions) -> Iterator[str]:
+        """Yield a message for each migration that would never run, or would run a second time."""
+        for name, stored, version, own, known in self._pairs(versions):
+            if version > stored.version:
+                # One before the last may have been undone since, and then has to run again.
+                last = None if stored.version in self.migrations[name] else known.get(stored.version)
+                if last is not None and own.digest == last.digest != "" and own.names[0] in last.names:
+                    yield remedies.repeated_migration(f"{name}.{own.names[0]}", version, stored.version)
+            elif version in known and (
+                {*own.names}.isdisjoint(known[version].names) or self._fills_addition(name, stored, version, known)
+            ):
+                yield remedies.other_migration(f"{name}.{own.names[0]}", version, known[version].names, stored.version)
+
+    def _fills_addition(self, name: str, stored: Stored, version: int, known: dict[int, KnownMigration]) -> bool:
+        """Whether a migration has a new body that names an attribute which the state lacks.
+
+        Two branches may well give their migrations the same name.
+        """
+        lineage = self._lineages[name]
+        if not _is_edited(self.migrations[name][version], known[version]) or stored.state is None:
+            return False
+        own = (lineage.at(stored.version) or lineage.newest).schema.state
+        added = (steps_of(each.path) for each in differences(stored.state, own, "") if each.kind == "added")
+        return not names_used(_migrations(lineage)[version].function).isdisjoint(steps[-1] for steps in added)
+
+    def edited_migrations(self, versions: Versions) -> Iterator[str]:
+        """Yield a message for each migration whose body has changed since it ran."""
+        for name, stored, version, own, known in self._pairs(versions):
+            if version in known and _is_edited(own, known[version]):
+                yield remedies.edited_migration(f"{name}.{own.names[0]}", stored.version)
+
+    def _pairs(
+        self, versions: Versions
+    ) -> Iterator[tuple[str, Stored, int, KnownMigration, dict[int, KnownMigration]]]:
+        for name, migrations in self.migrations.items():
+            if (stored := versions.stored(self._lineages[name].names)) is not None:
+                known = versions.known_migrations.get(stored.name, {})
+                yield from ((name, stored, version, own, known) for version, own in migrations.items())
+
+
+def _deleted(versions: Versions) -> list[str]:
+    """Before cluster version 16, only the declarations of the running release tell."""
+    if versions.cluster_version >= VERSION_16 or not versions.schemas:
+        return versions.deleted
+    first, *others = (set(declared_removals(each)) for each in versions.schemas.values())
+    return absent(first.intersection(*others), versions.states(), versions.renames) if versions.recorded else []
+
+
+def _migrations(lineage: ObjectLineage) -> dict[int, Migration]:
+    """The migrations that the lineage would run. A class may inherit one that its base runs."""
+    return {at: it for each in reversed(lineage.generations) for at, it in each.migrations.items() if at >= each.base}
+
+
+def _pending(lineage: ObjectLineage, stored: Stored, generation: Generation) -> list[Migration]:
+    """The migrations that run before `generation` decides a command."""
+    return [each for at, each in _migrations(lineage).items() if stored.version < at <= generation.schema.version]
+
+
+def _is_added_anew(path: str, generation: Generation, pending: list[Migration]) -> bool:
+    """Whether the class keeps `path` in its `removed`, or a pending migration names it."""
+    _, stored_attribute, *inner = steps_of(path)
+    attribute = current_name(generation.schema.state, stored_attribute)
+    name = inner[-1] if inner else attribute
+    if any(name in names_used(each.function) for each in pending):
+        return True
+    if not inner:
+        return name in declared(type(generation.hosted.instance)).removed
+    classes = filter(records.is_record, generation.hosted.state.codecs[attribute].model.classes)
+    return any(
+        name in declared(cls).removed and name in {it.encoded_name for it in records.fields_of(cls)} for cls in classes
+    )
+
+
+def _identity(migration: Migration) -> KnownMigration:
+    function = migration.function
+    return KnownMigration([function.__name__, *declared(function).former], body_digest(function))
+
+
+def _is_edited(own: KnownMigration, known: KnownMigration) -> bool:
+    return bool(own.digest and known.digest) and own.digest != known.digest

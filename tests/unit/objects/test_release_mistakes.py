@@ -1,0 +1,232 @@
+"""Code neither continues on a deleted value, nor skips or repeats a migration."""
+
+from dataclasses import make_dataclass
+from io import BytesIO
+
+import pytest
+
+import replog
+from replog.errors import IncompatibleSchema
+from replog.objects import Counter, Dict
+from replog.objects.machine import ObjectMachine
+from replog.server.upgrade_check import cluster_findings
+from tests.unit.objects.samples import snapshot
+from tests.unit.objects.test_switches import deployed, holding, shop, started, switched
+
+Counts = dict[str, int]
+Order = make_dataclass("Order", [("net", int), ("note", str, "")])
+Plain = replog.removed("note")(make_dataclass("Order", [("net", int)]))
+Renewed = replog.removed("note")(make_dataclass("Order", [("net", int), ("note", str, "")]))
+REMOVALS = {
+    "Shop.ids": (lambda: shop(a=Counts, ids=Counts), lambda: shop(replog.removed("ids"), a=Counts)),
+    "Shop.a[].note": (lambda: shop(a=dict[int, Order]), lambda: shop(a=dict[int, Plain])),
+    "Counter": (lambda: [shop(a=Counts), Counter()], lambda: [shop(a=Counts), replog.removed("Counter")]),
+}
+ADDED_ANEW = {
+    "Shop.ids": lambda: shop(replog.removed("ids"), a=Counts, ids=Counts),
+    "Shop.a[].note": lambda: shop(a=dict[int, Renewed]),
+    "Counter": lambda: [shop(a=Counts), Counter(), replog.removed("Counter")],
+}
+
+
+def errors(objects, after):
+    return [each.message for each in cluster_findings(ObjectMachine(objects), after.versions) if each.is_error]
+
+
+def assert_refused(make, after, says):
+    """A start, a leader that has got its state from a peer, and the check all refuse the code."""
+    with pytest.raises(IncompatibleSchema, match=says):
+        started(make(), after).preview([], lambda *_: ())
+    with pytest.raises(IncompatibleSchema, match=says):
+        deployed(make(), after)
+    with pytest.raises(IncompatibleSchema, match=says):
+        raise IncompatibleSchema(errors(make(), after))
+
+
+def after_removal(path):
+    before, after = REMOVALS[path]
+    return deployed(after(), deployed(before()))
+
+
+@pytest.mark.parametrize("path", REMOVALS)
+def test_a_removal_is_rolled_back_only_with_a_confirmation(path):
+    old, machine = REMOVALS[path][0], after_removal(path)
+    assert_refused(old, machine, "was removed by a release")
+
+    confirmed = deployed(old(), machine, [path])
+
+    assert not errors(old(), confirmed)
+    assert not deployed(old(), confirmed).versions.deleted
+
+
+@pytest.mark.parametrize("path", REMOVALS)
+def test_a_release_that_keeps_the_declaration_adds_the_name_anew(path):
+    machine = after_removal(path)
+
+    assert not errors(ADDED_ANEW[path](), machine)
+    assert not deployed(ADDED_ANEW[path](), machine).versions.deleted
+
+
+def test_a_migration_adds_anew_what_it_names():
+    def fill(self):
+        self.ids = {"next": 7}
+
+    def unrelated(self):
+        self.a = {}
+
+    machine = after_removal("Shop.ids")
+
+    assert_refused(lambda: shop(migrate=unrelated, a=Counts, ids=Counts), machine, "Shop.ids was removed")
+    deployed(filled := shop(migrate=fill, a=Counts, ids=Counts), machine)
+    assert filled.ids == {"next": 7}
+
+
+def test_the_removal_is_remembered_through_renames_and_without_its_declaration():
+    machine = deployed(shop(replog.renamed_from(b="a"), b=dict[int, Order]), deployed(shop(a=dict[int, Order])))
+    machine = deployed(shop(b=dict[int, Plain]), machine)
+    tidy = make_dataclass("Order", [("net", int)])
+    machine = deployed(shop(replog.renamed_from(c="b"), c=dict[int, tidy]), machine)
+
+    assert_refused(lambda: shop(a=dict[int, Order]), machine, r"note was removed")
+
+
+def test_one_error_lists_both_an_addition_and_a_removal():
+    machine = deployed(shop(replog.removed("ids"), a=Counts, b=Counts), deployed(shop(a=Counts, ids=Counts)))
+
+    with pytest.raises(IncompatibleSchema, match=r"REPLOG_DISCARD=Shop\.b,Shop\.ids"):
+        started(shop(a=Counts, ids=Counts), machine)
+
+
+def test_a_release_returns_after_the_operator_has_discarded_its_addition():
+    machine = deployed(shop(a=Counts, b=Counts), deployed(shop(a=Counts)))
+    machine = deployed(shop(a=Counts), machine, ["Shop.b"])
+
+    assert not errors(shop(a=Counts, b=Counts), deployed(shop(a=Counts), machine))
+
+
+def at_version_15(objects, after=None):
+    machine = ObjectMachine(objects)
+    machine.set_cluster_version(15)
+    if after is not None:
+        machine.restore(BytesIO(snapshot(after)))
+    return switched(machine)
+
+
+def test_a_removal_under_cluster_version_15_counts_while_its_declaration_is_deployed():
+    old, new = REMOVALS["Shop.ids"]
+    machine = at_version_15(new(), at_version_15(old()))
+
+    assert not machine.versions.deleted
+    assert_refused(old, machine, "Shop.ids was removed")
+    assert deployed(new(), machine).versions.deleted == ["Shop.ids"]
+
+
+def double(self):
+    self.a = {key: 2 * each for key, each in self.a.items()}
+
+
+def count(self):
+    self.b = dict.fromkeys(self.a, 1)
+
+
+def migrated():
+    return deployed(shop(migrate=double, a=Counts), holding(shop(a=Counts), a={"tea": 1}))
+
+
+def test_another_migration_with_a_used_number_is_refused():
+    assert_refused(lambda: shop(migrate=count, a=Counts, b=Counts), migrated(), "Shop.count would never run")
+
+
+def test_a_new_cluster_knows_the_migrations_that_it_has_skipped():
+    machine = deployed(shop(migrate=double, a=Counts))
+
+    assert_refused(lambda: shop(migrate=count, a=Counts, b=Counts), machine, "Shop.count would never run")
+
+
+def test_a_renumbered_migration_does_not_run_again():
+    assert_refused(lambda: shop(migrate=double, version=3, a=Counts), migrated(), "has already run")
+
+
+def test_a_migration_can_be_renamed_and_get_its_name_back():
+    @replog.renamed_from("double")
+    def twice(self):
+        self.a = {key: 2 * each for key, each in self.a.items()}
+
+    machine = deployed(shop(migrate=twice, a=Counts), migrated())
+    deployed(instance := shop(migrate=globals()["double"], a=Counts), machine)
+
+    assert instance.a == {"tea": 2}
+
+
+def test_a_namesake_that_fills_a_new_attribute_is_refused():
+    def double(self):
+        self.b = dict.fromkeys(self.a, 1)
+
+    assert_refused(lambda: shop(migrate=double, a=Counts, b=Counts), migrated(), "would never run")
+
+
+def test_the_check_warns_of_an_edited_migration_until_it_is_deployed():
+    def double(self):
+        self.a = {key: 3 * each for key, each in self.a.items()}
+
+    machine = migrated()
+
+    (finding,) = cluster_findings(ObjectMachine(shop(migrate=double, a=Counts)), machine.versions)
+    assert (finding.is_error, "has changed since it ran" in finding.message) == (False, True)
+    machine = deployed(shop(migrate=double, a=Counts), machine)
+    assert not cluster_findings(ObjectMachine(shop(migrate=double, a=Counts)), machine.versions)
+
+
+class Prices(replog.Replicated):
+    def __init__(self, source) -> None:
+        self.source = source
+        self.unit = 100
+        self.prices: Counts = {}
+
+    @replog.command
+    def clear(self) -> None:
+        self.prices.clear()
+
+    @replog.migration(2)
+    def to_cents(self):
+        self.unit *= 100
+
+
+class TakenPrices(Prices):
+    @replog.migration(3)
+    def take_over(self):
+        self.prices = dict(self.source.data)
+
+    @replog.migration(4)
+    def scale(self):
+        self.prices = {name: self.unit * each for name, each in self.prices.items()}
+
+
+def with_source():
+    return holding(Dict[str, int](), data={"tea": 2})
+
+
+@pytest.mark.parametrize(("cls", "prices"), [(Prices, {}), (TakenPrices, {"tea": 200})])
+def test_an_added_object_starts_before_its_first_migration_that_reads_another(cls, prices):
+    added = cls(source := Dict[str, int]())
+
+    machine = deployed([source, added], with_source())
+
+    assert (added.unit, added.prices) == (100, prices)
+    assert machine.versions.admitted[f"{cls.__name__}.clear"]
+
+
+def test_an_added_object_waits_for_its_start_although_all_members_have_it():
+    added = TakenPrices(source := Dict[str, int]())
+    machine = started([source, added], with_source())
+
+    machine.announce(machine.announcement(["n1"], {"n1": machine.known_commands()}, follows_code=True))
+
+    assert machine.versions.stored(["TakenPrices"]) is None
+    switched(machine)
+    assert added.prices == {"tea": 200}
+
+
+def test_cluster_version_15_does_not_skip_the_migration_of_an_added_object():
+    with pytest.raises(IncompatibleSchema, match="needs cluster version 16"):
+        at_version_15([source := Dict[str, int](), TakenPrices(source)], at_version_15(Dict[str, int]()))
