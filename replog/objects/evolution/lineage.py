@@ -18,7 +18,7 @@ import inspect
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from enum import Flag
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import chain, count
 from typing import Any, NoReturn, TypeVar
 
@@ -30,6 +30,7 @@ from replog.errors import IncompatibleSchema, ReplogError, SnapshotCorrupt, Upgr
 from replog.objects import moments
 from replog.objects.binding import check_object, name_in_cluster
 from replog.objects.calls import ObjectMethod, encode
+from replog.objects.code_search import names_used
 from replog.objects.declarations import declared, migrations_of
 from replog.objects.encoding import tags
 from replog.objects.encoding.conversion import (
@@ -347,17 +348,48 @@ class ObjectLineage:
         """Return the version at which the object starts if it is added to a cluster.
 
         It has no data of its own yet, so it skips its migrations up to the first one that reads
-        another object. Raises `IncompatibleSchema` if one fails.
+        another object. A migration that fails on the initial state may merely need old data. It is
+        taken for a reader only if it has reached another object, or names an attribute that does.
         """
         newest, readers = self.newest.schema.version, list[int]()
-        if (oldest := self.generations[-1].base) < newest:
-            self.from_start(oldest, newest, readers=readers)
+        for version in range(self.generations[-1].base + 1, newest + 1):
+            try:
+                self._from_initial(version - 1, version, None, readers)
+            except IncompatibleSchema:
+                if self._names_a_reference(version):
+                    readers.append(version)
+            if readers:
+                break
         return min(readers, default=newest + 1) - 1
 
+    def _names_a_reference(self, version: int) -> bool:
+        generation = self.holding(Stored(self.names[0], version, None))
+        used = names_used(generation.migrations[version].function)
+        return not used.isdisjoint(generation.hosted.instance._replog_references)
+
     def from_start(
-        self, start: int, target: int, records: list[MigrationRecord] | None = None, readers: list[int] | None = None
+        self, start: int, target: int, records: list[MigrationRecord] | None = None
     ) -> tuple[Generation, Attributes]:
-        """Like `migrated`, from the initial state of the class that holds version `start`."""
+        """Like `migrated`, from the initial state of the class that holds version `start`.
+
+        The initial values are already current, so a later migration such as `self.fee *= 100` must
+        not convert them. An attribute keeps its initial value if the migrations give it the same
+        value with and without the data of other objects.
+        """
+        readers = list[int]()
+        generation, attributes = self._from_initial(start, target, records, readers)
+        if readers and generation is self.at(start):
+            initial = alone = generation.hosted.state.encode(generation.detached({}))
+            for version in sorted(set(range(start + 1, target + 1)).difference(readers)):
+                with suppress(IncompatibleSchema):  # it needs the data that a reader has taken over
+                    stored = Stored(self.names[0], version - 1, None)
+                    _, alone = self._run_migrations(generation, alone, stored, version, if_rounded, None)
+            attributes = {name: initial[name] if each == alone.get(name) else each for name, each in attributes.items()}
+        return generation, attributes
+
+    def _from_initial(
+        self, start: int, target: int, records: list[MigrationRecord] | None, readers: list[int]
+    ) -> tuple[Generation, Attributes]:
         if (generation := self.at(start)) is None:
             raise IncompatibleSchema([remedies.missing_first_migration(self.names[0], start)])
         initial = generation.hosted.state.encode(generation.detached({}))
@@ -411,8 +443,9 @@ class ObjectLineage:
         records: list[MigrationRecord] | None,
         readers: list[int] | None = None,
     ) -> tuple[Generation, Attributes]:
-        """`readers` gets the version of each migration that reads another object."""
+        """`readers` gets the version of each migration that reads another object, even in vain."""
         for version in range(stored.version + 1, min(target, self.newest.schema.version) + 1):
+            on_read = partial(([] if readers is None else readers).append, version)
             old, generation = generation, self.holding(stored._replace(version=version))
             function = generation.migrations[version].function
             with _reporting(f"the migration {function.__qualname__} to version {version}"):
@@ -420,10 +453,10 @@ class ObjectLineage:
                 if generation is old:
                     instance = generation.detached(attributes)
                     before = codec.encode(instance) if records is not None and old is self.active else None
-                    has_read = self._migrate(function, instance)
+                    has_read = self._migrate(function, on_read, instance)
                 else:
                     instance = generation.detached(_carried_over(old, generation, attributes, keeps))
-                    has_read = self._migrate(function, instance, old.detached(attributes))
+                    has_read = self._migrate(function, on_read, instance, old.detached(attributes))
                 # A migration may pass mistyped values on, but must not introduce the first one.
                 attributes = codec.encode(instance, strictly=not any(map(has_mistyped, attributes.values())))
                 codec.check_restored(codec.survey(instance), attributes)
@@ -431,11 +464,11 @@ class ObjectLineage:
                     records.append(
                         _record_of(version, generation, stored.state, None if has_read else before, attributes)
                     )
-            if has_read and readers is not None:
-                readers.append(version)
         return generation, attributes
 
-    def _migrate(self, function: Callable[..., Any], instance: Replicated, *old: Replicated) -> bool:
+    def _migrate(
+        self, function: Callable[..., Any], on_read: Callable[[], None], instance: Replicated, *old: Replicated
+    ) -> bool:
         """Run a migration, and return whether it has read another object.
 
         It sees the others as they were before all migrations.
@@ -446,6 +479,7 @@ class ObjectLineage:
             if other is self.active.hosted.instance:
                 return instance
             if id(other) not in reached:
+                on_read()
                 copy = self._host.recorded_copy(other)
                 reached[id(other)] = other, copy, Copier().attributes(copy), Imprint(vars(copy), 0, vars(copy))
             return reached[id(other)][1]

@@ -77,7 +77,7 @@ class Mistakes:
                 if last is not None and own.digest == last.digest != "" and own.names[0] in last.names:
                     yield remedies.repeated_migration(f"{name}.{own.names[0]}", version, stored.version)
             elif version in known and (
-                {*own.names}.isdisjoint(known[version].names) or self._fills_addition(name, stored, version, known)
+                _is_another(own, known[version]) or self._fills_addition(name, stored, version, known)
             ):
                 yield remedies.other_migration(f"{name}.{own.names[0]}", version, known[version].names, stored.version)
 
@@ -144,6 +144,11 @@ def _is_added_anew(path: str, generation: Generation, pending: list[Migration]) 
 def _identity(migration: Migration) -> KnownMigration:
     function = migration.function
     return KnownMigration([function.__name__, *declared(function).former], body_digest(function))
+
+
+def _is_another(own: KnownMigration, known: KnownMigration) -> bool:
+    """Whether two migrations share neither a name nor their body."""
+    return {*own.names}.isdisjoint(known.names) and not (own.digest and own.digest == known.digest)
 
 
 def _is_edited(own: KnownMigration, known: KnownMigration) -> bool:

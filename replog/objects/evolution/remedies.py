@@ -95,8 +95,9 @@ def other_migration(migration: str, version: int, known: Sequence[str], stored_v
     """The message for a migration whose number another one has taken, as on another branch."""
     return (
         f"{migration} would never run, because the cluster has reached version {version} with another migration,"
-        f" {known[0]}. Keep that one as it was, and number this one {stored_version + 1}. If you have only renamed it,"
-        f" declare @replog.renamed_from({known[0]!r}) on it"
+        f" {known[0]}. If this one replaces that one, as after a rename or a squash, declare"
+        f" @replog.renamed_from({known[0]!r}) on it. If it is new, keep that one as it was, and number this one"
+        f" {stored_version + 1}"
     )
 
 

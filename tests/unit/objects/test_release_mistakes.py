@@ -230,3 +230,49 @@ def test_an_added_object_waits_for_its_start_although_all_members_have_it():
 def test_cluster_version_15_does_not_skip_the_migration_of_an_added_object():
     with pytest.raises(IncompatibleSchema, match="needs cluster version 16"):
         at_version_15([source := Dict[str, int](), TakenPrices(source)], at_version_15(Dict[str, int]()))
+
+
+def test_a_migration_with_a_new_name_and_the_same_body_needs_no_declaration():
+    def twice(self):
+        self.a = {key: 2 * each for key, each in self.a.items()}
+
+    deployed(instance := shop(migrate=twice, a=Counts), migrated())
+
+    assert instance.a == {"tea": 2}
+
+
+class Highest(Prices):
+    @replog.migration(3)
+    def needs_old_data(self):
+        self.unit = max(self.prices.values())
+
+
+class Mistyped(Prices):
+    @replog.migration(3)
+    def take_over(self):
+        self.price.clear()
+        self.prices = dict(self.source.data)
+
+
+def test_an_added_object_skips_a_migration_that_works_only_on_old_data():
+    deployed([source := Dict[str, int](), added := Highest(source)], with_source())
+
+    assert added.unit == 100
+
+
+def test_an_added_object_is_refused_if_a_migration_fails_before_it_reads_another():
+    with pytest.raises(IncompatibleSchema, match=r"take_over.*AttributeError"):
+        deployed([source := Dict[str, int](), Mistyped(source)], with_source())
+
+
+class InCents(TakenPrices):
+    @replog.migration(5)
+    def convert_again(self):
+        self.unit *= 100
+        self.prices = {name: each + 1 for name, each in self.prices.items()}
+
+
+def test_the_later_migrations_of_an_added_object_convert_its_taken_data_but_no_initial_value():
+    deployed([source := Dict[str, int](), added := InCents(source)], with_source())
+
+    assert (added.unit, added.prices) == (100, {"tea": 201})
