@@ -116,10 +116,10 @@ class ObjectHost:
         drifts: list[tuple[Hosted, str]] = []
         try:
             saved = {each: save(vars(each.instance), vars(shadow.instance)) for each, shadow in shadows.items()}
-            if not is_proven:
-                repeat()
+            # How far a step gets before it exhausts the stack or the memory shows no drift.
+            is_trusted = is_proven or isinstance(repeat(), RecursionError | MemoryError)
             for each, shadow in shadows.items():
-                drifted = [] if is_proven else differing_attributes(vars(each.instance), vars(shadow.instance))
+                drifted = [] if is_trusted else differing_attributes(vars(each.instance), vars(shadow.instance))
                 if drifted := [name for name in drifted if name in saved[each].live]:
                     shadow.undo_drifted(saved[each], drifted)
                     drifts.append((each, drifted[0]))

@@ -188,12 +188,15 @@ class ShadowCopy:
         self.repeat_failure(attempt, copy)
         return vars(copy)
 
-    def repeat_failure(self, attempt: Attempt, copy: Replicated) -> None:
+    def repeat_failure(self, attempt: Attempt, copy: Replicated) -> BaseException | None:
+        """Run a failed step on `copy`, and return what it raises."""
         with muted_logging, at(self.moment):
             try:
                 self._isolate(attempt, copy)
             except BaseException as error:  # noqa: BLE001 - it is expected to raise
                 reraise_if_interrupt(error)
+                return error
+        return None
 
     def undo_drifted(self, saved: SavedState, drifted: Collection[str]) -> None:
         """Undo a failed step that the copy has repeated, and restart from the result.

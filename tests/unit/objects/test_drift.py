@@ -199,3 +199,27 @@ def test_the_verification_copies_only_the_part_of_a_container_that_has_changed(k
     assert vars(desk) == acknowledged
     assert 0 < copied.count(kind) <= 2_000
     assert "ERROR" not in caplog.text
+
+
+class Tree(replog.Replicated):
+    def __init__(self) -> None:
+        self.trail: list[int] = []
+
+    @replog.command
+    def walk(self, is_cycle: bool) -> None:
+        self._visit(is_cycle)
+
+    def _visit(self, is_cycle):
+        self.trail.append(1)
+        if is_cycle:
+            self._visit(is_cycle)
+
+
+def test_a_recursion_that_overflows_at_another_depth_on_the_copy_is_rolled_back(caplog):
+    machine = hosting(tree := Tree())
+    for _ in range(CHECKED_CALLS + 1):
+        apply(machine, tree.walk, False)
+
+    apply(machine, tree.walk, True)
+
+    assert (len(tree.trail), "differs" in caplog.text) == (CHECKED_CALLS + 1, False)
