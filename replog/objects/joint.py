@@ -8,7 +8,7 @@ any shadow copy can be replayed or renewed by itself, and untouched objects cost
 from __future__ import annotations
 
 import traceback
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -209,3 +209,12 @@ class JointStep:
 
 def _not_repeatable(name: str, found: str) -> TypeError:
     return TypeError(f"{name} does not do the same on every node: run again, {found}. {ADVICE}")
+
+
+def report_missed_sharing(objects: Iterable[Hosted], checked: Mapping[str, int]) -> None:
+    """Log a value in two objects, if a step is no longer searched although it could share one."""
+    if any(name.endswith(SHARES) and count != _ALWAYS for name, count in checked.items()):
+        try:
+            check_disjoint({each.name: vars(each.instance) for each in objects})
+        except TypeError as error:
+            logger.warning("%s. Until then, changing that value makes restarted nodes differ from the others", error)

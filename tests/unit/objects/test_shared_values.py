@@ -295,3 +295,27 @@ def test_an_earlier_version_takes_snapshots_and_the_upgrade_separates_its_values
         apply(each, named["shop"].mark, 1)
 
         assert_separate(each, named, model)
+
+
+class Flags(replog.Replicated):
+    def __init__(self, source) -> None:
+        self.source = source
+        self.flagged: list[list[int]] = []
+
+    @replog.command
+    def review(self, key: int, is_flagged: bool) -> None:
+        value = self.source.data[key]
+        if is_flagged:
+            self.flagged.append(value)
+
+
+def test_a_snapshot_names_a_value_that_a_rare_branch_has_shared(caplog):
+    machine = hosting([source := Dict[int, list[int]](), flags := Flags(source)])
+    for key in range(300):
+        apply(machine, source.set, key, [key])
+    for key in range(110):
+        apply(machine, flags.review, key, key == 109)
+
+    assert snapshot(machine)
+
+    assert all(each in caplog.text for each in ("Dict.data", "Flags.flagged"))
