@@ -247,7 +247,6 @@ class Consumer:
         late it is. `LeaseLost` then means that the record is committed, given back or deleted, and
         the loop can go on. After any other error, the record stays open.
         """
-        self._note_answer(record)
         await self._commit(record, checked_append(append, expected_versions, self._commit_of(record)))
 
     def attempt(self, record: Record) -> int:
@@ -263,7 +262,6 @@ class Consumer:
         The default is exponential backoff, from one second to one hour. The record's stream waits
         meanwhile. It does nothing if the record is committed, or another worker has it.
         """
-        self._note_answer(record)
         await self._retry(record, delay)
 
     @asynccontextmanager
@@ -281,9 +279,6 @@ class Consumer:
             await end(error)
             raise
         await end(None)
-
-    def _note_answer(self, record: Record) -> None:
-        """The program has called `commit` or `retry`, whose arguments are not checked yet."""
 
     def _attempt(self, record: Record) -> int:  # noqa: ARG002 - for `Worker`
         raise _needs_sharing("attempt")

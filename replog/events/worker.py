@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
+from functools import partial, wraps
 from operator import attrgetter
 from types import TracebackType
-from typing import Any, Final, Self
+from typing import Any, Final, Self, TypeVar
 
 from msgspec.msgpack import Decoder
 
@@ -41,8 +42,9 @@ from replog.events.requests import (
 from replog.events.values import Record
 from replog.leases.keeper import RENEWALS
 from replog.leases.renewals import is_renewing
-from replog.validation.arguments import check_number, check_seconds, check_type
+from replog.validation.arguments import check_number, check_seconds
 
+_T = TypeVar("_T")
 ATTEMPTS_DEFAULT: Final = 5
 _ATTEMPTS_WITH_RETRIES: Final = 20
 """With the backoff, these take about eight hours, as in a `Queue`."""
@@ -58,6 +60,19 @@ _OLDER_CLUSTER_SECONDS: Final = 30.0
 _WARNING_SECONDS: Final = 60.0
 _ASSIGNMENT: Final = Decoder(Assignment | int | None)
 _OFFER: Final = Decoder(Offer | bool)
+
+
+def _counted(answer: Callable[..., _T]) -> Callable[..., _T]:
+    """Count a call in `Claim.answers` when it is made, since its coroutine may never run."""
+
+    @wraps(answer)
+    def call(worker: Worker, /, *args: Any, **kwargs: Any) -> _T:
+        record = args[0] if args else kwargs.get("record")
+        if isinstance(record, Record) and (claim := worker._claims.find(record)) is not None:
+            claim.answers += 1
+        return answer(worker, *args, **kwargs)
+
+    return call
 
 
 class Worker(Consumer):
@@ -337,10 +352,8 @@ class Worker(Consumer):
             raise LeaseLost(protocol.describe_hold(commit))
         return claim
 
-    def _note_answer(self, record: Record) -> None:
-        check_type("record", record, Record)
-        if (claim := self._claims.find(record)) is not None:
-            claim.answers += 1
+    commit = _counted(Consumer.commit)
+    retry = _counted(Consumer.retry)
 
     def _attempt(self, record: Record) -> int:
         return self._claim_of(record).attempt
@@ -408,6 +421,8 @@ class Worker(Consumer):
                 if error is None and claim.answers == answers:
                     await self.commit(record)
                 elif isinstance(error, Exception | None) and self._holder == holder:
+                    if error is None:
+                        await asyncio.sleep(0)  # a commit in a task of its own goes first
                     await self._retry(record, None)
             except asyncio.CancelledError as cancellation:
                 error = cancellation

@@ -339,6 +339,26 @@ async def test_a_commit_that_times_out_in_its_block_does_not_lose_its_output():
         assert await outcome(log) == (1, 0)
 
 
+@pytest.mark.parametrize("mistake", ["keyword", "no await", "task"])
+@virtual
+async def test_a_commit_that_has_not_begun_when_its_block_ends_does_not_lose_its_output(mistake):
+    async with event_log() as (_, log), worker(log) as consumer, asyncio.TaskGroup() as tasks:
+        await add_jobs(log, 1)
+        async for record in consumer:
+            async with consumer.working_on(record):
+                if consumer.attempt(record) > 1:
+                    await finish(consumer, record)
+                elif mistake == "task":
+                    tasks.create_task(consumer.commit(record, append=[("out", b"")]))
+                elif mistake == "no await":
+                    consumer.commit(record, append=[("out", b"")]).close()
+                else:
+                    with suppress(TypeError):
+                        await consumer.commit(record, apend=[("out", b"")])
+
+        assert (await outcome(log), consumer.attempt(record)) == ((1, 0), 1 if mistake == "task" else 2)
+
+
 @virtual
 async def test_a_retry_delays_only_its_own_stream():
     async with event_log() as (_, log), worker(log, idle_timeout=9) as consumer:
