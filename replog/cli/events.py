@@ -79,7 +79,7 @@ def append(
     """Append records to a stream, and print their positions.
 
     Without DATA, each line of standard input is a record, and is appended as it arrives. A
-    file (`< FILE`) is read as text and stored in UTF-8, but the bytes of a pipe are not converted.
+    Unicode text file (`< FILE`) is stored in UTF-8, but the bytes of a pipe are not converted.
     """
     from replog.events import NewRecord
 

@@ -13,12 +13,14 @@ from collections.abc import Iterable, Iterator
 from io import BufferedIOBase
 from typing import Final
 
+from replog.cli.output import say
 from replog.errors import ConfigError
 from replog.text.decoding import wide_encoding
 
 _PIECE_BYTES: Final = 256 << 10
 _SAMPLE_BYTES: Final = 4096
 _LINES_MAX: Final = 4096
+_NOT_UNICODE: Final = "warning: the file on standard input is not in UTF-8, so its bytes are stored as they are"
 
 
 def batches(source: BufferedIOBase) -> Iterator[list[bytes]]:
@@ -36,11 +38,15 @@ def batches(source: BufferedIOBase) -> Iterator[list[bytes]]:
         return map(str.encode, codecs.iterdecode(_pieces(source), encoding)) if encoding else _pieces(source)
 
     try:
-        for _ in in_utf_8() if encoding else ():  # so that an invalid file appends nothing
+        for _ in codecs.iterdecode(in_utf_8(), "utf-8"):  # so that an invalid file appends nothing
             pass
     except UnicodeError:
-        found = f"a file that begins as {encoding[:6].upper()}, but is not valid in it"
-        raise ConfigError("standard input", found, "text; to append other bytes, pipe them or use --whole") from None
+        if not encoding:
+            say(_NOT_UNICODE, stderr=True)
+        else:
+            found = f"a file that begins as {encoding[:6].upper()}, but is not valid in it"
+            allowed = "text; to append other bytes, pipe them or use --whole"
+            raise ConfigError("standard input", found, allowed) from None
     ending = b"\n" if any(b"\n" in piece for piece in in_utf_8()) else b"\r"
     for batch in _split(in_utf_8(), ending):
         yield [line.removeprefix(codecs.BOM_UTF8) for line in batch]  # concatenated files have a mark each

@@ -109,3 +109,8 @@ def test_init_does_not_append_to_an_ignore_file_in_utf_16(init, replog):  # noqa
     done = replog("init")
     assert (bool(done.code), ".gitignore is in UTF-16" in done.err) == (True, True)
     assert Path(".gitignore").read_bytes() == data
+
+
+def test_a_file_in_a_legacy_code_page_keeps_its_bytes_with_a_warning(tmp_path, capsys):
+    assert read_file(tmp_path / "file", "café\r\n".encode("cp1252")) == [b"caf\xe9"]
+    assert "not in UTF-8" in capsys.readouterr().err
