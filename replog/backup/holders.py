@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import Final
 
 from replog.backup.archive import SUFFIX
@@ -13,6 +13,7 @@ from replog.backup.layout import BackupPart, folders_of, list_log, list_snapshot
 from replog.backup.renewal import erasure_interval
 from replog.types import Index
 
+_UNITS: Final = (("days", 86_400), ("hours", 3_600), ("minutes", 60))
 _REPEAT: Final = "Run `replog events erase` without a stream then, until it confirms that they have."
 _KEEPS_VERSIONS: Final = (
     "The bucket has versioning, so it keeps deleted files, and with them the records, as earlier versions. "
@@ -70,8 +71,9 @@ def _describe_points(oldest: BackupPart, retention_seconds: float) -> str:
     points = f"in its points from {began:%Y-%m-%dT%H:%M:%SZ} until the erasure."
     if retention_seconds == math.inf:
         return f"{points} They never expire, since backup_retention_seconds is unlimited."
-    delay = timedelta(seconds=round(retention_seconds + erasure_interval(retention_seconds)))
-    return f"{points} They can expire {delay} after it. {_REPEAT}"
+    seconds = retention_seconds + erasure_interval(retention_seconds)
+    unit, size = next((each for each in _UNITS if seconds >= 2 * each[1]), ("seconds", 1))
+    return f"{points} They can expire about {math.ceil(seconds / size)} {unit} after it. {_REPEAT}"
 
 
 def _has_files_up_to(store: BackupStore, folder: str, index: Index) -> bool:
