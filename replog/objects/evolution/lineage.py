@@ -379,7 +379,8 @@ class ObjectLineage:
         readers = list[int]()
         generation, attributes = self._from_initial(start, target, records, readers)
         if readers and generation is self.at(start):
-            initial = alone = generation.hosted.state.encode(generation.detached({}))
+            initial: Attributes = generation.hosted.state.encode(generation.detached({}))
+            alone = initial
             for version in sorted(set(range(start + 1, target + 1)).difference(readers)):
                 with suppress(IncompatibleSchema):  # it needs the data that a reader has taken over
                     stored = Stored(self.names[0], version - 1, None)
