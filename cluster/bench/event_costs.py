@@ -158,6 +158,7 @@ async def _measure(directory: Path, case: _Case, size: int, count: int) -> tuple
             index, pid = await _applied_index(cluster), cluster.process(name).pid
             began = cpu_seconds(pid)
             await work()
+            await asyncio.sleep(0.02)  # Linux adds a running thread's time only when it sleeps, or at a tick
             seconds = cpu_seconds(pid) - began
             return seconds * 1e6 / count, (await _applied_index(cluster) - index) / count
 
