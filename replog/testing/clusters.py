@@ -172,13 +172,14 @@ class Cluster:
     async def _check_agreement(self) -> None:
         """Raise `StateMachineFault` if nodes that have applied the same have different states."""
         by_index: dict[Index, dict[NodeId, StateMachine]] = {}
-        for _ in range(_POLLS_MAX):
+        for poll in range(_POLLS_MAX):
+            if poll:  # the states are compared without a further wait, in which they could change
+                await asyncio.sleep(_POLL_SECONDS)  # a follower learns a little later what is committed
             by_index.clear()
             for name, node in self.nodes.items():
                 by_index.setdefault(node.status().applied_index, {})[name] = node.state_machine
             if len(by_index) < 2:
                 break
-            await asyncio.sleep(_POLL_SECONDS)  # a follower learns a little later what is committed
         for machines in by_index.values():
             check_agreement(machines)
 
