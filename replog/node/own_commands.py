@@ -67,7 +67,7 @@ class _Request(OwnGroup):
     ) -> None:
         self.commands, self.future, self._on_refusal, self.is_single = commands, future, on_refusal, is_single
         self.context = copy_context()
-        """It has the caller's trace, and the identity for the audit log."""
+        """The caller's context, with its trace and its identity for the audit log."""
         self.numbers = NO_NUMBERS
         self.interrupted: Interrupted | None = None
         """Set, with `numbers`, if the commands are in a log whose leader has stepped down."""

@@ -2,7 +2,7 @@
 
 A client pipelines its batches, and each names the last number of the batch that it still awaits
 before it (`Numbers.after`). The leader refuses a batch unless that number is in its log. Raft
-commits prefixes of the log, so the earlier batch is then applied first, whoever leads later.
+commits prefixes of the log, so the earlier batch is then applied first under any later leader.
 
 The client has given up the numbers between that one and the batch, as after a timeout. A delayed
 request could still bring them, so the leader first logs `SessionOperation.ABANDON` for them.
