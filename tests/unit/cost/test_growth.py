@@ -6,7 +6,6 @@ of the store are scaled down with it.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Generator
 from contextlib import ExitStack
 from functools import partial
@@ -48,6 +47,7 @@ from replog.objects import Counter, Dict, Queue, Set
 from replog.objects.recipes.barriers import Barriers
 from replog.objects.recipes.locks import Locks
 from replog.rpc.etcd import api_pb2 as pb
+from tests.performance.lines import lines_of
 
 N = 160
 SCALED_DOWN = (
@@ -225,23 +225,6 @@ STORE = {
         lambda s: json_codec.encode(Encoded(pb.RangeResponse, [each.SerializeToString() for each in reading(s)])),
     ),
 }
-
-
-def lines_of(steps):
-    """The lines that each step executes."""
-    counts, before = [0], sys.gettrace()
-
-    def trace(_frame, event, _argument):
-        counts[-1] += event == "line"
-        return trace
-
-    sys.settrace(trace)
-    try:
-        for _ in steps:
-            counts.append(0)  # noqa: PERF401 - `trace` uses the list meanwhile
-    finally:
-        sys.settrace(before)
-    return counts
 
 
 @pytest.mark.parametrize("name", STORE)

@@ -2,7 +2,6 @@
 
 import asyncio
 import io
-import sys
 from random import Random
 
 import pytest
@@ -13,6 +12,7 @@ from replog.events import protocol
 from replog.events.index import Index
 from replog.events.ledger import Ledger
 from replog.events.view import View
+from tests.performance.lines import lines_of
 from tests.unit.events.test_client import event_log, virtual
 from tests.unit.events.test_costs import count_calls
 from tests.unit.events.test_workers import FILLER, consume, worker
@@ -254,17 +254,6 @@ def test_a_consumer_that_is_recreated_with_another_prefix_has_only_the_new_recor
     assert (counted_by(driver), driver.ask(protocol.ListConsumers())[0][2]) == ((1, 9) if is_shared else (0, 8))
 
 
-def lines_run(action):
-    """Measure work in a way that does not depend on the machine."""
-    events, earlier = [], sys.gettrace()
-    sys.settrace(trace := lambda *_: events.append(None) or trace)
-    try:
-        action()
-    finally:
-        sys.settrace(earlier)
-    return len(events)
-
-
 @pytest.mark.parametrize("kind", ["stream", "prefix", "prefix with one holder", "whole log"])
 def test_a_removal_costs_nothing_for_a_stopped_consumer(kind, make_driver):
     def turn_over(driver):
@@ -280,7 +269,7 @@ def test_a_removal_costs_nothing_for_a_stopped_consumer(kind, make_driver):
             join(driver, name, is_shared=kind != "prefix with one holder", **source)
         driver.apply(protocol.SetRetention(None, 30_000))
         turn_over(driver)
-        costs.append(lines_run(lambda driver=driver: turn_over(driver)))
+        costs.append(sum(lines_of(map(turn_over, [driver]))))
 
     assert costs[0] == costs[1]
 

@@ -22,6 +22,7 @@ from typing_extensions import TypedDict
 from replog.objects.encoding import scalars
 from replog.objects.encoding.json_values import NotJson, render, to_json
 from replog.objects.encoding.values import ValueCodec
+from tests.performance.lines import without_collections
 from tests.unit.objects.test_json_unions import Product, Sum
 from tests.unit.objects.test_json_values import read
 
@@ -55,11 +56,12 @@ def counted(limit):
         if calls[0] > limit:
             pytest.fail(f"more than {limit} calls")
 
-    sys.setprofile(count)
-    try:
-        yield calls
-    finally:
-        sys.setprofile(None)
+    with without_collections():
+        sys.setprofile(count)
+        try:
+            yield calls
+        finally:
+            sys.setprofile(None)
     assert calls[0] <= limit  # pydantic's serializer swallows the failure above
 
 
