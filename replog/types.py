@@ -1,7 +1,7 @@
 """Value types shared by all layers.
 
 They do no I/O and no validation. External input is validated before they are built, by
-`replog.config`, `replog.codec`, the transport and recovery.
+`replog.config`, `replog.storage.codec`, the transport and recovery.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class EntryKind(IntEnum):
     NO_OP = 2
     MEMBERSHIP = 3
     SYSTEM = 4
-    """An internal entry written by the leader (`replog.codec.SystemEntry`), never by a client."""
+    """An internal entry (`replog.storage.codec.SystemEntry`), which only the leader writes."""
     FORMAT_1_COMMAND = 5
     """A command that was proposed under data format 1. Only the migration writes this kind."""
 

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, ParamSpec, TypeVar
 
 import replog.blocking
 from replog.blocking.wrappers import Proxy, ThreadOwner, blocking, proxying
-from replog.bridge.access import ObjectAccess
+from replog.client.object_access import ObjectAccess
 from replog.types import Index
 
 if TYPE_CHECKING:
     from replog.blocking.recipes import Changes, Election, Working
-    from replog.bridge import caller  # noqa: F401 - the base class of `Caller` names it
+    from replog.objects import caller  # noqa: F401 - the base class of `Caller` names it
     from replog.objects.recipes.queue import Queue
     from replog.objects.replicated import Replicated
 

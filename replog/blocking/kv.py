@@ -16,7 +16,7 @@ from replog.kv.client import KeyValueClient as AsyncClient
 from replog.kv.commands import Item
 from replog.kv.lock import KeyValueLock as AsyncLock
 from replog.kv.lock import _Contender
-from replog.leases.blocks import Blocks
+from replog.service.leases.blocks import Blocks
 from replog.types import Consistency
 from replog.validation.arguments import WrongArgument
 

@@ -10,7 +10,7 @@ from typing import Self
 
 from replog.blocking.loop_thread import LoopThread
 from replog.errors import LeaseLost, ReplogError
-from replog.leases import keeper
+from replog.service.leases import keeper
 
 
 class Lease:

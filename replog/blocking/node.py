@@ -16,14 +16,14 @@ from replog.config import ClusterConfig, NodeConfig
 from replog.errors import NodeStopped
 from replog.node import on_sigterm
 from replog.node.driver.owner import Observer
+from replog.node.handlers.interfaces import MoreServices
 from replog.node.node import Node as AsyncNode
-from replog.node.services.interfaces import MoreServices
 from replog.statemachine import StateMachine
 from replog.storage.interface import Storage
 from replog.types import Index, Term
 
 if TYPE_CHECKING:
-    from replog.bridge.embedded import Objects
+    from replog.node.embedded_objects import Objects
 
 
 class NodeInThread(ThreadOwner):

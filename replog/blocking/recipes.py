@@ -19,10 +19,10 @@ from replog.blocking.lease import Lease
 from replog.blocking.wrappers import Proxy, Wrapper, blocking
 from replog.deprecated import attributes
 from replog.errors import LeaseLost, ReplogError
-from replog.leases.blocks import Blocks
 from replog.objects import changes
 from replog.objects.recipes import barriers, lock, queue
 from replog.objects.recipes.holds import Users
+from replog.service.leases.blocks import Blocks
 from replog.types import Index
 
 _T = TypeVar("_T")

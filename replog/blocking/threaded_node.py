@@ -10,15 +10,15 @@ from typing import TYPE_CHECKING, Self
 
 from replog.blocking.node import NodeInThread
 from replog.blocking.wrappers import threaded
-from replog.bridge.access import ObjectAccess
+from replog.client.object_access import ObjectAccess
 from replog.errors import NodeStopped, ReplogError
-from replog.leases.stalls import Stalls
 from replog.node import on_sigterm
 from replog.node.node import Node
+from replog.service.leases.stalls import Stalls
 from replog.types import Index
 
 if TYPE_CHECKING:
-    from replog.bridge.embedded import Replicated
+    from replog.node.embedded_objects import Replicated
 
 
 class ThreadedNode(NodeInThread, ObjectAccess):

@@ -16,13 +16,13 @@ from contextvars import Context
 from types import TracebackType
 from typing import Any, Final, ParamSpec, Self, TypeVar
 
-from replog.bridge.access import ObjectAccess
 from replog.client.admin import AdminClient, Unreachable
 from replog.client.attempts import Attempts
 from replog.client.connections import Connections
 from replog.client.follow import FollowCall, LongPolls, wait_for
 from replog.client.futures import ignore_error
 from replog.client.leader_tracker import LeaderTracker
+from replog.client.object_access import ObjectAccess
 from replog.client.ordered import OrderedCall, OrderedProposals
 from replog.client.parts import joined
 from replog.client.pipeline import PipelinedCall
@@ -43,12 +43,12 @@ from replog.client.shorter_timeouts import ShorterTimeout
 from replog.config import check_address, check_choice
 from replog.deprecated import attributes
 from replog.errors import ClientClosed, ConfigError, TryLater, Unavailable
-from replog.leases.renewals import is_renewing
-from replog.leases.stalls import Stalls
 from replog.net.certificates import Certificates
 from replog.security.audit import on_behalf_of
 from replog.security.discovery import Tls, chosen
-from replog.service_check import ExpectedService
+from replog.service.check import ExpectedService
+from replog.service.leases.renewals import is_renewing
+from replog.service.leases.stalls import Stalls
 from replog.types import INDEX_MAX, Index, Numbers, OrderedCommand, Page
 from replog.validation.arguments import (
     check_bytes,

@@ -16,9 +16,9 @@ from replog.client.old_status import completed
 from replog.cluster_version import VERSION_9
 from replog.config import MIB, VOTERS_MAX
 from replog.deprecated import attributes
-from replog.query_deadline import A_QUERY
 from replog.raft.quorum import failures_tolerated
 from replog.security.description import WARNING_DAYS, remaining
+from replog.service.query_deadline import A_QUERY
 from replog.statemachine import are_alike
 
 _BACKUP_DELAY_SECONDS: Final = 7.0

@@ -16,7 +16,7 @@ from replog.types import Applied, Index, Page, PageOfEpoch
 from replog.validation.arguments import check_seconds
 
 if TYPE_CHECKING:
-    from replog.bridge.access import ObjectMethod
+    from replog.client.object_access import ObjectMethod
 
 WAIT_SECONDS: Final = 5.0
 """A node that has no change for this long responds with an empty page."""

@@ -57,7 +57,7 @@ class WatchedCluster(Protocol):
 
 
 class StallWatch:
-    """See `replog.leases.stalls.Stalls`. Create and close it on its owner's loop."""
+    """See `replog.service.leases.stalls.Stalls`. Create and close it on its owner's loop."""
 
     def __init__(
         self, cluster: WatchedCluster, certificates: _GetCertificates, context: Context | None, *, in_thread: bool

@@ -17,10 +17,10 @@ MODULES: Final = {
     "replog.client.calls": "replog.client.requests",
     "replog.metrics": "replog.node.metrics.collector",
     "replog.metrics.collector": "replog.node.metrics.collector",
-    "replog.object_access": "replog.bridge.access",
+    "replog.object_access": "replog.client.object_access",
     "replog.object_names": "replog.statemachine",
-    "replog.object_requests": "replog.bridge.requests",
-    "replog.objects.access": "replog.bridge.caller",
+    "replog.object_requests": "replog.service.requests",
+    "replog.objects.access": "replog.objects.caller",
     "replog.objects.annotations": "replog.objects.encoding.annotations",
     "replog.objects.announcements": "replog.objects.evolution.announcements",
     "replog.objects.comparison": "replog.objects.rollback.comparison",
@@ -33,7 +33,7 @@ MODULES: Final = {
     "replog.objects.imprint": "replog.objects.rollback.imprint",
     "replog.objects.initial_values": "replog.objects.evolution.initial_values",
     "replog.objects.lineage": "replog.objects.evolution.lineage",
-    "replog.objects.recipes.blocks": "replog.leases.blocks",
+    "replog.objects.recipes.blocks": "replog.service.leases.blocks",
     "replog.objects.records": "replog.objects.encoding.records",
     "replog.objects.remedies": "replog.objects.evolution.remedies",
     "replog.objects.scalars": "replog.objects.encoding.scalars",
@@ -65,10 +65,28 @@ MODULES: Final = {
 }
 """The current module for each former one."""
 
+SILENT_MODULES: Final = {
+    "replog.bridge": "replog.client.object_access",
+    "replog.bridge.access": "replog.client.object_access",
+    "replog.bridge.caller": "replog.objects.caller",
+    "replog.bridge.requests": "replog.service.requests",
+    "replog.codec": "replog.storage.codec",
+    "replog.leases": "replog.service.leases",
+    "replog.leases.blocks": "replog.service.leases.blocks",
+    "replog.leases.keeper": "replog.service.leases.keeper",
+    "replog.query_deadline": "replog.service.query_deadline",
+}
+"""Former modules that import without a warning, because a program had good reason to name them.
+
+A released warning or manual named them, or they defined a class that applications receive, so that
+a pickle may name them.
+"""
+_ALL_MODULES: Final = MODULES | SILENT_MODULES
+
 NAMES: Final = {
     "replog.cli.main.main": "replog_program.main",
     "replog.object_names.no_object": "replog.errors.requests.no_object",
-    "replog.objects.access.ObjectAccess": "replog.bridge.access.ObjectAccess",
+    "replog.objects.access.ObjectAccess": "replog.client.object_access.ObjectAccess",
     "replog.storage.DiskStorage": "replog.storage.data_directory.DiskStorage",
     "replog.storage.EntryFrameCodec": "replog.storage.entry_frames.EntryFrameCodec",
     "replog.storage.FrameCodec": "replog.storage.interface.FrameCodec",
@@ -112,13 +130,13 @@ def old_names(module: str) -> Callable[[str], Any]:
         if path in REMOVED:
             warn(path, REMOVED[path])
             return _removed_class(path)
-        if path in MODULES:
+        if path in _ALL_MODULES:
             return import_module(path)
-        if module in MODULES and not name.startswith("_"):
-            return getattr(import_module(MODULES[module]), name)
+        if module in _ALL_MODULES and not name.startswith("_"):
+            return getattr(import_module(_ALL_MODULES[module]), name)
         if name == "__all__":  # for `import *`
-            if module in MODULES:
-                return [each for each in vars(import_module(MODULES[module])) if not each.startswith("_")]
+            if module in _ALL_MODULES:
+                return [each for each in vars(import_module(_ALL_MODULES[module])) if not each.startswith("_")]
             if names := [each.rpartition(".")[2] for each in NAMES if each.rpartition(".")[0] == module]:
                 return names
         raise AttributeError(f"module {module!r} has no attribute {name!r}")
@@ -134,16 +152,17 @@ def _removed_class(path: str) -> type:
 
 
 class _MovedModules:
-    """The finder and loader of `MODULES`. Python consults it only after it has found no file."""
+    """The finder and loader of former modules. Python consults it only if it finds no file."""
 
     def find_spec(self, name: str, _path: object = None, _target: object = None) -> ModuleSpec | None:
-        return ModuleSpec(name, self, is_package=True) if name in MODULES else None  # type: ignore[arg-type]
+        return ModuleSpec(name, self, is_package=True) if name in _ALL_MODULES else None  # type: ignore[arg-type]
 
     def create_module(self, _spec: ModuleSpec) -> None:
         return None
 
     def exec_module(self, module: ModuleType) -> None:
-        warn(f"the module {module.__name__}", f"use {MODULES[module.__name__]}")
+        if module.__name__ in MODULES:
+            warn(f"the module {module.__name__}", f"use {MODULES[module.__name__]}")
         vars(module)["__getattr__"] = old_names(module.__name__)
 
 

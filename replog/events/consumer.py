@@ -37,8 +37,8 @@ from replog.events.requests import (
     through_outages,
 )
 from replog.events.values import NewRecord, Record
-from replog.leases.keeper import RENEWALS
-from replog.leases.renewals import is_renewing
+from replog.service.leases.keeper import RENEWALS
+from replog.service.leases.renewals import is_renewing
 from replog.validation.arguments import check_seconds, check_timeout, check_type
 
 _TTL_SECONDS_MIN: Final = 0.1

@@ -10,14 +10,14 @@ from msgspec.msgpack import Decoder
 from replog.events.protocol import GetInfo, pack
 from replog.events.requests import Access
 from replog.events.values import LogInfo
-from replog.service_check import ExpectedService
+from replog.service.check import ExpectedService
 from replog.statemachine import MachineKind
 
 _SERVICE: Final = ExpectedService(kind=MachineKind.EVENT_LOG, probe=pack(GetInfo()), is_answer=Decoder(LogInfo).decode)
 
 
 class Gate:
-    """An `Access` that runs `replog.service_check` before it passes a request on."""
+    """An `Access` that runs `replog.service.check` before it passes a request on."""
 
     def __init__(self, inner: Access) -> None:
         self._inner = inner

@@ -22,8 +22,8 @@ from replog.events.ledger import Ledger
 from replog.events.pages import PAGE_BYTES
 from replog.events.pools import Pools
 from replog.events.protocol import Offer, Refusal, Source
-from replog.leases.idle_workers import OFFER_SECONDS, IdleWorkers
 from replog.service.built_in import GroupedCondition
+from replog.service.leases.idle_workers import OFFER_SECONDS, IdleWorkers
 
 _T = TypeVar("_T")
 _PASSING_SECONDS: Final = 1.0

@@ -40,8 +40,8 @@ from replog.events.requests import (
     upgrade_pending,
 )
 from replog.events.values import Record
-from replog.leases.keeper import RENEWALS
-from replog.leases.renewals import is_renewing
+from replog.service.leases.keeper import RENEWALS
+from replog.service.leases.renewals import is_renewing
 from replog.validation.arguments import check_number, check_seconds
 
 _T = TypeVar("_T")

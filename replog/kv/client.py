@@ -42,7 +42,7 @@ from replog.kv.commands import (
     Revoke,
     Transaction,
 )
-from replog.service_check import ExpectedService
+from replog.service.check import ExpectedService
 from replog.statemachine import MachineKind
 from replog.types import CommandError
 from replog.validation.arguments import NUMBER_MAX, WrongArgument, check_bytes, check_number, check_sequence, check_type

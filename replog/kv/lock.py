@@ -17,8 +17,8 @@ from replog.errors import ClientClosed, CommandFailed, LeaseLost, OutcomeUnknown
 from replog.kv import commands
 from replog.kv.commands import Compare, Field, Found, Order, Put, Range, Relation, Transaction
 from replog.kv.errors import LeaseUnknown, RevisionCompacted
-from replog.leases.blocks import Blocks
-from replog.leases.keeper import RENEWALS, LeaseKeeper
+from replog.service.leases.blocks import Blocks
+from replog.service.leases.keeper import RENEWALS, LeaseKeeper
 from replog.validation.arguments import check_bytes, check_number
 
 if TYPE_CHECKING:

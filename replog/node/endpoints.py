@@ -14,7 +14,6 @@ from replog.client.stall_watch import StallWatch
 from replog.config import ClusterConfig, NodeConfig, first_difference
 from replog.deprecated import settings as old_settings
 from replog.errors import ConfigError, NodeStopped
-from replog.machine_kind.peers import machine_name, other_kind
 from replog.net.certificates import Certificates
 from replog.net.grpc import Answer, GrpcMethods, UnaryCall
 from replog.net.http1 import Response
@@ -26,8 +25,17 @@ from replog.node.backup.shipper import Shipper
 from replog.node.driver.owner import Owner
 from replog.node.erasure import Erasure
 from replog.node.group import Group
+from replog.node.handlers.admin import FORWARDED, AdminService
+from replog.node.handlers.clock_reports import ClockReports
+from replog.node.handlers.health import CHECK, WATCH, HealthService
+from replog.node.handlers.interfaces import MoreServices, ServedForOperators
+from replog.node.handlers.log import ClientService
+from replog.node.handlers.reflection import REFLECTION, ReflectionService
+from replog.node.handlers.request_metrics import request_metrics
+from replog.node.handlers.roles import Roles
 from replog.node.host import Host
 from replog.node.http_api.rules import HttpApi
+from replog.node.machine_kind.peers import machine_name, other_kind
 from replog.node.member_address import check_member_address, may_have_moved
 from replog.node.member_status import statuses_of
 from replog.node.metrics.collector import NodeCollector
@@ -36,14 +44,6 @@ from replog.node.observations import RepairLog
 from replog.node.pages import MonitoringPages
 from replog.node.recent_events import Condition, RecentEvents
 from replog.node.service_context import NodeCalls
-from replog.node.services.admin import FORWARDED, AdminService
-from replog.node.services.clock_reports import ClockReports
-from replog.node.services.health import CHECK, WATCH, HealthService
-from replog.node.services.interfaces import MoreServices, ServedForOperators
-from replog.node.services.log import ClientService
-from replog.node.services.reflection import REFLECTION, ReflectionService
-from replog.node.services.request_metrics import request_metrics
-from replog.node.services.roles import Roles
 from replog.node.status import NodeStatus
 from replog.node.status_page.view import StatusPage
 from replog.raft.events import LeaderChanged, MembershipChanged

@@ -15,7 +15,7 @@ from replog.filesystem import OS_FILE_SYSTEM, list_if_present
 from replog.node.backup.shipper import Shipper
 from replog.node.deadlines import within
 from replog.node.group import Group
-from replog.node.services.forwarding import MemberClient
+from replog.node.handlers.forwarding import MemberClient
 from replog.replica.snapshots.purge import Purge
 from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods

@@ -21,11 +21,11 @@ from replog.errors import (
     StateMachineFailed,
     StorageError,
 )
-from replog.machine_kind.check import KindCheck
-from replog.machine_kind.peers import machine_name
 from replog.node.code_version import identify_code
 from replog.node.driver.owner import Owner
 from replog.node.group_context import GroupContext
+from replog.node.machine_kind.check import KindCheck
+from replog.node.machine_kind.peers import machine_name
 from replog.node.observations import RepairLog
 from replog.replica.application import Application
 from replog.replica.application.failures import Failures

@@ -20,41 +20,41 @@ from prometheus_client import CollectorRegistry
 
 from replog.backup.catalog import Backup
 from replog.backup.create import create_backup
-from replog.bridge.embedded import EmbeddedAccess, as_state_machine
 from replog.client.ordered import OrderedProposals
 from replog.client.requests import READ_ATTEMPT_SECONDS_MAX, Consistency
 from replog.config import ClusterConfig, NodeConfig
 from replog.deprecated import attributes
 from replog.errors import ConfigError, DirectoryLocked, NodeStopped, ReplogError, Unavailable
 from replog.filesystem import OS_FILE_SYSTEM, StrPath
-from replog.leases.stalls import Stalls
-from replog.machine_kind.held import hosted_kinds
 from replog.node import on_sigterm, operations
 from replog.node.backup.exporter import Exporter
 from replog.node.backup.shipper import Shipper
 from replog.node.change_feed import ChangeFeed
 from replog.node.deadlines import within
 from replog.node.driver.owner import Observer
+from replog.node.embedded_objects import EmbeddedAccess, as_state_machine
 from replog.node.endpoints import Endpoints
 from replog.node.group import Group
+from replog.node.handlers.interfaces import MoreServices
+from replog.node.handlers.membership_plans import MembershipPlan
 from replog.node.host import Host
 from replog.node.joining.joiner import Joiner
 from replog.node.joining.seeds import Seeds
 from replog.node.joining.service import JoinService
+from replog.node.machine_kind.held import hosted_kinds
 from replog.node.operations import first_query, query
 from replog.node.ordered import LocalCall, ordered_proposals
 from replog.node.paths import with_absolute_paths
 from replog.node.reads import Reads
 from replog.node.service_context import NodeContext
-from replog.node.services.interfaces import MoreServices
-from replog.node.services.membership_plans import MembershipPlan
 from replog.node.status import NodeStatus, describe, not_ready_reason
 from replog.node.writes import Writes
-from replog.query_deadline import run_query
 from replog.raft.rules.membership import MembershipChange
 from replog.replica.application.queries import answers_of
 from replog.replica.effects import Result
 from replog.service import Service
+from replog.service.leases.stalls import Stalls
+from replog.service.query_deadline import run_query
 from replog.statemachine import StateMachine
 from replog.storage import hard_state
 from replog.storage.interface import Storage
@@ -63,7 +63,7 @@ from replog.types import EntryId, Index, NodeId, OrderedCommand, Page, SnapshotM
 from replog.validation.arguments import check_bytes, check_many_bytes, check_seconds, check_timeout, check_type
 
 if TYPE_CHECKING:
-    from replog.bridge.embedded import Objects
+    from replog.node.embedded_objects import Objects
 
 _P = ParamSpec("_P")
 _SERVICE_CALLS_SECONDS_MAX = 1.0

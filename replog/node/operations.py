@@ -12,14 +12,14 @@ from replog.config import check_choice
 from replog.errors import Busy, MembershipChangePending, MembershipRefused, ReplogError, Unavailable
 from replog.node.deadlines import within
 from replog.node.group import Group
+from replog.node.handlers.membership_plans import check_change
 from replog.node.joining.joiner import Joiner
 from replog.node.promotions import check_new_voters
-from replog.node.services.membership_plans import check_change
 from replog.node.staleness import bound_age
-from replog.query_deadline import run_query
 from replog.raft.rules.membership import MembershipChange, RemoveNode
 from replog.replica.application.queries import start_answers
 from replog.replica.clock import grace_ms
+from replog.service.query_deadline import run_query
 from replog.text.loggers import named_logger
 from replog.types import EntryId, Membership, NodeId
 from replog.validation.arguments import check_sequence, check_timeout, check_type

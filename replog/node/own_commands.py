@@ -21,7 +21,6 @@ from replog.client.client import ReplogClient
 from replog.client.futures import set_error, set_result
 from replog.client.requests import BATCH_BYTES_MAX, BATCH_ITEMS_MAX
 from replog.errors import NotLeader, ReplogError
-from replog.leases.renewals import is_renewing
 from replog.net.scheduling import Tasks
 from replog.node.driver.inbox import OwnGroup
 from replog.node.driver.owner import Owner
@@ -30,6 +29,7 @@ from replog.node.group_context import GroupContext
 from replog.replica.effects import Result, Waiter
 from replog.replica.pending import Interrupted
 from replog.security.audit import on_behalf_of
+from replog.service.leases.renewals import is_renewing
 from replog.types import NO_NUMBERS, CommandError, Numbers, Refusal
 
 _POLL_SECONDS: Final = 0.002

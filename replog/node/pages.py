@@ -15,8 +15,8 @@ from typing import Final
 from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, generate_latest
 
 from replog.net.http1 import HttpRequest, Response
-from replog.node.services.interfaces import MoreServices
-from replog.node.services.roles import Roles
+from replog.node.handlers.interfaces import MoreServices
+from replog.node.handlers.roles import Roles
 
 Reason = Callable[[], str]
 """Returns the reason for a failed check; empty if it passes."""

@@ -6,8 +6,8 @@ from contextvars import copy_context
 from functools import cached_property
 
 from replog.client.client import ReplogClient
-from replog.machine_kind.held import hosted_kinds
 from replog.node.group_context import GroupContext
+from replog.node.machine_kind.held import hosted_kinds
 from replog.node.welcome import cluster_view
 from replog.rpc import client_pb2 as pb
 from replog.types import NodeId

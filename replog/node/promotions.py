@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from replog.errors import MembershipRefused, ReplogError
-from replog.machine_kind.peers import other_kind
 from replog.node.group import Group
 from replog.node.joining.joiner import Joiner
+from replog.node.machine_kind.peers import other_kind
 from replog.raft.rules.membership import AddLearner, AddVoter, MembershipChange
 from replog.replica.peers.fitness import PROBATION_TIMEOUTS
 from replog.rpc import methods

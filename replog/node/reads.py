@@ -12,9 +12,9 @@ from replog.node.driver.read_batches import EmbeddedQueries
 from replog.node.forwarded_reads import ForwardedReads
 from replog.node.group_context import GroupContext
 from replog.node.long_polls import LongPollConditions
-from replog.query_deadline import run_query
 from replog.replica.application.queries import start_answers
 from replog.replica.effects import Waiter
+from replog.service.query_deadline import run_query
 from replog.types import Index
 
 

@@ -12,9 +12,9 @@ from typing import Final
 from replog.backup.status import BackupStatus
 from replog.cluster_version import VERSION_2
 from replog.deprecated import attributes
-from replog.machine_kind.peers import machine_name
 from replog.net.certificates import Certificates
 from replog.node.driver.owner import Owner
+from replog.node.machine_kind.peers import machine_name
 from replog.raft.status import PeerStatus
 from replog.replica.replica import Replica
 from replog.replica.snapshots.transfer import SnapshotProgress

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 from replog.node.driver.loop_user import HOST_PROGRAM
 from replog.node.driver.owner import Owner
-from replog.query_deadline import A_QUERY
 from replog.rpc import client_pb2 as pb
+from replog.service.query_deadline import A_QUERY
 
 
 def cluster_view(owner: Owner, referrals: Sequence[str]) -> pb.Welcome:

@@ -5,7 +5,7 @@ dicts, sets, queues, locks, elections and barriers.
 
 Internally, `machine` is the state machine, `calls` and `state` encode calls and state, and
 `evolution` keeps different versions of an application from diverging. Nodes and clients reach this
-package through `replog.bridge`.
+package through `replog.client.object_access`.
 """
 
 from typing import TYPE_CHECKING
@@ -18,11 +18,11 @@ from replog.objects.recipes import Counter, Dict, Job, Queue, Set
 from replog.objects.replicated import Replicated, command, query
 
 if TYPE_CHECKING:
-    from replog.leases.keeper import Lease
     from replog.objects.changes import Change, Changes
     from replog.objects.recipes.barriers import Barrier, DoubleBarrier
     from replog.objects.recipes.election import Election
     from replog.objects.recipes.lock import Lock, ReadWriteLock
+    from replog.service.leases.keeper import Lease
 else:
     __getattr__, __dir__ = lazy(
         __name__,

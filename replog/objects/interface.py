@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import ParamSpec, Protocol, TypeVar
 
-from replog.leases.stalls import Stalls
+from replog.service.leases.stalls import Stalls
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")

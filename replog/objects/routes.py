@@ -14,16 +14,16 @@ import asyncio
 from functools import partial
 from typing import Any, Final, cast, get_args
 
-from replog.bridge.caller import Caller
-from replog.bridge.requests import Requests
 from replog.errors import CommandFailed, QueryFailed, ReplogError, Unavailable, UnknownCall
 from replog.node.service_context import NodeContext
+from replog.objects.caller import Caller
 from replog.objects.encoding.json_values import NotJson, canonical, parse, render, to_json
 from replog.objects.json_calls import JsonMethod, describe_objects, lineage_of, state_of, untyped_result
 from replog.objects.machine import BUGS, ObjectMachine
 from replog.security.audit import describe_target
 from replog.service import ClientRole, HttpError, Request, Route
 from replog.service.http import converted, seconds_in, wrong_argument
+from replog.service.requests import Requests
 from replog.text.escaping import readable
 from replog.types import Consistency, Index
 

@@ -10,17 +10,17 @@ import asyncio
 from collections.abc import Callable
 from typing import cast
 
-from replog.bridge.embedded import HostedObjects
 from replog.errors import NodeStopped, QueryFailed
 from replog.node.deadlines import within
+from replog.node.embedded_objects import HostedObjects
 from replog.node.service_context import NodeContext
 from replog.objects.constructors import local_values
 from replog.objects.machine import ObjectMachine
 from replog.objects.routes import ObjectRoutes
 from replog.objects.waiters import ObjectWaiters
-from replog.query_deadline import QueryOverdue
 from replog.service import Request, Route, ServiceContext
 from replog.service.built_in import BuiltInService
+from replog.service.query_deadline import QueryOverdue
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog")

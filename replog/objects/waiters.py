@@ -8,15 +8,15 @@ from functools import partial
 from typing import Any, Final
 
 from replog.errors import NodeStopped
-from replog.leases.idle_workers import OFFER_SECONDS, IdleWorkers
 from replog.net.scheduling import BackgroundBudget
 from replog.node.gate import Gate
 from replog.node.service_context import NodeContext
 from replog.objects.machine import ObjectMachine
 from replog.objects.recipes.queue import Queue
 from replog.objects.recipes.wakeups import WaitKey, key_of
-from replog.query_deadline import run_query
 from replog.replica.application.queries import as_exception
+from replog.service.leases.idle_workers import OFFER_SECONDS, IdleWorkers
+from replog.service.query_deadline import run_query
 from replog.system.interrupts import reraise_if_interrupt
 
 _POLL_SECONDS: Final = 1.0

@@ -14,7 +14,6 @@ from operator import itemgetter
 from typing import Final
 
 from replog.cluster_version import VERSION_6, VERSION_14
-from replog.codec import END_SESSIONS, decode_cluster_version, decode_code_version, decode_membership, decode_recovery
 from replog.errors import UnknownCall
 from replog.replica.application import Application
 from replog.replica.effects import Reply, Resolve, Result
@@ -26,6 +25,13 @@ from replog.replica.sessions.format import VERSIONS, decode_changes
 from replog.replica.sessions.session import size_of
 from replog.replica.sessions.table import KEYED_NUMBER_MIN, uses_up_key
 from replog.replica.sessions.tally import PERIOD_BITS, Tally, outcomes
+from replog.storage.codec import (
+    END_SESSIONS,
+    decode_cluster_version,
+    decode_code_version,
+    decode_membership,
+    decode_recovery,
+)
 from replog.types import (
     INDEX_MAX,
     CommandError,

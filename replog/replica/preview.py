@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from replog.codec import decode_cluster_version, decode_code_version
 from replog.errors import IncompatibleSchema
 from replog.replica.application import Application
 from replog.replica.log.entries import EntrySource
 from replog.replica.sessions.code import CODE_SWITCH, CodeSwitch
 from replog.replica.sessions.format import VERSIONS
 from replog.statemachine import VersionedStateMachine
+from replog.storage.codec import decode_cluster_version, decode_code_version
 from replog.types import EntryKind, Index, NodeId
 
 _READ_BYTES: Final = 1 << 20

@@ -12,10 +12,10 @@ from __future__ import annotations
 from typing import Final
 
 from replog.cluster_version import VERSION_2
-from replog.codec import decode_cluster_version, decode_recovery
 from replog.errors import StorageError
 from replog.replica.application import Application
 from replog.replica.disk_state import StoredLog
+from replog.storage.codec import decode_cluster_version, decode_recovery
 from replog.storage.interface import Storage
 from replog.types import EntryKind
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from replog.cluster_version import VERSION_9
-from replog.codec import decode_cluster_version, decode_code_version
 from replog.replica.sessions.code import CODE_SWITCH, CodeRecord, CodeSwitch
+from replog.storage.codec import decode_cluster_version, decode_code_version
 from replog.storage.outcomes import Mark
 from replog.types import EntryFrames, EntryKind, Index
 

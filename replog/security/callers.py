@@ -1,6 +1,6 @@
 """The authenticated identity of a connection's peer.
 
-It is determined once, after the TLS handshake. `replog.node.services.roles` authorizes requests
+It is determined once, after the TLS handshake. `replog.node.handlers.roles` authorizes requests
 against it.
 """
 

@@ -7,13 +7,13 @@ from io import BytesIO
 from pathlib import Path
 
 from replog import wal
-from replog.codec import decode_cluster_version, decode_code_version
 from replog.errors import ConfigError, MalformedMessage, StateCorrupt
 from replog.filesystem import OS_FILE_SYSTEM, join
 from replog.replica.application.checkpoint_record import decode_record
 from replog.replica.sessions.code import CODE_SWITCH, CodeSwitch
 from replog.replica.sessions.table import Sessions
 from replog.storage import hard_state, state_directory
+from replog.storage.codec import decode_cluster_version, decode_code_version
 from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec
 from replog.storage.snapshots import files
 from replog.storage.snapshots.format import snapshot_name

@@ -43,7 +43,6 @@ from replog.net.certificates import Certificates
 from replog.net.scheduling import loop_factory
 from replog.node.endpoints import check_host
 from replog.node.node import Node
-from replog.query_deadline import SIGNAL
 from replog.server.audit_file import audit_to
 from replog.server.busy_poll import BusyPoller
 from replog.server.config_file import Configuration, ProcessConfig, unknown_variables
@@ -53,6 +52,7 @@ from replog.server.logs import log_to_stderr, print_always
 from replog.server.reload import Reloader
 from replog.server.state_machine import KEY_VALUE, SQL, make_machine, module_names
 from replog.server.traces import check_installed, exporting_traces
+from replog.service.query_deadline import SIGNAL
 from replog.statemachine import StateMachine
 from replog.system import platform
 from replog.system.memory import MemoryMeter, share_one_heap

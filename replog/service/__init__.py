@@ -14,8 +14,21 @@ mixin `HasServices` gets its services on every node that hosts it, embedded or s
 The key-value store, SQL, the event log and replicated objects attach in the same way.
 """
 
-from replog.security.identity import ClientRole
-from replog.service.http import HttpError, Request, Route
-from replog.service.interface import HasServices, Service, ServiceContext
+from typing import TYPE_CHECKING
+
+from replog._exports import lazy
+
+if TYPE_CHECKING:
+    from replog.security.identity import ClientRole
+    from replog.service.http import HttpError, Request, Route
+    from replog.service.interface import HasServices, Service, ServiceContext
+else:  # clients use `check`, `leases` and `requests`, and need none of these
+    __getattr__, __dir__ = lazy(
+        __name__,
+        {
+            "http": ["ClientRole", "HttpError", "Request", "Route"],
+            "interface": ["HasServices", "Service", "ServiceContext"],
+        },
+    )
 
 __all__ = ["ClientRole", "HasServices", "HttpError", "Request", "Route", "Service", "ServiceContext"]

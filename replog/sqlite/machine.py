@@ -15,7 +15,7 @@ from typing import Any, BinaryIO, ClassVar, Final, NamedTuple, TypeVar
 
 from replog.cluster_version import VERSION_2
 from replog.errors import LocalFailure, QueryFailed
-from replog.query_deadline import current_deadline, run_query
+from replog.service.query_deadline import current_deadline, run_query
 from replog.sqlite.budget import Budget
 from replog.sqlite.database import Database
 from replog.sqlite.engine import RECORD_TABLE, Engine

@@ -12,8 +12,8 @@ from itertools import groupby, pairwise
 from struct import Struct, unpack_from
 from typing import Final
 
-from replog.codec import ENTRY_HEAD, ENTRY_HEAD_BYTES, ORIGIN
 from replog.errors import MalformedMessage
+from replog.storage.codec import ENTRY_HEAD, ENTRY_HEAD_BYTES, ORIGIN
 from replog.types import TERM_MAX, Index, Origin, Term
 from replog.wal.format.codec import UNSIGNED, Codec
 
@@ -104,7 +104,7 @@ def term_runs(data: bytes, offset: int, stride: int, first_index: Index) -> tupl
 
 
 def origin_runs(data: bytes, offset: int, stride: int, first_index: Index) -> tuple[Origin, ...]:
-    """Runs of equal origin: the last three fields of an entry's head (`replog.codec`)."""
+    """Runs of equal origin: the last three fields of an entry's head (`replog.storage.codec`)."""
     runs = _runs(data, offset, ORIGIN.size, stride, first_index)
     return tuple([Origin(index, *ORIGIN.unpack(origin)) for index, origin in runs])
 

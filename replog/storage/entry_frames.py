@@ -3,7 +3,7 @@
 The leader encodes a batch once, and each follower verifies it once::
 
     | length 1..10 | term u64 | index u64 | kind u8 | origin 24 | payload ... | checksum 4 or 8 |
-      `wal.format`   `replog.codec`, 41 bytes                                   `wal.format`
+      `wal.format`   `replog.storage.codec`, 41 bytes                                   `wal.format`
 
 This is the system's hottest path, so per-entry work is pushed into C:
 
@@ -25,10 +25,10 @@ from struct import Struct
 from typing import Final
 
 from replog.cluster_version import VERSION_2
-from replog.codec import ENTRY_HEAD_BYTES, ORIGIN, UnknownEntryKind, decode_cluster_version, decode_membership
 from replog.config import MIB, ClusterConfig
 from replog.errors import MalformedMessage
 from replog.storage import columns
+from replog.storage.codec import ENTRY_HEAD_BYTES, ORIGIN, UnknownEntryKind, decode_cluster_version, decode_membership
 from replog.types import (
     INDEX_MAX,
     NO_NUMBERS,

@@ -6,7 +6,7 @@
 
 Earlier releases ignore the file, and leave it in place when they reset or restore the directory.
 So it counts only for the incarnation that it names. A node works without it
-(`replog.machine_kind`), and therefore no method here fails.
+(`replog.node.machine_kind`), and therefore no method here fails.
 """
 
 from __future__ import annotations

@@ -27,7 +27,11 @@ from typing import BinaryIO, Final
 
 from replog import history, wal
 from replog.cluster_version import VERSION_4
-from replog.codec import (
+from replog.config import NodeConfig
+from replog.filesystem import OS_FILE_SYSTEM, FileSystem, join
+from replog.history import History, TermStart
+from replog.storage import hard_state, migration, quorum_recovery, staging
+from replog.storage.codec import (
     ENTRY_HEAD,
     ENTRY_HEAD_BYTES,
     decode_cluster_version,
@@ -37,10 +41,6 @@ from replog.codec import (
     encode_cluster_version,
     encode_membership,
 )
-from replog.config import NodeConfig
-from replog.filesystem import OS_FILE_SYSTEM, FileSystem, join
-from replog.history import History, TermStart
-from replog.storage import hard_state, migration, quorum_recovery, staging
 from replog.storage.data_directory import new_incarnation
 from replog.storage.entry_frames import DATA_BYTES_MAX
 from replog.storage.files import storage_errors

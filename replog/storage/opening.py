@@ -23,7 +23,6 @@ from typing import BinaryIO
 
 from replog import wal
 from replog.cluster_version import VERSION_2
-from replog.codec import UnknownEntryKind
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import (
     CommittedEntriesLost,
@@ -40,6 +39,7 @@ from replog.errors import (
 from replog.filesystem import LOCK_NAME, FileSystem, Lock, LockHeld, disk_space, join, list_if_present
 from replog.storage import applied_mark, migration, moved_addresses, staging
 from replog.storage import hard_state as hard_state_file
+from replog.storage.codec import UnknownEntryKind
 from replog.storage.consistency import check_ends, check_identity, check_terms, extend_terms
 from replog.storage.corruption import salvage
 from replog.storage.corruption.blocks import read_written

@@ -30,7 +30,12 @@ from typing import Any, Final
 
 from replog import wal
 from replog.cluster_version import VERSION_3
-from replog.codec import (
+from replog.config import ClusterConfig, NodeConfig, check_address, check_name
+from replog.errors import CommittedEntriesLost, ConfigError, MalformedMessage, UnknownNode, WalCorrupt, WalMissing
+from replog.filesystem import OS_FILE_SYSTEM, FileSystem, join
+from replog.storage import applied_mark, extent, format_1, migration, moved_addresses
+from replog.storage.changes import CompleteMove, LogWrite
+from replog.storage.codec import (
     UnknownEntryKind,
     decode_entry,
     decode_membership,
@@ -38,11 +43,6 @@ from replog.codec import (
     encode_membership,
     encode_recovery,
 )
-from replog.config import ClusterConfig, NodeConfig, check_address, check_name
-from replog.errors import CommittedEntriesLost, ConfigError, MalformedMessage, UnknownNode, WalCorrupt, WalMissing
-from replog.filesystem import OS_FILE_SYSTEM, FileSystem, join
-from replog.storage import applied_mark, extent, format_1, migration, moved_addresses
-from replog.storage.changes import CompleteMove, LogWrite
 from replog.storage.consistency import check_ends
 from replog.storage.corruption import salvage
 from replog.storage.corruption.startup import witnesses

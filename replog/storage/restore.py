@@ -31,13 +31,13 @@ from typing import Final
 
 from replog import wal
 from replog.cluster_version import VERSION_4
-from replog.codec import END_SESSIONS, encode_cluster_version, encode_membership, encode_recovery
 from replog.config import VOTERS_MAX, ClusterConfig, NodeConfig
 from replog.errors import ConfigError, DirectoryExposed
 from replog.filesystem import FileSystem, join
 from replog.storage import hard_state as hard_state_file
 from replog.storage import quorum_recovery, staging
 from replog.storage.changes import LogWrite
+from replog.storage.codec import END_SESSIONS, encode_cluster_version, encode_membership, encode_recovery
 from replog.storage.data_directory import DiskStorage, new_incarnation, persist_change
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.files import storage_errors

@@ -20,8 +20,8 @@ from __future__ import annotations
 from contextlib import closing
 from typing import Final
 
-from replog.codec import ENTRY_HEAD_BYTES
 from replog.filesystem import SECTOR_BYTES, FileSystem, join
+from replog.storage.codec import ENTRY_HEAD_BYTES
 from replog.storage.entry_frames import entry_end, find_entry
 from replog.types import Index
 from replog.wal.format import Codec

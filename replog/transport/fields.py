@@ -16,13 +16,13 @@ import msgspec
 
 from replog import history
 from replog.cluster_version import NEWEST_VERSION, VERSION_2, VERSION_14
-from replog.codec import decode_membership, encode_membership
 from replog.config import check_address, check_name
 from replog.errors import ConfigError, MalformedMessage
 from replog.raft.messages import EntryRange
 from replog.replica.claims import Claim
 from replog.replica.messages import StateReport
 from replog.rpc import raft_pb2 as pb
+from replog.storage.codec import decode_membership, encode_membership
 from replog.transport.limits import WireLimits
 from replog.types import (
     INDEX_MAX,

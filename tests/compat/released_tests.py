@@ -25,7 +25,14 @@ FOLDERS = ("integration", *(f"unit/{name}" for name in ("backup", "client", "kv"
 
 FAKES = ("tests/integration/served_node.py",)
 """Fakes of internal interfaces. They must match the new wheel, so the present ones are used."""
-MOVED: dict[str, str] = {}
+MOVED: dict[str, str] = {
+    "replog.bridge.embedded": "replog.node.embedded_objects",
+    "replog.client_link": "replog.service.client_link",
+    "replog.leases": "replog.service.leases",
+    "replog.machine_kind": "replog.node.machine_kind",
+    "replog.node.services": "replog.node.handlers",
+    "replog.service_check": "replog.service.check",
+}
 """Text to replace in the release's files, when an internal name that they import has moved."""
 EXCLUDED: dict[str, str] = {
     "tests/unit/kv/test_client_mistakes.py::test_taking_a_failed_swap": "the advice is logged, for -W error",

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from replog.codec import decode_membership, encode_membership
 from replog.errors import MalformedMessage
 from replog.node.joining.profile import Profile
+from replog.storage.codec import decode_membership, encode_membership
 from replog.testing import virtual_time
 from replog.types import Member, Membership
 from tests.data.compat.generate_keyed_calls import single_node

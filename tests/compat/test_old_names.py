@@ -4,6 +4,7 @@ import contextlib
 import dataclasses
 import importlib
 import json
+import pickle
 import pkgutil
 import sys
 import warnings
@@ -16,7 +17,7 @@ import replog.blocking
 from replog import wal
 from replog.client.cluster_report import report_of
 from replog.compat.storage import PersistFault
-from replog.deprecated.imports import MODULES, NAMES, REMOVED
+from replog.deprecated.imports import MODULES, NAMES, REMOVED, SILENT_MODULES
 from replog.deprecated.metrics import OLD_METRICS
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.kv import KeyValueStore, Range, Transaction
@@ -45,6 +46,20 @@ def test_a_moved_module_has_the_names_of_its_successor(old, new, monkeypatch):
     assert module.__all__
     assert all(getattr(module, name) is getattr(current, name) for name in module.__all__)
     assert not hasattr(module, "no_such_name")
+
+
+@pytest.mark.parametrize(("old", "new"), SILENT_MODULES.items())
+def test_a_module_that_a_release_recommended_imports_without_a_warning(old, new, monkeypatch):
+    monkeypatch.delitem(sys.modules, old, raising=False)
+    with warnings.catch_warnings(action="error"):
+        module, current = importlib.import_module(old), importlib.import_module(new)
+        names = [name for name in module.__all__ if f"{old}.{name}" not in SILENT_MODULES]
+        assert all(getattr(module, name) is getattr(current, name) for name in names)
+
+
+def test_a_pickled_error_of_an_overdue_query_still_loads():
+    error = pickle.loads(b"creplog.query_deadline\nQueryOverdue\n(Vtoo slow\ntR.")
+    assert isinstance(error, replog.errors.DeadlineExceeded)
 
 
 @pytest.mark.parametrize(("old", "new"), NAMES.items())

@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from replog.codec import END_SESSIONS, decode_cluster_version, decode_membership, encode_membership
 from replog.config import ClusterConfig
 from replog.errors import FormatUnknown
 from replog.storage import moved_addresses
+from replog.storage.codec import END_SESSIONS, decode_cluster_version, decode_membership, encode_membership
 from replog.storage.restore import LastEntry, new_membership
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.types import Member, Membership

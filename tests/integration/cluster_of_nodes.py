@@ -10,8 +10,8 @@ from typing import Any
 
 from replog.config import ClusterConfig, NodeConfig
 from replog.node.driver.owner import Observer
+from replog.node.handlers.interfaces import MoreServices
 from replog.node.node import Node
-from replog.node.services.interfaces import MoreServices
 from replog.node.status import NodeStatus
 from replog.server.local_files import free_ports
 from replog.statemachine import StateMachine

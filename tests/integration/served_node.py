@@ -11,7 +11,7 @@ from replog.config import ClusterConfig, NodeConfig
 from replog.errors import DeadlineExceeded, NotLeader, ReplogError
 from replog.net.bursts import BurstGuard
 from replog.node.forwarded_reads import ForwardedReads
-from replog.node.services.log import ClientService
+from replog.node.handlers.log import ClientService
 from replog.replica.effects import Waiter
 from replog.rpc import client_pb2 as pb
 from replog.rpc.methods import CLIENT_PROTOCOL, SESSION

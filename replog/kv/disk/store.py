@@ -37,7 +37,7 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
 
     _replog_kind = MachineKind.KEY_VALUE
     _counts_as = KeyValueStore
-    """See `replog.machine_kind.peers.machine_name`."""
+    """See `replog.node.machine_kind.peers.machine_name`."""
     _gets_max = 1
 
     def __init__(self, *, cache_bytes: int = CACHE_BYTES_DEFAULT) -> None:

@@ -32,9 +32,9 @@ from replog.kv.etcd.services.watches import WatchService
 from replog.net.grpc import Answer, Converse
 from replog.net.http1 import HttpRequest, Response
 from replog.net.scheduling import cancel_and_wait
+from replog.node.handlers.request_metrics import RequestCounts
+from replog.node.handlers.roles import in_session
 from replog.node.node import Node
-from replog.node.services.request_metrics import RequestCounts
-from replog.node.services.roles import in_session
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.audit import AuditLog
 from replog.security.identity import ClientRole

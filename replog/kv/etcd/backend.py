@@ -37,9 +37,9 @@ from replog.net.scheduling import TaskBudget, Tasks
 from replog.net.streams import Refused, Stream
 from replog.node.front_end_context import FrontEndContext
 from replog.node.gate import Gate
+from replog.node.handlers.request_metrics import RequestCounts
+from replog.node.handlers.roles import missing_role
 from replog.node.node import Node
-from replog.node.services.request_metrics import RequestCounts
-from replog.node.services.roles import missing_role
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.audit import GIVEN_UP, AuditLog
 from replog.security.callers import Principal

@@ -27,7 +27,7 @@ from replog.kv.etcd.plain import PUT_BYTES_MAX, Headers, commands_of, found_one,
 from replog.net.grpc import UnaryCall
 from replog.net.grpc.status import status_name
 from replog.net.quotas import bytes_for
-from replog.node.services.request_metrics import OperationCounts
+from replog.node.handlers.request_metrics import OperationCounts
 from replog.replica.effects import Result
 from replog.replica.pending import Interrupted
 from replog.text.loggers import named_logger

@@ -10,7 +10,7 @@ from prometheus_client.metrics_core import Metric
 
 from replog.kv.etcd.backend import Backend
 from replog.kv.etcd.methods import TAKE_MANY, Rpc
-from replog.node.services.request_metrics import OperationCounts
+from replog.node.handlers.request_metrics import OperationCounts
 
 
 def quota_metric(api: Backend) -> Metric:

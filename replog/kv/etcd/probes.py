@@ -11,7 +11,7 @@ from urllib.parse import parse_qs
 
 from replog.kv.etcd.backend import Backend
 from replog.net.http1 import HttpRequest, Response
-from replog.node.services.roles import Roles
+from replog.node.handlers.roles import Roles
 from replog.rpc.etcd import api_pb2 as pb
 
 

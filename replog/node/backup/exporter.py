@@ -21,11 +21,11 @@ from replog.backup.manifest import EntryMark, Manifest, Source, unix_ms_of
 from replog.cluster_version import VERSION_5, VERSION_9
 from replog.config import KIB, MIB
 from replog.errors import HistoryCompacted, SnapshotCorrupt, Unavailable
-from replog.machine_kind.peers import machine_name
 from replog.node.backup.abortable_writer import AbortableWriter
 from replog.node.backup.outcomes import FileEnd
 from replog.node.backup.wall_clock import WallClock
 from replog.node.group import Group
+from replog.node.machine_kind.peers import machine_name
 from replog.replica.application import Application
 from replog.replica.apply import Applier
 from replog.replica.disk_state import StoredLog

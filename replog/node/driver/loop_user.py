@@ -11,7 +11,7 @@ HOST_PROGRAM: Final = "the program that embeds the node is blocking its event lo
 """Begins the description of such a block, by which peers recognize one."""
 _CALL_THE_STATE_MACHINE: Final = (
     "replog.replica.",
-    "replog.query_deadline",
+    "replog.service.query_deadline",
     "replog.statemachine",
     "replog.objects.machine",
     "replog.objects.hosted",

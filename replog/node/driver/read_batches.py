@@ -20,8 +20,8 @@ from replog.errors import DeadlineExceeded, ReplogError
 from replog.net.scheduling import TaskBudget, Tasks
 from replog.node.driver.inbox import Inbox
 from replog.node.driver.waiters import fail, pass_on
-from replog.query_deadline import QueryOverdue, run_query
 from replog.replica.application.queries import Answer, Steps, first_answers_of, start_answers
+from replog.service.query_deadline import QueryOverdue, run_query
 from replog.statemachine import StateMachine, forwarded_hook
 from replog.types import Index
 

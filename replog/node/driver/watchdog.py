@@ -18,10 +18,10 @@ from contextlib import suppress
 from types import FrameType
 from typing import Final
 
-from replog import query_deadline
-from replog.query_deadline import A_QUERY
 from replog.replica.application.queries import answers_of, start_answers
 from replog.replica.apply import Applier
+from replog.service import query_deadline
+from replog.service.query_deadline import A_QUERY
 from replog.statemachine import BuiltInStateMachine, StateMachine
 from replog.system.stacks import Stack, called_by, of_application, places, stack_of
 from replog.text.loggers import named_logger

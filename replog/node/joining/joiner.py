@@ -15,20 +15,20 @@ import secrets
 from collections.abc import Callable
 from typing import Final
 
-from replog.codec import encode_membership
 from replog.config import VOTERS_MAX
 from replog.errors import ConfigError, ReplogError
-from replog.machine_kind.peers import machine_name
 from replog.net.scheduling import cancel_and_wait
 from replog.node.group import Group
 from replog.node.joining import founding
 from replog.node.joining.profile import Profile, View
 from replog.node.joining.search import search_members
 from replog.node.joining.seeds import Seeds
+from replog.node.machine_kind.peers import machine_name
 from replog.replica.admission.status import REMEDY_TIMEOUTS
 from replog.replica.log.entries import range_with_memberships
 from replog.replica.replica import Replica
 from replog.rpc import methods
+from replog.storage.codec import encode_membership
 from replog.storage.data_directory import data_directory_of
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Storage

@@ -13,11 +13,11 @@ from replog.errors import MalformedMessage, MembershipRefused, ReplogError
 from replog.net import streams
 from replog.net.grpc import Answer, UnaryCall
 from replog.node.group import Group
+from replog.node.handlers.unary_calls import UnaryCalls
 from replog.node.joining import seeds
 from replog.node.joining.joiner import Joiner
 from replog.node.joining.profile import Profile
 from replog.node.joining.returning import decode_member_of, with_history
-from replog.node.services.unary_calls import UnaryCalls
 from replog.raft.rules.membership import AddLearner
 from replog.replica.admission.identity import Identity
 from replog.replica.admission.routes import Standing

@@ -11,8 +11,6 @@ from uuid import uuid4
 import msgspec
 
 from replog.errors import ReplogError
-from replog.leases.renewals import is_renewing
-from replog.leases.tasks import LEAVE_SECONDS, result_of
 from replog.objects.binding import named
 from replog.objects.interface import ObjectCalls
 from replog.objects.recipes.expiries import Expiries
@@ -20,6 +18,8 @@ from replog.objects.recipes.locks import TTL_MS_MAX, check_ttl
 from replog.objects.recipes.retry import InFlight, call_with_retries, shared_in_flight, with_retries
 from replog.objects.recipes.wakeups import keyed, notify
 from replog.objects.replicated import Replicated, command, query
+from replog.service.leases.renewals import is_renewing
+from replog.service.leases.tasks import LEAVE_SECONDS, result_of
 from replog.validation.arguments import check_number, check_timeout, check_type
 
 BARRIERS_NAME: Final = "replog_barriers"

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import ParamSpec, TypeVar
 
-from replog.leases.keeper import Lease
 from replog.objects.recipes.lock import Lock
+from replog.service.leases.keeper import Lease
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")

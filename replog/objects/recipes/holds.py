@@ -30,8 +30,8 @@ from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from replog.deprecated.aliases import warn
-from replog.leases.blocks import is_running
 from replog.objects.recipes.lease import Holder
+from replog.service.leases.blocks import is_running
 
 _CALL: Final[ContextVar[tuple[object, object] | None]] = ContextVar("replog_lock_call", default=None)
 

@@ -9,12 +9,12 @@ from typing import Final
 from uuid import uuid4
 
 from replog.errors import NodeStopped, OutcomeUnknown, ReplogError
-from replog.leases.keeper import RENEWALS, Lease, LeaseKeeper
-from replog.leases.tasks import PAUSE_SECONDS, in_background, result_of
 from replog.objects.binding import named
 from replog.objects.interface import ObjectCalls
 from replog.objects.recipes.locks import LOCKS_NAME, Locks
 from replog.objects.recipes.retry import RESPONSE_SECONDS, InFlight, is_transient, shared_in_flight
+from replog.service.leases.keeper import RENEWALS, Lease, LeaseKeeper
+from replog.service.leases.tasks import PAUSE_SECONDS, in_background, result_of
 
 _ABANDONED_MAX: Final = 8
 """With this many unanswered entries for one lock, a node sends no further one."""

@@ -6,13 +6,13 @@ from collections.abc import Callable
 from types import MethodType, TracebackType
 from typing import TYPE_CHECKING, Literal, overload
 
-from replog.leases.blocks import Blocks
-from replog.leases.keeper import Lease
 from replog.objects.binding import named
 from replog.objects.interface import ObjectCalls
 from replog.objects.recipes.holds import Holds, KnowsCaller, Users, current_users
 from replog.objects.recipes.lease import Holder
 from replog.objects.recipes.locks import LOCKS_NAME, Locks, check_ttl
+from replog.service.leases.blocks import Blocks
+from replog.service.leases.keeper import Lease
 from replog.validation.arguments import check_number, check_timeout, check_type
 
 

@@ -14,15 +14,15 @@ from typing import Final, Generic, TypeVar
 import msgspec
 
 from replog.errors import LeaseLost, NodeStopped, ReplogError, UnknownCall
-from replog.leases.blocks import Blocks
-from replog.leases.keeper import Lease, LeaseKeeper
-from replog.leases.tasks import LEAVE_SECONDS, detached, in_background
 from replog.objects.interface import ObjectCalls
 from replog.objects.recipes.expiries import Expiries
 from replog.objects.recipes.locks import TTL_MS_MAX, check_ttl
 from replog.objects.recipes.retry import RESPONSE_SECONDS, call_with_retries
 from replog.objects.replicated import Replicated, command, query, since_version_4
 from replog.objects.rollback.copying import Copier
+from replog.service.leases.blocks import Blocks
+from replog.service.leases.keeper import Lease, LeaseKeeper
+from replog.service.leases.tasks import LEAVE_SECONDS, detached, in_background
 from replog.validation.arguments import SECONDS_MAX, check_timeout, check_type
 
 _T = TypeVar("_T")

@@ -8,8 +8,8 @@ from typing import Any, Final, ParamSpec, TypeVar
 from weakref import WeakValueDictionary
 
 from replog.errors import ClientClosed, OutcomeUnknown, ReplogError, TryLater, UpgradePending
-from replog.leases.tasks import PAUSE_SECONDS, detached
 from replog.objects.interface import ObjectCalls
+from replog.service.leases.tasks import PAUSE_SECONDS, detached
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")

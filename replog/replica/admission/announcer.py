@@ -14,7 +14,6 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from replog.cluster_version import VERSION_2, VERSION_3, VERSION_5
-from replog.codec import encode_cluster_version
 from replog.errors import ReplogError
 from replog.history import History
 from replog.replica.audit.trust import Use
@@ -22,6 +21,7 @@ from replog.replica.context import ReplicaContext
 from replog.replica.proposals import Proposals
 from replog.replica.sessions.format import VERSIONS
 from replog.replica.state import ReplicatedState
+from replog.storage.codec import encode_cluster_version
 from replog.text.loggers import named_logger
 from replog.types import Index, NodeId, Term
 

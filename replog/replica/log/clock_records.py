@@ -12,8 +12,8 @@ from collections.abc import Callable
 from typing import Final
 
 from replog.cluster_version import VERSION_2, VERSION_10
-from replog.codec import SystemEntry
 from replog.errors import MalformedMessage
+from replog.storage.codec import SystemEntry
 from replog.types import Term, Time
 
 CLOCK_RECORD: Final = bytes((SystemEntry.CLOCK_RECORD,))

@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator, Sequence
 
 from msgspec.structs import replace
 
-from replog.codec import encode_membership
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import Unavailable, WalError
 from replog.raft.messages import AppendEntries, CoreMessage, EntryRange
@@ -20,6 +19,7 @@ from replog.replica.log.unsynced import UnsyncedAppends
 from replog.replica.messages import Message
 from replog.storage.batches import join
 from replog.storage.changes import LogWrite
+from replog.storage.codec import encode_membership
 from replog.storage.entry_frames import EntryFrameCodec, memberships_in
 from replog.storage.interface import Storage
 from replog.types import NO_NUMBERS, EntryFrames, EntryKind, Index, Numbers, Term, Time

@@ -8,10 +8,10 @@ from typing import Final
 
 from replog import history
 from replog.cluster_version import VERSION_5
-from replog.codec import decode_history
 from replog.errors import MalformedMessage
 from replog.history import STARTS_MAX, Stamp, TermStart, Timeline
 from replog.storage.changes import LogWrite
+from replog.storage.codec import decode_history
 from replog.storage.interface import Storage
 from replog.types import EntryFrames, EntryKind, Index, SnapshotMeta, Term
 

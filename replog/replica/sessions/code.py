@@ -9,8 +9,8 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from replog.codec import SystemEntry
 from replog.errors import MalformedMessage
+from replog.storage.codec import SystemEntry
 from replog.types import Index
 
 _T = TypeVar("_T")

@@ -3,7 +3,7 @@
 ::
 
     payload of a SYSTEM entry     | operation u8 | session u64 | value u64 | ...
-                                  or another `replog.codec.SystemEntry`
+                                  or another `replog.storage.codec.SystemEntry`
     before the state's bytes      | "RSES" | version u16 | zero u16 | time u64 | term u64 |
                                   | ended term u64 | drawn u64 | count u32 | sessions ... |
 
@@ -17,9 +17,9 @@ from collections.abc import Iterable
 from enum import IntEnum
 from typing import BinaryIO, Final, NamedTuple
 
-from replog.codec import SystemEntry
 from replog.errors import FormatUnknown, MalformedMessage
 from replog.replica.sessions.session import Result, Session, size_of
+from replog.storage.codec import SystemEntry
 from replog.types import CommandError, Term, Time
 
 

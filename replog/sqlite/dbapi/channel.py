@@ -21,7 +21,7 @@ from msgspec import DecodeError, structs
 from replog import errors
 from replog.blocking.client import ReplogClient
 from replog.client.requests import Affinity, Consistency
-from replog.service_check import is_machine_error, wrong_service
+from replog.service.check import is_machine_error, wrong_service
 from replog.sqlite import protocol
 from replog.sqlite.dbapi.parsing import is_update_or_delete, needs_dry_run
 from replog.sqlite.dbapi.renewal import LockRenewal
@@ -142,7 +142,7 @@ class SQLChannel:
         return type(self)(self._get_client, self._timeout)
 
     def greet(self) -> None:
-        """Send the probe of `replog.service_check`. It is never skipped, as it is also a ping."""
+        """Send the probe of `replog.service.check`. It is never skipped, as it is also a ping."""
         try:
             self._query(protocol.Unlock(0), "linearizable", self._timeout)
         except Exception as error:

@@ -21,7 +21,7 @@ from pathlib import Path
 from threading import Lock
 from typing import Final
 
-from replog.client_link import ClientLink, current_link
+from replog.service.client_link import ClientLink, current_link
 from replog.sqlite.engine import Engine
 from replog.sqlite.protocol import SQLReply, SQLStep
 from replog.sqlite.service.commands import version_of

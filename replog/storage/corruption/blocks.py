@@ -10,9 +10,9 @@ from __future__ import annotations
 from contextlib import closing
 from typing import Final, NamedTuple
 
-from replog.codec import ENTRY_HEAD_BYTES
 from replog.errors import MalformedMessage
 from replog.filesystem import File, FileSystem
+from replog.storage.codec import ENTRY_HEAD_BYTES
 from replog.storage.corruption.lineage import ends_of
 from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec, entry_end, find_entry, memberships_in
 from replog.storage.files import IgnoreMediumErrors, is_medium_error

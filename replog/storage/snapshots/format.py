@@ -4,7 +4,7 @@
 
     | magic "RSNP" | version u16 = 2 | cluster version u16 | index u64 | term u64 |
     | body bytes u64 | body CRC-32 u32 | membership bytes u32 |
-    | membership (canonical JSON, `replog.codec`) ... |
+    | membership (canonical JSON, `replog.storage.codec`) ... |
     | from cluster version 5 on: a line feed, and the timeline (JSON, `replog.history`) ... |
     | CRC-32 of all preceding bytes u32 |
     | body ... |                                                     to the end of the file
@@ -29,8 +29,8 @@ from typing import Final, NamedTuple
 
 from replog import history
 from replog.cluster_version import VERSION_2, VERSION_14, check_supported
-from replog.codec import decode_membership, encode_membership
 from replog.errors import FormatUnknown, MalformedMessage, SnapshotCorrupt
+from replog.storage.codec import decode_membership, encode_membership
 from replog.storage.files import with_checksum
 from replog.types import INDEX_MAX, TERM_MAX, Index, SnapshotMeta, Term, with_needs_files
 

@@ -16,9 +16,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from replog.codec import encode_membership
 from replog.config import NodeConfig
 from replog.errors import DirectoryLocked, IdentityMismatch, MalformedMessage, SnapshotCorrupt, StorageError
+from replog.storage.codec import encode_membership
 from replog.storage.interface import Storage, Write
 from replog.testing.disks.storage_samples import (
     CLUSTER,

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from zlib import crc32
 
 from replog.cluster_version import VERSION_2
-from replog.codec import decode_membership
+from replog.storage.codec import decode_membership
 from replog.storage.interface import Recovered, Write
 from replog.types import EntryFrames, EntryKind, HardState, Index, Membership, NodeId, Term
 

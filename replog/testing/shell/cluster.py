@@ -34,8 +34,8 @@ from replog.config import KIB, MIB, ClusterConfig, NodeConfig
 from replog.errors import NodeStopped, UnknownNode
 from replog.node import on_sigterm
 from replog.node.driver.owner import Observer
+from replog.node.handlers.interfaces import MoreServices
 from replog.node.node import Node
-from replog.node.services.interfaces import MoreServices
 from replog.objects.machine import Objects
 from replog.replica.replica import ReplicaConfig
 from replog.statemachine import DiskStateMachine, StateMachine

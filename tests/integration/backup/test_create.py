@@ -16,7 +16,7 @@ from replog.client.backup import download
 from replog.config import MIB
 from replog.errors import BackupStoreFailed, Busy, ConfigError, NodeStopped, PermissionDenied, Unavailable
 from replog.node.backup import exporter
-from replog.node.services import backups
+from replog.node.handlers import backups
 from replog.security.identity import ClientRole
 from tests.certificates import Authority
 from tests.integration.backup.support import COMPACTING, Writer, commands_at, corrupt_snapshot, real_node

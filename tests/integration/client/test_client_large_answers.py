@@ -10,7 +10,7 @@ from collections.abc import Sequence
 import pytest
 
 from replog.errors import CommandFailed, ProposalTooLarge, QueryFailed
-from replog.node.services import session
+from replog.node.handlers import session
 from replog.types import CommandError
 from tests.integration.served_node import ENTRY_BYTES_MAX, ServedNode, served
 

@@ -83,7 +83,7 @@ async def test_a_leader_that_is_slow_but_alive_is_not_left() -> None:
 @pytest.mark.long
 async def test_a_leader_that_reads_nothing_under_backpressure_is_not_left(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "SILENCE_SECONDS_MAX", 1.0)
-    monkeypatch.setattr("replog.node.services.session.SESSION_REQUESTS_MAX", 1)
+    monkeypatch.setattr("replog.node.handlers.session.SESSION_REQUESTS_MAX", 1)
     first, second = ServedNode("a"), ServedNode("b")
     first.hold = asyncio.Event()
     async with served(first, second) as client:

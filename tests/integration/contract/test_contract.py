@@ -21,7 +21,7 @@ from replog.filesystem import OS_FILE_SYSTEM
 from replog.kv import EtcdOptions
 from replog.net.certificates import Certificates
 from replog.net.dial import ConnectFailed, fetch
-from replog.node.services.proposals import SessionProposals
+from replog.node.handlers.proposals import SessionProposals
 from replog.security.identity import ClientRole
 from replog.server.config_file import Configuration, ProcessConfig
 from replog.server.local_files import free_ports

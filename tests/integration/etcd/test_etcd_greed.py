@@ -19,7 +19,7 @@ from replog.kv.etcd import convert
 from replog.kv.etcd.services import auth
 from replog.kv.watch import WatchQueue
 from replog.net.quotas import PARTS, Quota, RequestQuota
-from replog.node.services.health import CHECK
+from replog.node.handlers.health import CHECK
 from replog.rpc import methods
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import ClientRole

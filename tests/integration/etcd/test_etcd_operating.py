@@ -110,7 +110,7 @@ async def test_a_hash_of_all_keys_is_the_same_on_all_nodes_and_does_not_block_wr
 async def test_members_are_changed_through_any_node_and_a_dead_one_is_not_promoted(monkeypatch) -> None:
     # The leader gives up after 1.5 s, long before the follower's own deadline.
     monkeypatch.setattr("replog.kv.etcd.services.members._CHANGE_SECONDS_MAX", 30.0)
-    monkeypatch.setattr("replog.node.services.admin._ANSWER_SHARE", 0.05)
+    monkeypatch.setattr("replog.node.handlers.admin._ANSWER_SHARE", 0.05)
     async with etcd_nodes(3) as (cluster, caller):
         follower = next(at for at, name in enumerate(cluster.names) if not cluster.nodes[name].is_leader)
         etcd, url = caller(follower), "http://127.0.0.1:1"

@@ -42,7 +42,7 @@ TWO_CALLS: Final = HELLO + b"".join(grpc("/etcdserverpb.KV/DeleteRange", DELETE,
 """One that is alone may go over the limits."""
 LIMITS: Final[dict[str, tuple[dict[str, object], bytes, bytes, str]]] = {
     "admin calls": (
-        {"node.services.unary_calls.CALLS_MAX": 0},
+        {"node.handlers.unary_calls.CALLS_MAX": 0},
         HELLO + grpc(f"/{ADMIN_SERVICE}/Status", message(b"")),
         b"too many admin calls",
         NO_ROOM,
@@ -59,7 +59,7 @@ LIMITS: Final[dict[str, tuple[dict[str, object], bytes, bytes, str]]] = {
         b"too many requests",
         NO_ROOM,
     ),
-    "sessions": ({"node.services.log.SESSIONS_MAX": 0}, upgrade(CLIENT_PROTOCOL), b"too many sessions", NO_ROOM),
+    "sessions": ({"node.handlers.log.SESSIONS_MAX": 0}, upgrade(CLIENT_PROTOCOL), b"too many sessions", NO_ROOM),
     "status pages": (
         {"node.status_page.feed.WATCHERS_MAX": 0},
         b"GET /events HTTP/1.0\r\n\r\n",
@@ -139,7 +139,7 @@ DEADLINES: Final[dict[str, tuple[dict[str, int], bytes, int]]] = {
     "silence in HTTP/2": ({}, HELLO + request(1, POST, end=False), 1),
     "the hello of a client": ({}, upgrade(CLIENT_PROTOCOL), 1),
     "the hello of a peer": ({"transport.inbound.HELLO_SECONDS_MAX": 1}, upgrade(PEER_PROTOCOL), 1),
-    "silence in frames": ({"node.services.log.SILENCE_SECONDS_MAX": 1}, upgrade(CLIENT_PROTOCOL), 1),
+    "silence in frames": ({"node.handlers.log.SILENCE_SECONDS_MAX": 1}, upgrade(CLIENT_PROTOCOL), 1),
     "idling is none": ({"net.http1.connection.IDLE_SECONDS_MAX": 1}, b"GET /livez HTTP/1.1\r\nHost: n1\r\n\r\n", 0),
 }
 """Limits that are lowered, all that is sent, and how many deadlines that misses."""

@@ -14,12 +14,13 @@ from functools import partial
 import pytest
 
 import replog
-from replog import ClusterConfig, Node, NodeConfig, ReplogClient, query_deadline
+from replog import ClusterConfig, Node, NodeConfig, ReplogClient
 from replog.errors import DeadlineExceeded
 from replog.node.driver import watchdog
 from replog.objects import waiters
-from replog.query_deadline import SIGNAL, QueryOverdue, run_query
 from replog.server.local_files import free_ports
+from replog.service import query_deadline
+from replog.service.query_deadline import SIGNAL, QueryOverdue, run_query
 from replog.sqlite import SQLiteStateMachine
 from replog.system.stacks import stack_of
 from tests.integration.served_node import until

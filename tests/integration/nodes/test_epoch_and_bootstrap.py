@@ -9,10 +9,10 @@ from time import monotonic
 
 import pytest
 
-from replog.codec import encode_membership
 from replog.errors import NodeStopped
 from replog.raft.rules.membership import AddLearner
 from replog.replica.admission.admission import BOOTSTRAP_TIMEOUTS
+from replog.storage.codec import encode_membership
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Write
 from replog.testing.disks.memory_storage import MemoryStorage

@@ -17,8 +17,8 @@ from replog.errors import (
     Unavailable,
     UnknownNode,
 )
+from replog.node.handlers.membership_plans import MembershipPlan
 from replog.node.node import Node
-from replog.node.services.membership_plans import MembershipPlan
 from replog.raft.rules.membership import AddLearner, AddVoter, RemoveNode, UpdateMember
 from replog.testing.disks.memory_storage import MemoryDisk
 from tests.integration.cluster_of_nodes import NodeCluster, free_ports, metric, nodes, until

@@ -97,7 +97,7 @@ def test_an_error_names_the_line_of_the_caller_and_that_of_the_mistake(node: blo
         node.call(Counter().add, 2**63 - 1 - node.call(Counter().inc) + 1)
     files = [frame.filename for frame in traceback.extract_tb(raised.value.__traceback__)]
     assert files[0] == __file__
-    assert files[-1].endswith("bridge/caller.py")
+    assert files[-1].endswith("objects/caller.py")
     with pytest.raises(WrongArgument, match="command: found str, allowed: bytes"):
         node.propose("text")  # type: ignore[arg-type]
 

@@ -11,7 +11,7 @@ import pytest
 import replog
 from replog.client import follow
 from replog.errors import HistoryCompacted, IndexUnknown, NodeStopped, ReplogError, Unavailable, UnknownCall
-from replog.node.services import session
+from replog.node.handlers import session
 from replog.objects import Counter
 from replog.objects.changes import Changes
 from replog.testing.shell import VirtualCluster, run

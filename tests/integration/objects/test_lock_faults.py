@@ -7,7 +7,7 @@ import pytest
 
 from replog import LeaseLost
 from replog.kv import KeyValueClient, KeyValueLock, KeyValueStore
-from replog.leases.keeper import LeaseKeeper
+from replog.service.leases.keeper import LeaseKeeper
 from replog.testing.shell import VirtualCluster
 from tests.simulation.disks.support import virtual
 from tests.unit.objects.samples import Flags

@@ -11,7 +11,7 @@ from random import Random
 import pytest
 
 import replog
-from replog.leases.blocks import Blocks
+from replog.service.leases.blocks import Blocks
 from replog.testing.shell import VirtualCluster, run
 from tests.integration.cluster_of_nodes import free_ports
 from tests.simulation.disks.support import virtual

@@ -16,8 +16,8 @@ from replog.client import AdminClient
 from replog.client.admin import add_learner, add_voter, demote, promote, remove, update_address
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import MalformedMessage, MembershipRefused, NotLeader, Unavailable, UnknownNode
-from replog.node.services.admin import AdminService
-from replog.node.services.health import CHECK, WATCH, HealthService
+from replog.node.handlers.admin import AdminService
+from replog.node.handlers.health import CHECK, WATCH, HealthService
 from replog.node.status import NodeStatus
 from replog.raft.rules.membership import AddLearner, AddVoter, MembershipChange, RemoveNode, UpdateMember
 from replog.rpc import admin_pb2 as pb
@@ -111,7 +111,7 @@ class OperatedNode:
 @pytest.fixture
 def plans_give_up_early(monkeypatch: pytest.MonkeyPatch) -> None:
     """A short gRPC deadline would race with the answer, so the work gets a small share instead."""
-    monkeypatch.setattr("replog.node.services.admin._ANSWER_SHARE", 0.01)
+    monkeypatch.setattr("replog.node.handlers.admin._ANSWER_SHARE", 0.01)
 
 
 @asynccontextmanager
@@ -399,7 +399,7 @@ async def test_grpc_health_follows_the_node() -> None:
 
 
 async def test_admin_calls_beyond_the_limit_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("replog.node.services.unary_calls.CALLS_MAX", 0)
+    monkeypatch.setattr("replog.node.handlers.unary_calls.CALLS_MAX", 0)
     async with operated(OperatedNode()) as admin:
         with pytest.raises(Unavailable, match="too many admin calls"):
             await admin.status()

@@ -17,7 +17,7 @@ import pytest
 from replog import ReplogClient
 from replog.errors import Busy
 from replog.net.quotas import PARTS
-from replog.node.services import log, session
+from replog.node.handlers import log, session
 from replog.rpc import client_pb2 as cpb
 from replog.rpc import methods
 from replog.rpc import raft_pb2 as rpb

@@ -9,7 +9,7 @@ import weakref
 
 import pytest
 
-from replog.node.services import session
+from replog.node.handlers import session
 from replog.rpc import client_pb2 as cpb
 from replog.rpc import methods
 from replog.types import CommandError

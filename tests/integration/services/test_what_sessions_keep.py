@@ -13,9 +13,9 @@ from grpc_health.v1 import health_pb2
 from replog.errors import Busy
 from replog.net.quotas import PARTS
 from replog.net.streams import Refused, Stream
-from replog.node.services import log, session
-from replog.node.services.chunked_parsing import pieces_of
-from replog.node.services.health import HealthService
+from replog.node.handlers import log, session
+from replog.node.handlers.chunked_parsing import pieces_of
+from replog.node.handlers.health import HealthService
 from replog.rpc import client_pb2 as pb
 from replog.security.callers import TRUSTED
 from tests.integration.served_node import ServedNode

@@ -10,7 +10,7 @@ from queue import SimpleQueue
 
 import pytest
 
-from replog.node.services.session import Shared
+from replog.node.handlers.session import Shared
 from replog.sqlite.memory import Measurement
 from replog.sqlite.service import jobs, readers, reads
 from replog.system.memory import MemoryMeter

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from replog.blocking import ReplogClient
-from replog.node.services.session import ServedStream
+from replog.node.handlers.session import ServedStream
 from replog.sqlite import dbapi
 from replog.sqlite.dbapi import transaction
 from replog.sqlite.service import (

@@ -10,8 +10,8 @@ from replog.client import requests
 from replog.client.call import Call
 from replog.client.futures import ignore_error
 from replog.errors import DiskFull, OutcomeUnknown, ProposalTooLarge, Unavailable
-from replog.leases.renewals import is_renewing
 from replog.objects import Counter
+from replog.service.leases.renewals import is_renewing
 from replog.testing.shell import VirtualCluster
 from tests.simulation.test_order import Journal
 from tests.unit.events.test_client import virtual

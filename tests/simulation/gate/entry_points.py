@@ -16,9 +16,9 @@ from functools import partial
 from google.protobuf.json_format import MessageToJson
 from grpc_health.v1 import health_pb2
 
-from replog.bridge.caller import query_of
 from replog.kv.commands import Changes, encode_get, encode_query
-from replog.node.services.health import CHECK, WATCH
+from replog.node.handlers.health import CHECK, WATCH
+from replog.objects.caller import query_of
 from replog.rpc import admin_pb2, client_pb2
 from replog.rpc.etcd import api_pb2 as pb
 from replog.rpc.failures import error_of

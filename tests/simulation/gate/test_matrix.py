@@ -12,8 +12,8 @@ from replog.errors import DeadlineExceeded, NodeStopped, Unavailable
 from replog.kv.commands import Grant, encode_command
 from replog.kv.etcd.api import methods_of
 from replog.kv.lock import enqueue_transaction, waiter_key
+from replog.node.handlers.roles import NEEDS, in_session
 from replog.node.node import Node
-from replog.node.services.roles import NEEDS, in_session
 from replog.rpc import client_pb2
 from replog.testing.shell import run
 from tests.simulation.gate import states

@@ -9,7 +9,7 @@ import pytest
 from replog import BytesSnapshot, StateMachine
 from replog.errors import MembershipRefused
 from replog.kv import KeyValueClient, KeyValueStore
-from replog.machine_kind.peers import other_kind
+from replog.node.machine_kind.peers import other_kind
 from replog.objects import Counter
 from replog.objects.machine import ObjectMachine
 from replog.raft.rules import reconfiguration

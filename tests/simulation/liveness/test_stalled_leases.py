@@ -249,7 +249,7 @@ MUTANTS = {
     ),
     "a blocked node reports nothing": (
         partial(holders_meet_a_stall, "a command"),
-        Edit("replog.node.services.clock_reports", "ClockReports._report_stall", "watcher.send_report()", "pass"),
+        Edit("replog.node.handlers.clock_reports", "ClockReports._report_stall", "watcher.send_report()", "pass"),
     ),
     "the clock runs during a backlog": (
         partial(holders_meet_a_stall, "a backlog", 1),

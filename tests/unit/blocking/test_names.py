@@ -13,9 +13,9 @@ import replog
 from replog import blocking, events, kv
 from replog.blocking.access import Caller
 from replog.blocking.recipes import Working
-from replog.bridge import access, caller
+from replog.client import object_access as access
 from replog.deprecated.aliases import is_deprecated
-from replog.objects import changes
+from replog.objects import caller, changes
 from replog.objects.recipes import barriers, election, lease, lock, queue
 
 OF_THE_NODE_ITSELF = {"propose_again", "connect_in"}

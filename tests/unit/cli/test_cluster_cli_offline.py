@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from replog.codec import encode_membership
 from replog.config import ClusterConfig, NodeConfig
 from replog.statemachine import BytesSnapshot
+from replog.storage.codec import encode_membership
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Write

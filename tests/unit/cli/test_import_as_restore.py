@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from replog.codec import decode_recovery
 from replog.config import ClusterConfig, NodeConfig
 from replog.statemachine import BytesSnapshot
+from replog.storage.codec import decode_recovery
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Write

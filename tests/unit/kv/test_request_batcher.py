@@ -15,7 +15,7 @@ from replog.kv.commands import encode_put
 from replog.kv.etcd.batcher import RequestBatcher
 from replog.kv.etcd.errors import refused
 from replog.kv.store import KeyValueStore
-from replog.node.services.request_metrics import RequestCounts
+from replog.node.handlers.request_metrics import RequestCounts
 from replog.rpc.etcd import api_pb2 as pb
 
 PUT = b"\x0a\x01k\x12\x01v"

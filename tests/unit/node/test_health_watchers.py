@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 
-from replog.node.services.health import HealthService
+from replog.node.handlers.health import HealthService
 from replog.security.callers import TRUSTED, Principal
 
 

@@ -10,10 +10,10 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from replog.net.http1 import HttpRequest
+from replog.node.handlers.admin import AdminService
+from replog.node.handlers.reflection import REFLECTION
+from replog.node.handlers.roles import NEEDS, Roles, in_session, is_here
 from replog.node.pages import MonitoringPages
-from replog.node.services.admin import AdminService
-from replog.node.services.reflection import REFLECTION
-from replog.node.services.roles import NEEDS, Roles, in_session, is_here
 from replog.node.status_page.view import load_page
 from replog.rpc.methods import ADMIN_SERVICE
 from replog.security.callers import ANONYMOUS, TRUSTED, Principal

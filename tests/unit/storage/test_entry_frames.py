@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from replog.codec import ENTRY_HEAD, decode_entry
 from replog.errors import MalformedMessage, WalEntryTooLarge
 from replog.storage.batches import join
+from replog.storage.codec import ENTRY_HEAD, decode_entry
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.types import INDEX_MAX, NO_NUMBERS, TERM_MAX, EntryFrames, EntryKind, Numbers
 from replog.wal import ChecksumType, Frames, LengthEncoding, codec_of

@@ -9,7 +9,6 @@ from dataclasses import replace
 import pytest
 
 from replog import wal
-from replog.codec import encode_membership
 from replog.errors import (
     CommittedEntriesLost,
     ConfigError,
@@ -20,6 +19,7 @@ from replog.errors import (
     WalCorrupt,
 )
 from replog.filesystem import FileSystem
+from replog.storage.codec import encode_membership
 from replog.storage.corruption.offline_repair import plan_repair, repair
 from replog.storage.data_directory import DiskStorage
 from replog.storage.interface import Write

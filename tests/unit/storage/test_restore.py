@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from replog.codec import encode_membership
 from replog.errors import BackupCorrupt, ConfigError, DirectoryLocked, StorageError
+from replog.storage.codec import encode_membership
 from replog.storage.data_directory import DiskStorage
 from replog.storage.interface import Write
 from replog.storage.outcomes import Mark, OutcomesFile

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from replog.codec import encode_cluster_version
 from replog.config import ClusterConfig, NodeConfig
 from replog.filesystem import OS_FILE_SYSTEM
+from replog.storage.codec import encode_cluster_version
 from replog.storage.data_directory import DiskStorage
 from replog.storage.interface import Storage, Write
 from replog.storage.opening import claim_copy

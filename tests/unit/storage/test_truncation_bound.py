@@ -5,9 +5,9 @@ from itertools import count
 import pytest
 
 from replog import wal
-from replog.codec import ENTRY_HEAD_BYTES
 from replog.config import MIB
 from replog.storage import truncation_bound
+from replog.storage.codec import ENTRY_HEAD_BYTES
 from replog.storage.entry_frames import EntryFrameCodec, find_entry
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.mutants.planting import edit, edited

@@ -9,7 +9,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from replog.codec import encode_membership
 from replog.compat.identity import DurableHistory, Identity
 from replog.config import ClusterConfig
 from replog.errors import MalformedMessage
@@ -43,6 +42,7 @@ from replog.replica.messages import (
     StateReport,
 )
 from replog.rpc import raft_pb2 as pb
+from replog.storage.codec import encode_membership
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.transport.limits import WireLimits
 from replog.transport.messages import _KINDS, Gateway, encode_envelope, size_of

@@ -13,9 +13,9 @@ from replog.kv.etcd import errors
 from replog.kv.etcd.backend import Backend, Service, number_of
 from replog.kv.etcd.methods import CallContext
 from replog.net.streams import Refused
-from replog.node.services.admin import change_of
-from replog.node.services.forwarding import at_leader
-from replog.node.services.membership_plans import MembershipPlan
+from replog.node.handlers.admin import change_of
+from replog.node.handlers.forwarding import at_leader
+from replog.node.handlers.membership_plans import MembershipPlan
 from replog.rpc import methods
 from replog.rpc.admin_pb2 import AdminReply, ChangeMembershipRequest, MemberChange
 from replog.rpc.etcd import api_pb2 as pb

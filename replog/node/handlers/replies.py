@@ -20,10 +20,10 @@ from replog.net.quotas import Quota
 from replog.net.streams import Stream
 from replog.net.transports import wake
 from replog.node.group import Group
-from replog.node.services.open_requests import OpenRequests
-from replog.query_deadline import QueryOverdue
+from replog.node.handlers.open_requests import OpenRequests
 from replog.rpc import client_pb2 as pb
 from replog.rpc.failures import failure_of
+from replog.service.query_deadline import QueryOverdue
 from replog.text.escaping import readable
 from replog.text.loggers import named_logger
 from replog.transport.limits import WireLimits

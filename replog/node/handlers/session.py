@@ -1,7 +1,7 @@
 """A session: one client's stream, with many requests in flight.
 
 The reader starts requests without waiting for them. Replies are sent in order of completion
-(`replog.node.services.replies`). A session at one of its limits is not read from
+(`replog.node.handlers.replies`). A session at one of its limits is not read from
 (backpressure).
 """
 
@@ -22,13 +22,13 @@ from replog.net.scheduling import TaskBudget, cancel_and_wait
 from replog.net.streams import DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, Refused, Stream
 from replog.node.deadlines import within
 from replog.node.group import Group
-from replog.node.services.chunked_parsing import PIECE_BYTES_TARGET, parse, pieces_of
-from replog.node.services.open_requests import OpenRequests
-from replog.node.services.proposals import SessionProposals
-from replog.node.services.queries import GATE_SECONDS_MAX, SessionQueries
-from replog.node.services.replies import ReplyWriter
-from replog.node.services.request_metrics import RequestCounts
-from replog.node.services.roles import Roles, in_session
+from replog.node.handlers.chunked_parsing import PIECE_BYTES_TARGET, parse, pieces_of
+from replog.node.handlers.open_requests import OpenRequests
+from replog.node.handlers.proposals import SessionProposals
+from replog.node.handlers.queries import GATE_SECONDS_MAX, SessionQueries
+from replog.node.handlers.replies import ReplyWriter
+from replog.node.handlers.request_metrics import RequestCounts
+from replog.node.handlers.roles import Roles, in_session
 from replog.rpc import client_pb2 as pb
 from replog.rpc.methods import PROTOCOL_VERSION, describe_versions, is_understood
 from replog.statemachine import internal_hooks

@@ -11,7 +11,7 @@ from prometheus_client.metrics_core import Metric
 from replog.config import ClusterConfig, NodeConfig
 from replog.net.grpc import Answer, Converse
 from replog.net.http1 import HttpRequest, Response
-from replog.node.services.request_metrics import RequestCounts
+from replog.node.handlers.request_metrics import RequestCounts
 from replog.node.status import NodeStatus
 from replog.raft.rules.membership import MembershipChange
 from replog.security.audit import AuditLog
@@ -54,7 +54,7 @@ class MoreServices(Protocol):
 
     @property
     def needs(self) -> Mapping[str, Any]:
-        """The required role of each method, as in `replog.node.services.roles.NEEDS`."""
+        """The required role of each method, as in `replog.node.handlers.roles.NEEDS`."""
         ...
 
     @property

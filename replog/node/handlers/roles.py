@@ -17,8 +17,8 @@ from replog.errors import PermissionDenied
 from replog.net.http1 import HttpRequest, Response, Upgrade
 from replog.net.http1.messages import FROM_WEB_PAGE
 from replog.node.attachment.roles import RequestRoles
-from replog.node.services.health import CHECK, WATCH
-from replog.node.services.reflection import REFLECTION
+from replog.node.handlers.health import CHECK, WATCH
+from replog.node.handlers.reflection import REFLECTION
 from replog.rpc import methods
 from replog.rpc.methods import CLIENT_PROTOCOL, CLOCK_PROTOCOL, PEER_PROTOCOL, SESSION, admin_method
 from replog.security.audit import AuditLog

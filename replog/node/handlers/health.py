@@ -12,7 +12,7 @@ from replog.net import streams
 from replog.net.grpc import UnaryCall
 from replog.net.streams import Refused, Stream
 from replog.net.transports import wake
-from replog.node.services.unary_calls import REQUEST_BYTES_MAX, parse_request
+from replog.node.handlers.unary_calls import REQUEST_BYTES_MAX, parse_request
 from replog.rpc.methods import ADMIN_SERVICE, CLIENT_SERVICE
 
 _Status = health_pb2.HealthCheckResponse

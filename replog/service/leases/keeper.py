@@ -18,9 +18,9 @@ from contextlib import suppress
 from typing import Final
 
 from replog.errors import LeaseLost, NodeStopped, ReplogError
-from replog.leases.renewals import is_renewing
-from replog.leases.stalls import HasStalls, Stalls
-from replog.leases.tasks import LEAVE_SECONDS, PAUSE_SECONDS, in_background, shielded
+from replog.service.leases.renewals import is_renewing
+from replog.service.leases.stalls import HasStalls, Stalls
+from replog.service.leases.tasks import LEAVE_SECONDS, PAUSE_SECONDS, in_background, shielded
 
 _SHARE_USED: Final = 0.9
 """The fraction of the TTL that the holder relies on."""

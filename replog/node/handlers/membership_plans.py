@@ -33,7 +33,7 @@ from replog.errors import (
     Unavailable,
     UnknownNode,
 )
-from replog.node.services.interfaces import ServedForOperators
+from replog.node.handlers.interfaces import ServedForOperators
 from replog.node.status import NodeStatus
 from replog.raft.rules.membership import AddLearner, AddVoter, MembershipChange, RemoveNode, UpdateMember
 from replog.text.escaping import quote

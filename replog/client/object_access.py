@@ -12,14 +12,14 @@ from collections.abc import Callable, Coroutine, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
-from replog.bridge.requests import Requests
 from replog.deprecated import attributes
-from replog.leases.stalls import Stalls
-from replog.service_check import ExpectedService
+from replog.service.check import ExpectedService
+from replog.service.leases.stalls import Stalls
+from replog.service.requests import Requests
 from replog.types import Consistency, Index, Page
 
 if TYPE_CHECKING:
-    from replog.bridge.caller import Caller
+    from replog.objects.caller import Caller
     from replog.objects.calls import ObjectMethod as ObjectMethod
     from replog.objects.changes import Changes
     from replog.objects.recipes.barriers import Barrier, DoubleBarrier
@@ -53,19 +53,19 @@ class ObjectAccess(Requests):
 
     @staticmethod
     def _replog_query_of(method: object) -> ObjectMethod:
-        from replog.bridge.caller import query_of
+        from replog.objects.caller import query_of
 
         return query_of(method)
 
     @staticmethod
     def _replog_objects_service() -> ExpectedService:
-        from replog.bridge.caller import SERVICE
+        from replog.objects.caller import SERVICE
 
         return SERVICE
 
     @cached_property
     def _caller(self) -> Caller:
-        from replog.bridge.caller import Caller
+        from replog.objects.caller import Caller
 
         return Caller(self)
 
@@ -141,7 +141,7 @@ class ObjectAccess(Requests):
 
         The options have the same meaning as for `propose` and `query`.
         """
-        from replog.bridge.caller import Caller
+        from replog.objects.caller import Caller
 
         return Caller(self, timeout=timeout, consistency=consistency, max_age=max_age)
 

@@ -14,7 +14,7 @@ from grpc_reflection.v1alpha import reflection_pb2
 
 from replog.net.scheduling import TaskBudget
 from replog.net.streams import Stream
-from replog.node.services.unary_calls import parse_request
+from replog.node.handlers.unary_calls import parse_request
 from replog.rpc import admin_pb2, client_pb2
 
 REFLECTION: Final = tuple(

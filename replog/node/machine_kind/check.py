@@ -25,7 +25,7 @@ from typing import Final
 
 from replog.config import NodeConfig
 from replog.errors import ReplayDiverged, ReplogError, SnapshotCorrupt
-from replog.machine_kind.formats import kind_of_command, kinds_of_files, kinds_of_snapshot
+from replog.node.machine_kind.formats import kind_of_command, kinds_of_files, kinds_of_snapshot
 from replog.replica.application import Application
 from replog.replica.disk_state import StoredLog
 from replog.replica.sessions.format import VERSIONS

@@ -1,8 +1,8 @@
 """The admin service: status, health, membership, leadership, snapshots and backups.
 
 All calls are unary. A follower answers leader-only calls with the leader's id and address, unless
-the caller asks it to forward them (`replog.node.services.forwarding`).
-Multi-step changes are in `replog.node.services.membership_plans`; repeating an interrupted call
+the caller asks it to forward them (`replog.node.handlers.forwarding`).
+Multi-step changes are in `replog.node.handlers.membership_plans`; repeating an interrupted call
 resumes it.
 """
 
@@ -21,11 +21,11 @@ from replog.config import check_address, check_name
 from replog.errors import ConfigError, MalformedMessage, ReplogError, Unavailable
 from replog.net import streams
 from replog.net.grpc import Answer, UnaryCall, seconds_of
-from replog.node.services.backups import BackupDownloads
-from replog.node.services.forwarding import at_leader
-from replog.node.services.interfaces import ServedForOperators
-from replog.node.services.membership_plans import MembershipPlan
-from replog.node.services.unary_calls import UnaryCalls
+from replog.node.handlers.backups import BackupDownloads
+from replog.node.handlers.forwarding import at_leader
+from replog.node.handlers.interfaces import ServedForOperators
+from replog.node.handlers.membership_plans import MembershipPlan
+from replog.node.handlers.unary_calls import UnaryCalls
 from replog.raft.rules.membership import AddLearner, AddVoter, MembershipChange, RemoveNode, UpdateMember
 from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods

@@ -7,7 +7,7 @@ from time import perf_counter
 from typing import TYPE_CHECKING
 
 from replog.node.group import Group
-from replog.node.services.request_metrics import OperationCounts, RequestCounts
+from replog.node.handlers.request_metrics import OperationCounts, RequestCounts
 from replog.rpc import client_pb2 as pb
 from replog.tracing import spans
 

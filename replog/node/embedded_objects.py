@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from replog.bridge.access import ObjectAccess
+from replog.client.object_access import ObjectAccess
 from replog.cluster_version import VERSION_4
 from replog.service import Service
-from replog.service_check import wrong_service
+from replog.service.check import wrong_service
 from replog.statemachine import MachineKind, StateMachine
 
 if TYPE_CHECKING:

@@ -1,6 +1,6 @@
 """The client service: admits sessions and holds their shared quotas.
 
-A session (`replog.node.services.session`) is a stream with many requests in flight, over replog's
+A session (`replog.node.handlers.session`) is a stream with many requests in flight, over replog's
 frames or gRPC. Replies are sent in order of completion. Nothing here knows Raft: a proposal goes to
 the node with a waiter, and a query is a read barrier followed by a call of the state machine.
 
@@ -22,8 +22,8 @@ from replog.net.scheduling import Tasks
 from replog.net.slots import ConnectionSlot
 from replog.net.streams import Refused, Stream, StreamBroken
 from replog.node.group import Group
-from replog.node.services.roles import Roles
-from replog.node.services.session import ServedStream, Shared
+from replog.node.handlers.roles import Roles
+from replog.node.handlers.session import ServedStream, Shared
 from replog.rpc.methods import CLIENT_PROTOCOL, FORWARDING_HEADER
 from replog.text.loggers import named_logger
 from replog.transport.limits import WireLimits

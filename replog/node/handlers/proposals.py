@@ -31,8 +31,8 @@ from replog.net.scheduling import Tasks
 from replog.net.streams import Stream
 from replog.node.deadlines import too_late
 from replog.node.group import Group
-from replog.node.services.replies import ReplyWriter, Results
-from replog.node.services.roles import Roles
+from replog.node.handlers.replies import ReplyWriter, Results
+from replog.node.handlers.roles import Roles
 from replog.node.staleness import has_caught_up
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, KEYED_NUMBER_MIN
 from replog.rpc import client_pb2 as pb

@@ -10,7 +10,6 @@ from typing import Any, Final, NoReturn, ParamSpec, TypeVar, get_args
 
 from msgspec.msgpack import decode
 
-from replog.bridge.requests import Requests
 from replog.config import check_choice
 from replog.errors import CommandFailed, QueryFailed, UnknownCall, UpgradePending
 from replog.objects.binding import method_of
@@ -20,7 +19,8 @@ from replog.objects.exceptions import exception_of, understood_exact
 from replog.objects.machine import NOT_ANNOUNCED, UPGRADE_PENDING
 from replog.objects.moments import NEEDS_CLOCK
 from replog.objects.validation_errors import for_both_handlers
-from replog.service_check import ExpectedService
+from replog.service.check import ExpectedService
+from replog.service.requests import Requests
 from replog.statemachine import MachineKind
 from replog.types import Consistency, Index
 from replog.validation.arguments import WrongArgument, check_seconds, check_timeout

@@ -44,7 +44,7 @@ class ExpectedService:
 
 
 class Endpoint(Protocol):
-    """A node or a client. See `replog.bridge.requests.Requests`."""
+    """A node or a client. See `replog.service.requests.Requests`."""
 
     async def query(
         self, request: bytes, consistency: Consistency = ..., max_age: float | None = ..., timeout: float | None = ...

@@ -7,12 +7,12 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from threading import get_ident
 
-from replog.service_check import ExpectedService, ServiceCheck
+from replog.service.check import ExpectedService, ServiceCheck
 from replog.types import Consistency, Index
 
 
 class Requests(ABC):
-    """Implemented by `replog.bridge.access.ObjectAccess`, and used by its `Caller`."""
+    """Implemented by `replog.client.object_access.ObjectAccess`, and used by its `Caller`."""
 
     @abstractmethod
     async def propose(self, command: bytes, *, timeout: float | None = None) -> bytes: ...
