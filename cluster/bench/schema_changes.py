@@ -12,7 +12,7 @@ import replog
 from cluster.bench.tables import Lines, header
 from replog.cluster_version import NEWEST_VERSION
 from replog.objects.machine import ObjectMachine
-from replog.statemachine import finish
+from replog.statemachine.digests import finish
 
 ORDERS: Final = 100_000
 KINDS: Final = ("Four fields", "With two lines and a time", "The same, with `__post_init__`")

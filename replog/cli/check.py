@@ -14,7 +14,8 @@ from replog.cli.options import Request
 from replog.cli.output import Form, emit, say
 from replog.errors import ReplogError, Unavailable, WrongClass
 from replog.server.state_machine import MACHINE_HELP, load_application, module_names
-from replog.statemachine import StateMachine, internal_hooks
+from replog.statemachine import StateMachine
+from replog.statemachine.hooks import hooks_of
 
 app = Commands()
 _LEFT_BEHIND: Final = (
@@ -57,7 +58,7 @@ def check(
     label, name = label.strip(), ",".join(machine)
     try:
         loaded = load_application(name)
-        if isinstance(loaded, StateMachine) and not internal_hooks(loaded)._replog_has_fixed_rules:
+        if isinstance(loaded, StateMachine) and not hooks_of(loaded).traits.has_fixed_rules:
             notes = _version_notes(loaded, label, name, data_dir, request)
             _print_notes(notes)
             if not request.as_json:

@@ -19,7 +19,7 @@ from replog.deprecated import attributes
 from replog.raft.quorum import failures_tolerated
 from replog.security.description import WARNING_DAYS, remaining
 from replog.service.query_deadline import A_QUERY
-from replog.statemachine import are_alike
+from replog.statemachine.kinds import are_alike
 
 _BACKUP_DELAY_SECONDS: Final = 7.0
 """A backup may be this much older than its interval without a note."""

@@ -18,7 +18,7 @@ MODULES: Final = {
     "replog.metrics": "replog.node.metrics.collector",
     "replog.metrics.collector": "replog.node.metrics.collector",
     "replog.object_access": "replog.client.object_access",
-    "replog.object_names": "replog.statemachine",
+    "replog.object_names": "replog.statemachine.kinds",
     "replog.object_requests": "replog.service.requests",
     "replog.objects.access": "replog.objects.caller",
     "replog.objects.annotations": "replog.objects.encoding.annotations",

@@ -11,7 +11,7 @@ from replog.events.protocol import GetInfo, pack
 from replog.events.requests import Access
 from replog.events.values import LogInfo
 from replog.service.check import ExpectedService
-from replog.statemachine import MachineKind
+from replog.statemachine.kinds import MachineKind
 
 _SERVICE: Final = ExpectedService(kind=MachineKind.EVENT_LOG, probe=pack(GetInfo()), is_answer=Decoder(LogInfo).decode)
 

@@ -35,11 +35,11 @@ from replog.statemachine import (
     HasMetrics,
     HasStateFiles,
     LongPolling,
-    MachineKind,
     SnapshotWriter,
     StateFile,
     UsesWallClock,
 )
+from replog.statemachine.kinds import HasTraits, MachineKind, Traits
 from replog.types import CommandError, Entry, EntryKind
 
 _STREAMS_PER_PAGE: Final = 1000
@@ -52,15 +52,14 @@ _VERSION_16: Final = 16
 
 
 @HasServices.register  # as a base, it would conflict with a subclass that lists the mixin first
-class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallClock, HasMetrics):
+class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallClock, HasMetrics, HasTraits):
     """The state machine that hosts the event log. Pass an instance to a node.
 
     It has no options: retention is replicated state, which `EventLog.set_retention` changes.
     """
 
-    _replog_kind = MachineKind.EVENT_LOG
+    _replog_traits = Traits(kind=MachineKind.EVENT_LOG, ignores_python=True)
     """Lets a node name the mistake if it is started on the data of another service."""
-    _replog_ignores_python = True
 
     def __init__(self) -> None:
         self._head = Head()

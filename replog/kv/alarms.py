@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from replog.statemachine import ActiveAlarm
+from replog.service.built_in import ActiveAlarm
 
 _NO_SPACE: Final = (
     "the store has exceeded quota_bytes, and refuses etcd writes that add data: delete keys and run "

@@ -43,7 +43,7 @@ from replog.kv.commands import (
     Transaction,
 )
 from replog.service.check import ExpectedService
-from replog.statemachine import MachineKind
+from replog.statemachine.kinds import MachineKind
 from replog.types import CommandError
 from replog.validation.arguments import NUMBER_MAX, WrongArgument, check_bytes, check_number, check_sequence, check_type
 

@@ -15,8 +15,7 @@ from replog.kv.targets import target_of
 from replog.kv.upkeep import StoreUpkeep
 from replog.kv.watch import Watched, WatchHub
 from replog.service import ClientRole, ServiceContext
-from replog.service.built_in import BuiltInService
-from replog.statemachine import ActiveAlarm
+from replog.service.built_in import ActiveAlarm, BuiltInService
 
 if TYPE_CHECKING:
     from replog.node.service_context import NodeContext

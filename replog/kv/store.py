@@ -76,15 +76,10 @@ from replog.kv.versions.past import HistoryCursor, written_to
 from replog.kv.versions.version import MARK_MASK, VERSION_BYTES
 from replog.kv.versions.versions import MemoryVersions
 from replog.service import HasServices, Service, ServiceContext
-from replog.statemachine import (
-    AppliesInSteps,
-    BuiltInStateMachine,
-    CommandError,
-    Digest,
-    MachineKind,
-    ScreensCommands,
-    beyond_loss,
-)
+from replog.statemachine import AppliesInSteps, CommandError, ScreensCommands, beyond_loss
+from replog.statemachine.digests import Digest
+from replog.statemachine.hooks import BuiltInStateMachine, ReplayHooks, SpaceHooks
+from replog.statemachine.kinds import MachineKind, Traits
 from replog.types import Declined, Entry, Index, Term, Time
 from replog.wal.format.checksum import crc32
 
@@ -112,11 +107,10 @@ ALARMS_MAX: Final = 1000
 @AppliesInSteps.register  # as bases, these would conflict with a subclass that lists a mixin first
 @ScreensCommands.register
 @HasServices.register
-class KeyValueStore(BuiltInStateMachine):
+class KeyValueStore(BuiltInStateMachine, SpaceHooks, ReplayHooks):
     """The key-value state machine. `replog.kv.commands` defines its commands and queries."""
 
-    _replog_kind = MachineKind.KEY_VALUE
-    _replog_has_fixed_rules = True
+    _replog_traits = Traits(kind=MachineKind.KEY_VALUE, has_fixed_rules=True)
     _gets_max = sys.maxsize
     """The most gets in one batch of queries."""
 

@@ -18,7 +18,10 @@ from replog.node.fingerprint.classes import fingerprint_of, imported_modules, in
 from replog.node.fingerprint.contents import checksum
 from replog.node.fingerprint.modules import Part
 from replog.replica.application.code_identity import CodeIdentity
-from replog.statemachine import DiskStateMachine, StateMachine, internal_hooks
+from replog.statemachine import StateMachine
+from replog.statemachine.hooks import hooks_of
+from replog.statemachine.kinds import is_built_in_class, traits_of
+from replog.statemachine.object_hooks import ObjectHooks
 
 _LABEL_BYTES_MAX: Final = 140
 """Leaves room for the versions of Python and SQLite within 200 bytes."""
@@ -37,10 +40,10 @@ def identify_code(
     cluster version decides what the machine's commands do. `served_modules` are the modules that
     MACHINE names on the command line, which may configure the machine with plain values.
     """
-    if internal_hooks(machine)._replog_has_fixed_rules:
+    if hooks_of(machine).traits.has_fixed_rules:
         return CodeIdentity()
     machines = list(_with_wrapped(machine))
-    sqlite = {each._replog_sqlite_version for _, each in machines if issubclass(type(each), DiskStateMachine)}
+    sqlite = {traits_of(type(each)).sqlite_version for _, each in machines}
     python = f" python-{sys.version_info[0]}.{sys.version_info[1]}"
     runtime = python + "".join(f" sqlite-{each}" for each in sorted(sqlite) if each)
     parts = set() if label else _parts(machines, served_modules)
@@ -50,8 +53,8 @@ def identify_code(
         level = checksum(str(sys.flags.optimize))
         parts.add(Part(level, "python -O", level, is_since_14=True))
         name = _combined(parts)
-    # A subclass has code of its own, so only the class that sets the attribute counts.
-    ignores_python = "_replog_ignores_python" in vars(type(machine))
+    # A subclass has code of its own, so only the built-in class itself counts.
+    ignores_python = is_built_in_class(type(machine)) and traits_of(type(machine)).ignores_python
     return CodeIdentity(
         version=name if ignores_python else name + runtime,
         version_before_14=former + runtime,
@@ -88,7 +91,8 @@ def _parts(machines: list[tuple[str | None, Any]], served_modules: Sequence[str]
     parts = {each for name in served_modules for each in imported_modules(name)}
     for path, machine in machines:
         parts |= injected_modules(type(machine), _attributes(machine).values())
-        for role, cls in [("", type(machine)), *internal_hooks(machine)._replog_hosted_classes()]:
+        hosted = machine._replog_hosted_classes() if isinstance(machine, ObjectHooks) else ()
+        for role, cls in [("", type(machine)), *hosted]:
             found = fingerprint_of(cls)
             parts |= found.modules
             if found.identity and path is not None:

@@ -11,7 +11,8 @@ from replog.client.object_access import ObjectAccess
 from replog.cluster_version import VERSION_4
 from replog.service import Service
 from replog.service.check import wrong_service
-from replog.statemachine import MachineKind, StateMachine
+from replog.statemachine import StateMachine
+from replog.statemachine.kinds import MachineKind
 
 if TYPE_CHECKING:
     from replog.objects.machine import ObjectMachine

@@ -53,7 +53,7 @@ from replog.replica.replica import Replica
 from replog.rpc import admin_pb2 as pb
 from replog.rpc.methods import CLIENT_PROTOCOL, CLOCK_PROTOCOL, PEER_PROTOCOL, SESSION
 from replog.security.callers import ANONYMOUS
-from replog.statemachine import are_alike
+from replog.statemachine.kinds import are_alike
 from replog.system.memory_budget import fitted_bytes
 from replog.text.loggers import named_logger, report_suppressed
 from replog.transport import WireLimits

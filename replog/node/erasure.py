@@ -19,6 +19,7 @@ from replog.node.handlers.forwarding import MemberClient
 from replog.replica.snapshots.purge import Purge
 from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods
+from replog.statemachine.kinds import traits_of
 from replog.storage.data_directory import DiskStorage, data_directory_of
 from replog.types import Index, NodeId
 
@@ -36,7 +37,8 @@ class Erasure:
 
     def __init__(self, group: Group, shipper: Shipper | None, timeout: float | None) -> None:
         if (eraser := group.services.built_in.eraser) is None:
-            raise ConfigError("the cluster's state machine", group.state_machine._replog_kind.value, "the event log")
+            kind = traits_of(type(group.state_machine)).kind
+            raise ConfigError("the cluster's state machine", kind.value, "the event log")
         self._eraser, self._group, self._shipper = eraser, group, shipper
         self._replica = group.running().replica
         self._clock = asyncio.get_running_loop().time

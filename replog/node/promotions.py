@@ -13,7 +13,7 @@ from replog.node.machine_kind.peers import other_kind
 from replog.raft.rules.membership import AddLearner, AddVoter, MembershipChange
 from replog.replica.peers.fitness import PROBATION_TIMEOUTS
 from replog.rpc import methods
-from replog.statemachine import are_alike
+from replog.statemachine.kinds import are_alike
 from replog.types import NodeId
 
 

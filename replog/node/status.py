@@ -19,7 +19,7 @@ from replog.raft.status import PeerStatus
 from replog.replica.replica import Replica
 from replog.replica.snapshots.transfer import SnapshotProgress
 from replog.rpc.methods import STATUS_FORMAT
-from replog.statemachine import ActiveAlarm
+from replog.service.built_in import ActiveAlarm
 from replog.storage.repairs import Repair, RepairKind
 from replog.transport import PeerTransport
 from replog.types import Index, Membership, NodeId, Role, Term
@@ -248,7 +248,7 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
         log_bytes=replica.storage.size_bytes,
         incarnation=replica.storage.recovered.incarnation,
         state_machine=machine_name(replica.application.state_machine),
-        sqlite_version=disk._replog_sqlite_version if (disk := replica.application.disk_machine) is not None else "",
+        sqlite_version=replica.application.hooks.traits.sqlite_version,
         code_version=replica.application.code_version,
         code_version_in_force=replica.application.sessions.code.version,
         per_host_files=replica.application.sessions.code.hosts.files,

@@ -21,7 +21,7 @@ from replog.objects.moments import NEEDS_CLOCK
 from replog.objects.validation_errors import for_both_handlers
 from replog.service.check import ExpectedService
 from replog.service.requests import Requests
-from replog.statemachine import MachineKind
+from replog.statemachine.kinds import MachineKind
 from replog.types import Consistency, Index
 from replog.validation.arguments import WrongArgument, check_seconds, check_timeout
 

@@ -34,7 +34,7 @@ from replog.objects.evolution.compatibility import Code
 from replog.objects.evolution.lineage import Generation, ObjectLineage
 from replog.objects.evolution.versions import RecordedState, Versions
 from replog.objects.state import Attributes
-from replog.statemachine import Digest, Parts
+from replog.statemachine.digests import Digest, Parts
 
 _PLAIN: Final = frozenset({str, int, bytes, bool, type(None)})
 _SEQUENCES: Final = ("List", "VarTuple", "Tuple", "Fields")

@@ -68,15 +68,11 @@ from replog.objects.snapshot import (
 )
 from replog.objects.whole_digest import whole_digest
 from replog.service import HasServices, Service, ServiceContext
-from replog.statemachine import (
-    CommandError,
-    Digest,
-    MachineKind,
-    SnapshotWriter,
-    VersionedStateMachine,
-    beyond_loss,
-    describe_objects,
-)
+from replog.statemachine import CommandError, SnapshotWriter, beyond_loss
+from replog.statemachine.digests import Digest
+from replog.statemachine.hooks import BuiltInStateMachine
+from replog.statemachine.kinds import MachineKind, Traits, describe_objects
+from replog.statemachine.object_hooks import ObjectHooks
 from replog.system.interrupts import reraise_if_interrupt
 from replog.text.escaping import readable
 from replog.types import Declined, Entry, Index, NodeId, Term, Time
@@ -103,11 +99,10 @@ _as_tuple: Final = msgspec.structs.astuple
 
 
 @HasServices.register  # as a base, it would conflict with a subclass that lists the mixin first
-class ObjectMachine(VersionedStateMachine):
+class ObjectMachine(BuiltInStateMachine, ObjectHooks):
     """Applies calls to its objects."""
 
-    _replog_kind = MachineKind.OBJECTS
-    _replog_compares_results = False
+    _replog_traits = Traits(kind=MachineKind.OBJECTS, compares_results=False, decodes_snapshots=True)
 
     def __init__(self, objects: Objects, *, announced: bool = False) -> None:
         """`objects` is one object, a list, or a mapping by name. Names default to the class name.
@@ -744,8 +739,6 @@ class ObjectMachine(VersionedStateMachine):
         raise UnknownCall(f"the node has no query {name:.100}; upgrade the nodes before their clients") from None
 
     # -- snapshots --------------------------------------------------------------------------------
-
-    _replog_decodes_snapshots = True
 
     def snapshot(self) -> SnapshotWriter:
         """Raises `TypeError`, which names the attribute that cannot be encoded."""

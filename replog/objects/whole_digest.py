@@ -32,7 +32,7 @@ from replog.objects.evolution.compatibility import Code
 from replog.objects.evolution.lineage import Generation
 from replog.objects.evolution.versions import Versions
 from replog.objects.strict_checksum import StrictChecksum
-from replog.statemachine import Digest, Parts
+from replog.statemachine.digests import Digest, Parts
 
 _MAPS: Final = frozenset({dict, tags.Pairs})
 _ARRAYS: Final = frozenset({list, tuple})

@@ -278,7 +278,7 @@ class Applier:
     def _count(self, first: Index, results: Sequence[Result]) -> None:
         """Note the outcomes of commands, some of which may have failed."""
         application, sessions, start = self.application, self.sessions, first
-        has_skipped = application.hooks._replog_has_skipped()
+        has_skipped = application.versioned is not None and application.versioned._replog_has_skipped()
         for index, result in enumerate(results, first):
             if isinstance(result, CommandError):
                 sessions.without_effect.add(index)
@@ -326,7 +326,8 @@ class Applier:
     def _switch(self, index: Index, switch: CodeSwitch) -> None:
         code = self.sessions.code
         if code.version != switch.version:
-            self.application.hooks._replog_code_changed()
+            if self.application.versioned is not None:
+                self.application.versioned._replog_code_changed()
             self.application.review_schema()
         if switch.drops_results:
             self.sessions.forget_results()

@@ -326,13 +326,13 @@ class SpaceGuard:
     @property
     def _copies_state(self) -> bool:
         """Whether a snapshot is assumed to be built in memory."""
-        return self._is_in_memory and self._application.hooks._replog_memory_needed() is None
+        return self._is_in_memory and self._application.hooks.space._replog_memory_needed() is None
 
     def _memory_needed(self) -> int:
         space = self.measured
         if not self.memory.limit_bytes or not self._is_in_memory or not self._snapshots.has_state:
             return 0
-        if (needed_bytes := self._application.hooks._replog_memory_needed()) is not None:
+        if (needed_bytes := self._application.hooks.space._replog_memory_needed()) is not None:
             return needed_bytes
         if space is None or not self._takes_snapshots:
             return 0
@@ -341,7 +341,7 @@ class SpaceGuard:
         return encoded_bytes if self._snapshots.is_writing else self._snapshot_memory(encoded_bytes)
 
     def _snapshot_memory(self, encoded_bytes: int) -> int:
-        decodes = self._application.hooks._replog_decodes_snapshots
+        decodes = self._application.hooks.traits.decodes_snapshots
         return 2 * encoded_bytes + decodes * self.memory.decoded_bytes(encoded_bytes)  # a buffer and its result
 
     def _release_memory(self, applied_index: Index) -> None:
@@ -357,7 +357,7 @@ class SpaceGuard:
             return max(self._files_bytes - space.snapshot_bytes, log_bytes)
         stored_bytes = space.snapshot_bytes + log_bytes
         # A snapshot frees no log for what is only in memory, and the one after it must fit too.
-        unlogged_bytes = max(0, self._application.hooks._replog_snapshot_bytes_min() - stored_bytes)
+        unlogged_bytes = max(0, self._application.hooks.space._replog_snapshot_bytes_min() - stored_bytes)
         return stored_bytes + 2 * unlogged_bytes if self._takes_snapshots else 0
 
     def _measure(self) -> None:
@@ -398,7 +398,7 @@ class SpaceGuard:
             if (yield from snapshots.compact_fully()):
                 return  # the next measurement shows whether that was enough
         if self.is_low or self.refused != self._shed_refused:  # a large command is refused before a node is low
-            if snapshots.has_state and self._application.hooks._shed():
+            if snapshots.has_state and self._application.hooks.space._shed():
                 return
             self._shed_refused = self.refused
         has_grown = space.log_bytes > space.snapshot_bytes // 4 + 2 * space.segment_bytes

@@ -13,14 +13,14 @@ from replog.replica.application import Application
 from replog.replica.log.entries import EntrySource
 from replog.replica.sessions.code import CODE_SWITCH, CodeSwitch
 from replog.replica.sessions.format import VERSIONS
-from replog.statemachine import VersionedStateMachine
+from replog.statemachine.object_hooks import ObjectHooks
 from replog.storage.codec import decode_cluster_version, decode_code_version
 from replog.types import EntryKind, Index, NodeId
 
 _READ_BYTES: Final = 1 << 20
 
 
-def preview_log(machine: VersionedStateMachine, log: EntrySource, first: Index, last: Index) -> None:
+def preview_log(machine: ObjectHooks, log: EntrySource, first: Index, last: Index) -> None:
     """Raise `ApplicationOutdated` if `machine` could not replay these entries."""
 
     def commands(low: Index, high: Index | None) -> Iterator[bytes]:

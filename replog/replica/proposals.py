@@ -218,7 +218,7 @@ class Proposals:
         if self.screen is not None and kind is EntryKind.COMMAND:
             payloads = self.screen(payloads)
             # A copy costs half as much as data in a command, since it is not in the log too.
-            unlogged_bytes = self._applier.application.hooks._replog_copied_bytes // 2
+            unlogged_bytes = self._applier.application.hooks.space._replog_copied_bytes // 2
         frames = self._entries.encode(core.last_index + 1, core.term, kind, payloads, numbers)
         size_bytes, space = frames.size_bytes + unlogged_bytes, self._space
         if size_bytes <= space.budget_bytes:

@@ -17,7 +17,7 @@ from replog.replica.disk_state import StoredLog, load_disk_state
 from replog.replica.log.entries import EntrySource
 from replog.replica.preview import check_start
 from replog.replica.sessions.tally import Tally
-from replog.statemachine import NullMachine
+from replog.statemachine.hooks import NullMachine
 from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import Recovered, Storage
 from replog.storage.replaced import Reason

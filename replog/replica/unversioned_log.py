@@ -28,7 +28,7 @@ class AmbiguousLog(StorageError):
 
 def check_unversioned_log(storage: Storage, application: Application, directory: str) -> None:
     """Raise `AmbiguousLog` if a command that is to be replayed is ambiguous."""
-    found, machine = storage.recovered, application.hooks
+    found, machine = storage.recovered, application.hooks.formats
     if not application.is_built_in:
         return
     if found.cluster_version > VERSION_2 and not _was_just_recovered(storage):

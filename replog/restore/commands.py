@@ -22,7 +22,7 @@ from replog.kv.commands import (
     end_of,
 )
 from replog.kv.store import KeyValueStore
-from replog.statemachine import OBJECTS
+from replog.statemachine.kinds import OBJECTS
 from replog.text.escaping import escape, quote
 from replog.types import EntryKind, Index
 

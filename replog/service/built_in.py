@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from replog.service.interface import Service
-from replog.statemachine import ActiveAlarm
 from replog.types import Index
 
 
@@ -56,6 +55,18 @@ class GroupedCondition:
 
     def __call__(self) -> bool:
         return self.is_met()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ActiveAlarm:
+    """An alarm of the key-value store, as in `NodeStatus.alarms`."""
+
+    kind: str
+    """`NOSPACE` or `CORRUPT`."""
+    member_id: int
+    """The ID, in etcd's API, of the member that has raised it."""
+    text: str
+    """The effect and the remedy."""
 
 
 class BuiltInService(Service):

@@ -18,7 +18,7 @@ from typing import Final, Protocol
 from msgspec import MsgspecError
 
 from replog.errors import CallerError, PermissionDenied, ReplogError, WrongService
-from replog.statemachine import MachineKind
+from replog.statemachine.kinds import MachineKind
 from replog.types import Consistency
 from replog.validation.arguments import check_timeout
 

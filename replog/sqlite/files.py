@@ -31,7 +31,7 @@ from replog.sqlite.memory import heap_bytes
 from replog.sqlite.schema_warnings import SchemaWarnings
 from replog.sqlite.space import PageUsage, is_full
 from replog.sqlite.virtual_tables import reload_schema
-from replog.statemachine import Digest
+from replog.statemachine.digests import Digest
 from replog.system import sqlite_connection
 from replog.system.memory_budget import shrunk_sql_cache_kib, sql_cache_kib, sql_statements_bytes
 

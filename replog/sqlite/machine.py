@@ -24,15 +24,10 @@ from replog.sqlite.files import Copy, DatabaseFile
 from replog.sqlite.memory import HEAP, SpareMemory
 from replog.sqlite.transaction import OpenTransaction
 from replog.sqlite.whole_digest import WholeDigest
-from replog.statemachine import (
-    AppliesInSteps,
-    BuiltInStateMachine,
-    Checkpoint,
-    Digest,
-    DiskStateMachine,
-    MachineKind,
-    ScreensCommands,
-)
+from replog.statemachine import AppliesInSteps, Checkpoint, DiskStateMachine, ScreensCommands
+from replog.statemachine.digests import Digest
+from replog.statemachine.hooks import BuiltInStateMachine
+from replog.statemachine.kinds import MachineKind, Traits
 from replog.system.memory import MemoryMeter
 from replog.text.loggers import named_logger
 from replog.types import CommandError, Entry, EntryKind, Index, SnapshotWriter, Term, Time
@@ -92,8 +87,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     _failure: LocalFailure | None = None
     __stall: _Stall | None = None
     __running: tuple[int, object] | None = None
-    _replog_kind = MachineKind.SQLITE
-    _replog_sqlite_version = sqlite3.sqlite_version
+    _replog_traits = Traits(kind=MachineKind.SQLITE, sqlite_version=sqlite3.sqlite_version)
     _replog_meter: MemoryMeter | None = None
     """The node sets it before `open`."""
     __submitted_bytes = __measured_bytes = 0
@@ -351,7 +345,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
             self._is_cancelled,
             limits_recursion=self.limits_recursion,
             memory_bytes=self._replog_meter.available_bytes() if self._replog_meter else math.inf,
-            warns_of_schema=self._replog_kind is MachineKind.SQLITE,
+            warns_of_schema=self._replog_traits.kind is MachineKind.SQLITE,
         )
         self.__open_transaction = OpenTransaction(self._file, self._execute)
         return self._submit(self._file.open).result()

@@ -17,7 +17,7 @@ import msgspec
 from replog.cluster_version import VERSION_7
 from replog.sqlite.digest import Table, has_index_without_content, survey
 from replog.sqlite.failures import suggests_corruption
-from replog.statemachine import Parts
+from replog.statemachine.digests import Parts
 
 _SLICE_SECONDS: Final = 0.02
 _SEEK_FACTOR: Final = 10

@@ -41,7 +41,7 @@ class SystemEntry(IntEnum):
     ACKNOWLEDGE = 2
     """This and `OPEN_SESSION` are defined in `replog.replica.sessions.format`."""
     COMMANDS = 3
-    """The rest of the payload goes to `VersionedStateMachine.announce`."""
+    """The rest of the payload goes to `ObjectHooks.announce`."""
     CLUSTER_VERSION = 4
     """A u16 follows: the `replog.cluster_version` of the entries after this one."""
     RECOVERY = 0x10

@@ -32,6 +32,8 @@ MOVED: dict[str, str] = {
     "replog.machine_kind": "replog.node.machine_kind",
     "replog.node.services": "replog.node.handlers",
     "replog.service_check": "replog.service.check",
+    "replog.statemachine import Digest": "replog.statemachine.digests import Digest",
+    "replog.statemachine import finish": "replog.statemachine.digests import finish",
 }
 """Text to replace in the release's files, when an internal name that they import has moved."""
 EXCLUDED: dict[str, str] = {

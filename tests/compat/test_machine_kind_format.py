@@ -2,7 +2,7 @@
 
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.rpc import client_pb2
-from replog.statemachine import MachineKind
+from replog.statemachine.kinds import MachineKind
 from replog.storage.machine_kind import MachineKindFile
 
 RECORD = b'{"version": 1, "record": {"kind": "EVENT_LOG", "incarnation": 7}, "crc32": 2078661924}\n'

@@ -12,7 +12,7 @@ from replog.replica.application import Application
 from replog.replica.application.snapshot_digest import SnapshotDigest
 from replog.replica.audit.mixed.provisional import Match, ProvisionalState
 from replog.restore import plan_restore, restore_node
-from replog.statemachine import finish
+from replog.statemachine.digests import finish
 from replog.storage.opening import claim_copy
 from replog.testing import virtual_time
 from tests.compat.format_1 import load

@@ -7,7 +7,7 @@ import pytest
 
 from replog import Entry
 from replog.sqlite import SQLiteStateMachine
-from replog.statemachine import finish
+from replog.statemachine.digests import finish
 from tests import ROOT
 
 FIXTURE = ROOT / "tests/data/compat/sql-digests.json"

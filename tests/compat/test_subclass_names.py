@@ -4,7 +4,7 @@ Name it `__x`, or `_replog_x` if other classes use it.
 """
 
 import ast
-import inspect
+import functools
 
 import pytest
 
@@ -15,12 +15,14 @@ from replog.sqlite import SQLiteStateMachine
 from replog.storage.data_directory import DiskStorage
 from replog.storage.interface import Storage
 from tests import ROOT
+from tests.compat import python_api
 from tests.compat.releases import RELEASES, extract
 from tests.simulation.audit.support import Counters, as_sqlite
 from tests.simulation.disks.support import virtual
 
 DOCUMENTED = {"apply_in_steps", "node_services"}
 """New names for applications to override, specific enough not to be in use."""
+load = functools.cache(python_api.load)
 
 
 @pytest.fixture(scope="module")
@@ -28,11 +30,17 @@ def released(tmp_path_factory):
     return extract([*RELEASES][-1], tmp_path_factory.mktemp("released"))
 
 
+def definitions(cls, tree):
+    """The `class` statements of `cls` and of its bases in `tree`, where they may be other ones."""
+    found = load(tree).modules_collection[f"{cls.__module__}.{cls.__name__}"]
+    for base in (found, *found.mro()):
+        module = ast.parse(base.filepath.read_text(encoding="utf-8"))
+        yield from (each for each in module.body if getattr(each, "name", "") == base.name)
+
+
 def members(cls, tree):
-    for base in (each for each in inspect.getmro(cls) if each.__module__.startswith("replog.")):
-        module = ast.parse((tree / f"{base.__module__.replace('.', '/')}.py").read_text(encoding="utf-8"))
-        (body,) = (each.body for each in module.body if getattr(each, "name", "") == base.__name__)
-        for statement in body:
+    for definition in definitions(cls, tree):
+        for statement in definition.body:
             if is_method := hasattr(statement, "name"):
                 yield statement.name
             for node in ast.walk(statement):

@@ -19,7 +19,7 @@ from replog.kv.disk.transactions import DiskTransactions
 from replog.kv.disk.versions import DiskVersions
 from replog.kv.snapshot import read_state
 from replog.kv.store import IDLE_WRITES, KeyValueStore
-from replog.statemachine import Checkpoint, CommandError, DiskStateMachine, MachineKind
+from replog.statemachine import Checkpoint, CommandError, DiskStateMachine
 from replog.types import Index, Term, Time
 
 _FLUSH_WAIT_SECONDS: Final = 0.005
@@ -35,7 +35,7 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
     the `disk` extra, and raises `ConfigError` without it.
     """
 
-    _replog_kind = MachineKind.KEY_VALUE
+    _replog_traits = KeyValueStore._replog_traits  # repeated, to mark this class as built in
     _counts_as = KeyValueStore
     """See `replog.node.machine_kind.peers.machine_name`."""
     _gets_max = 1

@@ -33,7 +33,8 @@ from replog.replica.effects import TakeSnapshot
 from replog.replica.replica import Replica
 from replog.replica.sessions.table import read_sessions
 from replog.replica.snapshots.bundle import Bundle, Reader, verified
-from replog.statemachine import StateFile, StateMachine, internal_hooks
+from replog.statemachine import StateFile, StateMachine
+from replog.statemachine.hooks import hooks_of
 from replog.types import INDEX_MAX, EntryKind, Index, SnapshotMeta, Term, Time
 
 _T = TypeVar("_T")
@@ -56,7 +57,7 @@ class Exporter:
 
     def __init__(self, group: Group, machine: StateMachine | None, wall_clock: WallClock | None = None) -> None:
         self._group = group
-        self._blank_type = internal_hooks(machine)._replog_blank_type()
+        self._blank_type = hooks_of(machine).replay._replog_blank_type()
         self._wall_clock = wall_clock or WallClock()
 
     def after_stop(self) -> Exporter:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from replog.replica.audit.replay import recorded
 from replog.replica.audit.trust import Use
 from replog.replica.replica import Replica
-from replog.statemachine import Digest
+from replog.statemachine.digests import Digest
 from replog.storage.outcomes import Mark, thinned
 from replog.types import EntryId, Index
 

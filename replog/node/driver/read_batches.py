@@ -22,7 +22,8 @@ from replog.node.driver.inbox import Inbox
 from replog.node.driver.waiters import fail, pass_on
 from replog.replica.application.queries import Answer, Steps, first_answers_of, start_answers
 from replog.service.query_deadline import QueryOverdue, run_query
-from replog.statemachine import StateMachine, forwarded_hook
+from replog.statemachine import StateMachine
+from replog.statemachine.hooks import forwarded_hook
 from replog.types import Index
 
 UNSPLIT_BATCH_MAX: Final = 512

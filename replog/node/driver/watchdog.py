@@ -22,7 +22,8 @@ from replog.replica.application.queries import answers_of, start_answers
 from replog.replica.apply import Applier
 from replog.service import query_deadline
 from replog.service.query_deadline import A_QUERY
-from replog.statemachine import BuiltInStateMachine, StateMachine
+from replog.statemachine import StateMachine
+from replog.statemachine.hooks import BuiltInStateMachine
 from replog.system.stacks import Stack, called_by, of_application, places, stack_of
 from replog.text.loggers import named_logger
 from replog.types import Entry, Index, NodeId

@@ -31,7 +31,7 @@ from replog.node.handlers.request_metrics import RequestCounts
 from replog.node.handlers.roles import Roles, in_session
 from replog.rpc import client_pb2 as pb
 from replog.rpc.methods import PROTOCOL_VERSION, describe_versions, is_understood
-from replog.statemachine import internal_hooks
+from replog.statemachine.hooks import hooks_of
 from replog.text.loggers import named_logger
 from replog.tracing import spans
 from replog.transport.limits import WireLimits
@@ -303,7 +303,7 @@ class ServedStream:
         """Whether the state machine would misread it; see `replog.kv.legacy.format_1_kv`."""
         if request.propose.session:  # that client had none
             return False
-        machine = internal_hooks(self._group.state_machine)
+        machine = hooks_of(self._group.state_machine).formats
         is_query = request.HasField("query")
         items = request.query.requests if is_query else request.propose.commands
         return any(machine.is_of_format_1(item, is_query=is_query) for item in islice(items, REQUEST_ITEMS_MAX))

@@ -8,7 +8,7 @@ from dataclasses import asdict, dataclass, field, fields
 from replog.config import check_address, check_name, first_difference
 from replog.errors import ConfigError, MalformedMessage
 from replog.rpc import admin_pb2 as pb
-from replog.statemachine import are_alike
+from replog.statemachine.kinds import are_alike
 from replog.types import NodeId, Term
 
 

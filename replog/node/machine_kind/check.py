@@ -29,7 +29,7 @@ from replog.node.machine_kind.formats import kind_of_command, kinds_of_files, ki
 from replog.replica.application import Application
 from replog.replica.disk_state import StoredLog
 from replog.replica.sessions.format import VERSIONS
-from replog.statemachine import MachineKind
+from replog.statemachine.kinds import MachineKind, is_built_in_class, traits_of
 from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import Storage
 from replog.text.escaping import quote
@@ -54,8 +54,8 @@ class KindCheck:
         self._storage, self._application, self._config = storage, application, config
         self._found = storage.recovered
         self._class = type(application.state_machine)
-        self._running = self._class._replog_kind
-        self._is_built_in = "_replog_kind" in vars(self._class)
+        self._running = traits_of(self._class).kind
+        self._is_built_in = is_built_in_class(self._class)
         """False for a subclass, which may have commands and snapshots of its own."""
         self._own_commands = MachineKind.CUSTOM if self._running is MachineKind.SQLITE else self._running
         self._directory = directory = data_directory_of(storage)

@@ -15,7 +15,7 @@ from typing import BinaryIO, Final
 from replog.errors import MalformedMessage
 from replog.replica.application.file_list import read_file_list
 from replog.replica.sessions.format import read_table
-from replog.statemachine import MachineKind
+from replog.statemachine.kinds import MachineKind
 
 _COMMANDS: Final = (
     # `replog.sqlite.protocol`: the format, a connection, and an array that begins with its tag.

@@ -7,7 +7,8 @@ from collections import deque
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
-from replog.statemachine import MachineKind, StateMachine
+from replog.statemachine import StateMachine
+from replog.statemachine.kinds import MachineKind, is_built_in_class, traits_of
 
 _COLLECTIONS: Final[tuple[Any, ...]] = (dict, list, tuple, set, frozenset, deque)
 _DEPTH_MAX: Final = 4
@@ -24,7 +25,7 @@ def hosted_kinds(machine: StateMachine) -> tuple[str, ...]:
     kinds: dict[MachineKind, None] = {}
     level: list[object] = [machine]
     for _ in range(_DEPTH_MAX + 1):
-        kinds |= {cls._replog_kind: None for cls in map(type, level) if issubclass(cls, StateMachine)}
+        kinds |= {traits_of(cls).kind: None for cls in map(type, level) if issubclass(cls, StateMachine)}
         level = gc.get_referents(*[each for each in level if _may_hold_machines(each)][:_OBJECTS_MAX])
     return tuple(kind.name for kind in kinds)
 
@@ -34,5 +35,5 @@ def _may_hold_machines(value: object) -> bool:
     if not gc.is_tracked(value) or issubclass(cls, type | ModuleType | FunctionType):
         return False
     if issubclass(cls, StateMachine):
-        return "_replog_kind" not in vars(cls)  # a built-in class wraps no other
+        return not is_built_in_class(cls)  # a built-in class wraps no other
     return all(each.__len__(value) <= _OBJECTS_MAX for each in _COLLECTIONS if issubclass(cls, each))

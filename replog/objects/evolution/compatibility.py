@@ -242,7 +242,7 @@ class Code:
         """Raise `IncompatibleSchema` if this code cannot replay the log after the snapshot.
 
         This checks each announcement, and the logged calls of the commands that may not fit. See
-        `VersionedStateMachine.preview` for the arguments.
+        `ObjectHooks.preview` for the arguments.
         """
         history = [versions]
         for _, news in announcements:

@@ -39,7 +39,6 @@ from replog.replica.sessions.table import Sessions, add_snapshot_digest
 from replog.statemachine import (
     AppliesInSteps,
     CommandError,
-    Digest,
     DiskStateMachine,
     HasMetrics,
     HasStateFiles,
@@ -47,12 +46,10 @@ from replog.statemachine import (
     StateFile,
     StateMachine,
     UsesWallClock,
-    VersionedStateMachine,
-    apply_each,
-    finish,
-    forwarded_hook,
-    internal_hooks,
 )
+from replog.statemachine.batches import apply_each
+from replog.statemachine.digests import Digest, finish
+from replog.statemachine.hooks import forwarded_hook, hooks_of, remove_discarded
 from replog.storage import format_1
 from replog.system.interrupts import reraise_if_interrupt
 from replog.text.escaping import readable
@@ -115,14 +112,15 @@ class Application:
         self.cluster_version = VERSION_2
         """The cluster version in effect at the applied index."""
         self.disk_machine = state_machine if isinstance(state_machine, DiskStateMachine) else None
-        self.versioned = state_machine if isinstance(state_machine, VersionedStateMachine) else None
         self._stepping = state_machine if isinstance(state_machine, AppliesInSteps) else None
-        self.hooks = internal_hooks(state_machine)
-        self.is_built_in = self.hooks is state_machine
-        self.may_change = not self.hooks._replog_has_fixed_rules
+        self.hooks = hooks_of(state_machine)
+        self.versioned = self.hooks.objects
+        self.is_built_in = self.hooks.steps is state_machine
+        self.may_change = not self.hooks.traits.has_fixed_rules
         """Whether the application's code decides what a command does."""
-        has_timers = self.hooks._replog_has_timers()
-        if has_timers is None:
+        if self.versioned is not None:
+            has_timers = self.versioned._replog_has_timers()
+        else:
             has_timers = type(state_machine).advance is not StateMachine.advance
         self.has_timers = self.may_change and has_timers
         """Whether that code also runs when time passes, so that any entry can act as a command."""
@@ -148,7 +146,7 @@ class Application:
         """This node's id, if it may be suspended at a snapshot that its code cannot hold."""
         self.view: View | None = None
         """Describes the state for as long as it is only a view of such a snapshot."""
-        self.compares_results = self.hooks._replog_compares_results
+        self.compares_results = self.hooks.traits.compares_results
         self.start_problem = ""
         """Why the start could not use the state machine's files (`replog.replica.disk_state`)."""
         self.is_state_missing = False
@@ -171,7 +169,7 @@ class Application:
         self._resumed_index: Index = 0
         self._is_open = self.disk_machine is None
         if self.disk_machine is not None or self.versioned is not None:
-            self.hooks._step_clock = seconds
+            self.hooks.steps._step_clock = seconds
 
     @classmethod
     def quiet(cls, state_machine: StateMachine) -> Application:
@@ -339,7 +337,7 @@ class Application:
         return payloads if len(payloads) <= 1 else [self.screen([each])[0] for each in payloads]
 
     def announce(self, versions: bytes) -> bool:
-        """See `VersionedStateMachine.announce`."""
+        """See `ObjectHooks.announce`."""
         has_converted = self.versioned is not None and self.versioned.announce(versions, self.sessions.time)
         self.review_schema()
         return has_converted
@@ -362,7 +360,7 @@ class Application:
 
     def prepare_advance(self, time: Time) -> bool:
         """Whether `advance` may be called now. False: the state machine needs another turn."""
-        return self.hooks._prepare_advance(time, lambda: self.is_turn_over)
+        return self.hooks.steps._prepare_advance(time, lambda: self.is_turn_over)
 
     def advance(self, time: Time, index: Index) -> None:
         """Advance the cluster time to `time`, at the entry `index`."""
@@ -374,11 +372,14 @@ class Application:
     @property
     def needs_wall_clock(self) -> bool:
         """Whether a leader must log its clock (`replog.replica.log.clock_records`)."""
-        return isinstance(self.state_machine, UsesWallClock) or self.hooks._replog_needs_clock()
+        if isinstance(self.state_machine, UsesWallClock):
+            return True
+        return self.versioned is not None and self.versioned._replog_needs_clock()
 
     def set_wall_clock(self, offset_ms: int, seed: bytes, index: Index) -> None:
         """Apply the leader's record of its clock, at the entry `index`."""
-        self.hooks._replog_set_clock(offset_ms, seed, self.sessions.time)
+        if self.versioned is not None:
+            self.versioned._replog_set_clock(offset_ms, seed, self.sessions.time)
         if isinstance(machine := self.state_machine, UsesWallClock):
             self._try("wall_clock_set", index, lambda: machine.wall_clock_set(offset_ms))
 
@@ -438,7 +439,7 @@ class Application:
     def remove_discarded(self, directory: str) -> None:
         """`directory` holds a usable state, so only the latest discarded files are kept."""
         assert self.disk_machine is not None
-        self.disk_machine._replog_remove_discarded(directory)
+        remove_discarded(directory)
 
     def needs_checkpoint(self) -> bool:
         """False if the hook fails. Raises `LocalFailure`."""
@@ -521,7 +522,8 @@ class Application:
         self.snapshot_digests.blocking_seconds = self.now() - began
         if not isinstance(own, bytes):
             self.failures.add("state_digest", index, wrong_type("it", own))
-        found = yield from self.hooks._replog_whole_digest() if sweep is None else self.hooks._replog_digest(sweep)
+        steps = self.hooks.steps
+        found = yield from steps._replog_whole_digest() if sweep is None else steps._replog_digest(sweep)
         if own and isinstance(own, bytes):
             return found._replace(parts={OWN_PART: crc32(own), **found.parts})
         return found
@@ -565,11 +567,15 @@ class Application:
         """As `snapshot`, without the session table."""
         return self.snapshot(index, with_digest=False)._write_state
 
+    def would_lose_state(self) -> bool:
+        """Whether a snapshot would lack state that the previous version of the code needs."""
+        return self.versioned is not None and self.versioned._replog_would_lose_state()
+
     def check_snapshot(self, source: BinaryIO) -> None:
         """Raise `FormatUnknown` if a newer release wrote this body. `restore` reports the rest."""
         with suppress(MalformedMessage):
             read_table(source)
-            self.hooks.check_snapshot(source)
+            self.hooks.formats.check_snapshot(source)
 
     def restore(
         self, index: Index, source: BinaryIO, *, cluster_version: int = VERSION_2, sessions_only: bool = False

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from replog.errors import QueryFailed
 from replog.replica.application.failures import shorten, wrong_type
-from replog.statemachine import forwarded_hook
+from replog.statemachine.hooks import forwarded_hook
 from replog.system.interrupts import reraise_if_interrupt
 from replog.text.escaping import readable
 

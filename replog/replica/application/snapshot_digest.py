@@ -18,7 +18,7 @@ from typing import Final
 import msgspec
 
 from replog.errors import MalformedMessage
-from replog.statemachine import Parts
+from replog.statemachine.digests import Parts
 from replog.types import Index
 
 OWN_PART: Final = "the state digest"

@@ -13,7 +13,7 @@ from typing import Final
 
 from replog.replica.application import Application
 from replog.replica.sessions.tally import PERIOD_BITS
-from replog.statemachine import Digest
+from replog.statemachine.digests import Digest
 from replog.types import Index, Time
 
 _PERIOD_SECONDS: Final = (1 << PERIOD_BITS) / 1000

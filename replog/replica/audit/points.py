@@ -24,7 +24,7 @@ from replog.replica.audit.verdicts import Verdicts
 from replog.replica.clock import idle_ticks
 from replog.replica.context import ReplicaContext
 from replog.replica.messages import Point
-from replog.statemachine import Digest
+from replog.statemachine.digests import Digest
 from replog.storage.outcomes import Mark
 from replog.types import INDEX_MAX, Index
 

@@ -18,7 +18,7 @@ from replog.errors import ReplayDiverged
 from replog.replica.application import Application
 from replog.replica.apply import Audit
 from replog.replica.sessions.tally import Tally
-from replog.statemachine import Parts, finish
+from replog.statemachine.digests import Parts, finish
 from replog.storage.outcomes import PARTS_MAX, Mark
 from replog.text.escaping import quote
 from replog.types import INDEX_MAX, Index, NodeId, Time

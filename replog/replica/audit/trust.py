@@ -87,7 +87,7 @@ CONDITIONS: Final = (
     # The recorded schema is not this code's, until a leader with this code logs its own.
     Condition("other schema", lambda it: it.application.is_switch_due, Use.PROPOSE),
     # This code may yet fail its migration. The previous one must then find all of its state.
-    Condition("unmigrated", lambda it: it.is_unmigrated and it.application.hooks._replog_would_lose_state(), _WRITES),
+    Condition("unmigrated", lambda it: it.is_unmigrated and it.application.would_lose_state(), _WRITES),
     # After a rollback, the previous code could not start from a snapshot that has its schema but
     # lacks what this code has removed. The schema usually follows the code at once. The wait is
     # limited, since a canary with an unchanged `code_version` may stay in between for days.
@@ -230,9 +230,7 @@ class StateTrust:
         """Whether this code is in force, and lacks state that the recorded schema still has."""
         application = self.application
         is_between_switches = application.is_switch_due and not application.has_other_code
-        return (
-            is_between_switches and not self.provisional.is_provisional and application.hooks._replog_would_lose_state()
-        )
+        return is_between_switches and not self.provisional.is_provisional and application.would_lose_state()
 
     @property
     def is_partial(self) -> bool:

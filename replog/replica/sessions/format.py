@@ -43,7 +43,7 @@ class SessionChange(NamedTuple):
 
 
 VERSIONS: Final = bytes((SystemEntry.COMMANDS,))
-"""The prefix of a SYSTEM entry whose remainder goes to `VersionedStateMachine.announce`."""
+"""The prefix of a SYSTEM entry whose remainder goes to `ObjectHooks.announce`."""
 _CHANGE: Final = struct.Struct("<BQQ")
 
 

@@ -244,7 +244,7 @@ class Snapshots:
             return False
         if self._applier.applied_index == self.index and (application.is_built_in or application.files is not None):
             return True  # background work has changed the files
-        is_for_readers = application.hooks._replog_needs_only_flush()
+        is_for_readers = application.hooks.steps._replog_needs_only_flush()
         return is_for_readers and self._trust.allows(Use.STORE) and not (self._waiters or self._has_log_grown)
 
     def _flush_meanwhile(self) -> Iterator[Effect]:
@@ -370,7 +370,7 @@ class Snapshots:
             bool(config.snapshot_replay_seconds and (config.snapshot_entries or config.snapshot_bytes))
             and self._applier.last_command > (newest.index if newest is not None else 0)
             and (application.may_change or application.replay_seconds >= config.snapshot_replay_seconds / 4)
-            and not (application.is_durable or application.hooks._replog_would_lose_state())
+            and not (application.is_durable or application.would_lose_state())
         )
         if not is_wanted:
             return None
@@ -564,7 +564,7 @@ class Snapshots:
             if self._is_postponed and not self._is_flushing:
                 yield from self._take_postponed()
             if self._quarantine.reason() is None:
-                self._application.hooks._run_background_step()
+                self._application.hooks.steps._run_background_step()
                 if self.is_due:
                     yield from self.take_due()
         if self._waiters:

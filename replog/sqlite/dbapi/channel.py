@@ -27,7 +27,7 @@ from replog.sqlite.dbapi.parsing import is_update_or_delete, needs_dry_run
 from replog.sqlite.dbapi.renewal import LockRenewal
 from replog.sqlite.dbapi.results import PagedReply, RemoteResult
 from replog.sqlite.protocol import PART_BYTES, SQLReply, SQLStep, Statement, Status, StepKind, encode, error_of
-from replog.statemachine import MachineKind
+from replog.statemachine.kinds import MachineKind
 
 if TYPE_CHECKING:
     from replog.blocking.node import Node

@@ -44,7 +44,10 @@ from replog.sqlite.service.speculation import CHEAP_SECONDS, Speculation
 from replog.sqlite.service.worker import Worker
 from replog.sqlite.statements import has_keyword
 from replog.sqlite.transaction import OpenTransaction
-from replog.statemachine import Checkpoint, Digest, HasMetrics, MachineKind, _answer_each
+from replog.statemachine import Checkpoint, HasMetrics
+from replog.statemachine.batches import answer_each
+from replog.statemachine.digests import Digest
+from replog.statemachine.kinds import MachineKind, Traits
 from replog.types import CommandError, Declined, Entry, Index, Term, Time
 
 _T = TypeVar("_T")
@@ -79,7 +82,7 @@ class SQLService(SQLiteStateMachine):
 
     schema = commands.SCHEMA
     limits_recursion = True
-    _replog_kind = MachineKind.SQL_SERVICE
+    _replog_traits = Traits(kind=MachineKind.SQL_SERVICE, sqlite_version=sqlite3.sqlite_version)
     _cluster_version = VERSION_8
     _keeps_speculation = False
     _batch_began_at = 0.0
@@ -280,7 +283,7 @@ class SQLService(SQLiteStateMachine):
 
     def _start_queries(self, requests: Sequence[bytes]) -> Sequence[object]:
         last, was_idle = self._last, self._last.done()
-        replies = _answer_each(self._dispatcher.respond, requests)
+        replies = answer_each(self._dispatcher.respond, requests)
         # Most work ends at once, and a reply that is done spares the loop a task switch.
         if was_idle and self._last is not last and isinstance(replies[-1], Future):
             is_done_soon(replies[-1])

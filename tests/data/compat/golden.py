@@ -32,7 +32,6 @@ from replog.objects.recipes.locks import LOCKS_NAME, Locks
 from replog.objects.recipes.queue import Queue
 from replog.objects.snapshot import decode_snapshot
 from replog.replica.sessions.table import Limits
-from replog.statemachine import finish
 from replog.testing.clusters import encode_call
 
 NEW_TERM, RECOVERY = object(), object()
@@ -345,7 +344,12 @@ def stored_state(machine):
 
 
 def digest_of(machine, name):
-    return {part: value for part, value in finish(machine._replog_digest(0)).parts.items() if part.startswith(name)}
+    steps = machine._replog_digest(0)
+    try:  # replog's own helper for this has another path in older releases, which also run this file
+        while True:
+            next(steps)
+    except StopIteration as end:
+        return {part: value for part, value in end.value.parts.items() if part.startswith(name)}
 
 
 def widening(version, large, *, restores=False):

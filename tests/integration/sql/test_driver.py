@@ -30,7 +30,7 @@ from replog.sqlite.service import (
     speculation,
     spools,
 )
-from replog.statemachine import finish
+from replog.statemachine.digests import finish
 from tests.certificates import Authority
 from tests.integration.sql.conftest import column, sql_node
 

@@ -15,7 +15,7 @@ from replog.sqlite.machine import SQLiteStateMachine
 from replog.sqlite.service import commands, machine, speculation
 from replog.sqlite.service.speculation import Speculation
 from replog.sqlite.transaction import OpenTransaction
-from replog.statemachine import Digest
+from replog.statemachine.digests import Digest
 from replog.types import Entry, EntryKind
 from tests.integration.sql.conftest import AMPLE_SECONDS, column, wait_until
 

@@ -168,7 +168,7 @@ async def test_a_command_that_fails_everywhere_is_no_divergence():
     [
         (
             a_local_failure_is_no_result,
-            Edit("replog.statemachine", "apply_each", "CommandError.of(error)", "CommandError('Failed', '')"),
+            Edit("replog.statemachine.batches", "apply_each", "CommandError.of(error)", "CommandError('Failed', '')"),
         ),
         (
             an_unreported_error_is_found_after_a_restart,

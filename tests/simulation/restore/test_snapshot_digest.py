@@ -17,7 +17,7 @@ from replog.replica.application.failures import Failures
 from replog.replica.application.snapshot_digest import DigestBudget
 from replog.replica.audit.digester import Digester
 from replog.restore import plan_restore
-from replog.statemachine import Digest, finish
+from replog.statemachine.digests import Digest, finish
 from replog.storage.acceptance import AcceptanceFile
 from replog.testing import virtual_time
 from replog.testing.mutants.planting import Edit, edited

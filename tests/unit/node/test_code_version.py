@@ -25,7 +25,7 @@ from replog.node.code_version import identify_code
 from replog.node.fingerprint.wiring import Wiring
 from replog.server import config_file
 from replog.sqlite import SQLService
-from replog.statemachine import NullMachine
+from replog.statemachine.hooks import NullMachine
 from tests import ROOT
 
 PYTHON = f"python-{sys.version_info[0]}.{sys.version_info[1]}"

@@ -14,7 +14,7 @@ from replog.objects.calls import encode
 from replog.objects.encoding import tags
 from replog.objects.evolution.versions import Announcement
 from replog.objects.machine import ObjectMachine
-from replog.statemachine import finish
+from replog.statemachine.digests import finish
 
 
 @dataclass

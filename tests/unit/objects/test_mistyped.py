@@ -23,7 +23,7 @@ from replog.objects.binding import method_of
 from replog.objects.calls import encode
 from replog.objects.evolution.versions import Announcement
 from replog.objects.machine import ObjectMachine
-from replog.statemachine import finish
+from replog.statemachine.digests import finish
 from replog.testing.shell import run
 from tests import ROOT
 from tests.unit.objects.releases import Fleet

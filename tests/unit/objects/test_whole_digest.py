@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import replog
-from replog.statemachine import finish
+from replog.statemachine.digests import finish
 from tests.unit.objects.test_digest import MANY, ONE, OTHER, Item, Route, hosting, whole_digest, whole_parts
 
 

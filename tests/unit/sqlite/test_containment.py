@@ -14,7 +14,7 @@ from replog import DiskFull, Entry, LocalFailure, StateCorrupt
 from replog.cluster_version import VERSION_5, VERSION_6
 from replog.errors import QueryFailed
 from replog.sqlite import SQLiteStateMachine, budget, engine, failures, files, transaction
-from replog.statemachine import finish
+from replog.statemachine.digests import finish
 from tests.unit.sqlite.test_sqlite_machine import LAST, checkpoint, rows, run
 
 ENDLESS = "WITH RECURSIVE r (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r)"

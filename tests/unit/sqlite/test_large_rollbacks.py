@@ -11,7 +11,7 @@ import pytest
 from replog import Entry, LocalFailure
 from replog.sqlite import SQLService, files, protocol, transaction
 from replog.sqlite.protocol import RunStatements, Speculate, SQLStep, Statement, StepKind
-from replog.statemachine import finish
+from replog.statemachine.digests import finish
 from tests.unit.sqlite.test_containment import opened
 from tests.unit.sqlite.test_resources import MIB, fill
 from tests.unit.sqlite.test_sqlite_machine import checkpoint, rows, run

@@ -9,7 +9,7 @@ import pytest
 from replog import ClusterConfig, LocalFailure, Node, NodeConfig
 from replog.cluster_version import NEWEST_VERSION
 from replog.sqlite import SQLService
-from replog.statemachine import finish
+from replog.statemachine.digests import finish
 from tests.unit.sqlite.test_containment import opened
 from tests.unit.sqlite.test_sqlite_machine import LAST, checkpoint, rows, run
 

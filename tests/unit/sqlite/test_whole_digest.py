@@ -7,7 +7,7 @@ import pytest
 
 from replog import Entry
 from replog.cluster_version import NEWEST_VERSION
-from replog.statemachine import finish
+from replog.statemachine.digests import finish
 from tests.compat.test_sqlite_digests import SCRIPT, Scripts
 
 ROWS = """

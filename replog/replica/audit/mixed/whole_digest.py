@@ -21,7 +21,7 @@ from replog.replica.agenda import Agenda
 from replog.replica.apply import Applier
 from replog.replica.effects import Compute, Effect
 from replog.replica.inputs import Inputs
-from replog.statemachine import STRICT_PREFIX, Digest, Parts
+from replog.statemachine.digests import STRICT_PREFIX, Digest, Parts
 from replog.types import Index, Time
 
 SNAPSHOT_PART: Final = "the snapshot"

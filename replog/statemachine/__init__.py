@@ -3,26 +3,22 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import closing
 from dataclasses import dataclass
-from enum import Enum
-from typing import TYPE_CHECKING, Any, BinaryIO, Final, Literal, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, BinaryIO, Protocol
 
 from replog.deprecated import apply_batch as old_apply_batch
-from replog.errors import QueryFailed
 from replog.filesystem import OS_FILE_SYSTEM, path_text
-from replog.system.directories import move_contents, remove_numbered
+from replog.statemachine.batches import answer_each, apply_each
+from replog.system.directories import move_contents
 from replog.system.interrupts import reraise_if_interrupt
-from replog.text.escaping import readable
-from replog.types import CommandError, Entry, EntryKind, Index, NodeId, SnapshotWriter, Term, Time
+from replog.types import CommandError, Entry, EntryKind, Index, SnapshotWriter, Term, Time
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
     from prometheus_client.metrics_core import Metric
-
-_T = TypeVar("_T")
 
 __all__ = [
     "AppliesInSteps",
@@ -66,83 +62,6 @@ def beyond_loss(counter: int, floor: int) -> int:
     return floor if floor > counter else counter + (1 << 40)
 
 
-def apply_each(
-    apply: Callable[[Entry], bytes],
-    first_index: Index,
-    term: Term,
-    time: Time,
-    payloads: Sequence[bytes],
-    *,
-    seconds: Callable[[], float] = lambda: 0.0,
-    until: float = 0.0,
-) -> list[bytes | CommandError]:
-    """Call `apply` for each command until the clock `seconds` passes `until`.
-
-    Returns the results of the commands that were applied, at least one.
-    """
-    results: list[bytes | CommandError] = []
-    for index, payload in enumerate(payloads, first_index):
-        try:
-            results.append(apply(Entry(index, term, EntryKind.COMMAND, payload, time)))
-        except BaseException as error:  # noqa: BLE001 - any exception is the command's result
-            reraise_if_interrupt(error)
-            results.append(CommandError.of(error))
-        if index & 1 and seconds() > until:  # halves the number of clock reads
-            break
-    return results
-
-
-Parts = dict[str, int]
-
-
-STRICT_PREFIX: Final = "strictly: "
-
-
-class Digest(NamedTuple):
-    """32-bit checksums of a state, by name. Nodes compare those that both have. Internal."""
-
-    parts: Parts
-    thread_seconds: float = 0.0
-    """How long commands had to wait for it in another thread."""
-    all_parts: Callable[[], Iterable[str]] | None = None
-    """If a digest of this state may be only a sample: lists the names of all parts."""
-    is_corrupt: bool = False
-    """The state machine has found that its own memory has changed."""
-    has_gaps: bool = False
-    """Some of the state has no part, so equal parts do not verify it."""
-    strict_parts: Parts | None = None
-    """Checksums that also cover what `parts` ignore, such as the order of a dict.
-
-    Only they show that no command could tell two states apart. They may differ between healthy
-    nodes, so a mismatch proves nothing. None means that `parts` ignore nothing.
-    """
-
-    @property
-    def with_strict_parts(self) -> Parts:
-        return self.parts | {STRICT_PREFIX + name: each for name, each in (self.strict_parts or {}).items()}
-
-
-def finish(steps: Generator[None, None, _T]) -> _T:
-    """Run all `steps`, and return their result."""
-    while True:
-        try:
-            next(steps)
-        except StopIteration as end:
-            result: _T = end.value
-            return result
-
-
-class MachineKind(Enum):
-    """A family of state machines that share a format of data. The value names it in messages."""
-
-    KEY_VALUE = "the key-value store"
-    SQL_SERVICE = "the SQL service"
-    EVENT_LOG = "the event log"
-    SQLITE = "a SQLiteStateMachine"
-    OBJECTS = "replicated objects"
-    CUSTOM = "a custom StateMachine"
-
-
 @old_apply_batch.of_state_machine
 class StateMachine(ABC):
     """Base class of a replicated state machine. Implement `apply`, `snapshot` and `restore`.
@@ -159,8 +78,6 @@ class StateMachine(ABC):
     state machine's own storage has failed, and `ApplicationOutdated` from `apply_batch`, if a
     command needs a newer version of the application.
     """
-
-    _replog_kind = MachineKind.CUSTOM
 
     @abstractmethod
     def apply(self, entry: Entry) -> bytes:
@@ -250,7 +167,7 @@ class StateMachine(ABC):
         Returns, for each request, the response or the exception that `query` would raise. Override
         this if batching is cheaper.
         """
-        return _answer_each(self.query, requests)
+        return answer_each(self.query, requests)
 
     def queries_at_once(self, requests: Sequence[bytes]) -> int:
         """How many of the leading `requests` to pass to one call of `query_batch`.
@@ -406,19 +323,6 @@ class Checkpoint(Protocol):
         ...
 
 
-def _answer_each(query: Callable[[bytes], _T], requests: Sequence[bytes]) -> list[_T | Exception]:
-    answers: list[_T | Exception] = []
-    for request in requests:
-        try:
-            answers.append(query(request))
-        except BaseException as error:  # noqa: BLE001 - any exception is the query's result
-            reraise_if_interrupt(error)
-            answers.append(
-                error if isinstance(error, Exception) else QueryFailed(type(error).__name__, readable(error))
-            )
-    return answers
-
-
 class DiskStateMachine(StateMachine):
     """Base class of a state machine that keeps its state in its own files.
 
@@ -433,12 +337,6 @@ class DiskStateMachine(StateMachine):
 
     Raise `LocalFailure` if the disk fails, and `StateCorrupt` if the files are corrupt.
     """
-
-    _may_use_threads = True
-    """False in virtual time, where a query must not wait for a thread of the state machine."""
-    _replog_sqlite_version = ""
-    _queries_on_loop = True
-    """`_start_queries` may read the disk, so a large batch is passed in portions."""
 
     @abstractmethod
     def open(self, directory: str) -> bytes | None:
@@ -474,11 +372,6 @@ class DiskStateMachine(StateMachine):
         """
         return self.query(request)
 
-    def _start_queries(self, requests: Sequence[bytes]) -> Sequence[object]:
-        if type(self).start_query is DiskStateMachine.start_query or not self._may_use_threads:
-            return self.query_batch(requests)
-        return _answer_each(self.start_query, requests)
-
     def needs_checkpoint(self) -> bool:
         """Whether to take a checkpoint now, as when the write buffer is large. `False` by default.
 
@@ -505,8 +398,17 @@ class DiskStateMachine(StateMachine):
         """
         move_contents(directory, f"{path_text(directory)}.discarded")
 
-    def _replog_remove_discarded(self, directory: str) -> None:
-        remove_numbered(f"{directory}.discarded")
+    # These members are internal. They are here since a wrapper may reach them with `__getattr__`.
+
+    _may_use_threads = True
+    """False in virtual time, where a query must not wait for a thread of the state machine."""
+    _queries_on_loop = True
+    """`_start_queries` may read the disk, so a large batch is passed in portions."""
+
+    def _start_queries(self, requests: Sequence[bytes]) -> Sequence[object]:
+        if type(self).start_query is DiskStateMachine.start_query or not self._may_use_threads:
+            return self.query_batch(requests)
+        return answer_each(self.start_query, requests)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -576,270 +478,3 @@ class HasStateFiles(ABC):
                 with closing(OS_FILE_SYSTEM.open(file.path)) as opened:
                     return opened.pread(max(0, min(size_bytes, file.size_bytes - offset)), offset)
         return b""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ActiveAlarm:
-    """An alarm of the key-value store, as in `NodeStatus.alarms`."""
-
-    kind: str
-    """`NOSPACE` or `CORRUPT`."""
-    member_id: int
-    """The ID, in etcd's API, of the member that has raised it."""
-    text: str
-    """The effect and the remedy."""
-
-
-class BuiltInStateMachine(StateMachine):
-    """A state machine of replog whose rules and formats follow the cluster version. Internal."""
-
-    _step_clock: Callable[[], float] = float
-    """The node's clock, for timing steps. Without a node it stands still."""
-    _replog_has_fixed_rules = False
-    """What a command does depends only on the cluster version, and not on application code."""
-    _replog_compares_results = True
-    """False: only whether a command failed is compared, since the digest covers its effect."""
-    _replog_decodes_snapshots = False
-    """A snapshot is verified by decoding it, which takes as much memory as the state."""
-    _replog_copied_bytes = 0
-    """Set by `screen`: how much stored data its commands may duplicate."""
-
-    def _replog_digest(self, sweep: int) -> Generator[None, None, Digest]:  # noqa: ARG002 - for subclasses
-        """Digest the state in short steps, the first of which captures it.
-
-        `sweep` selects the parts if there is no time for all.
-        """
-        yield from ()
-        return Digest({})
-
-    def _replog_whole_digest(self) -> Generator[None, None, Digest]:
-        """Digest the whole state in short steps, with one part per table or attribute.
-
-        The result has no parts if something could not be covered. No command may be applied until
-        the last step, but queries and checkpoints may run, and the caller may abandon the steps.
-        """
-        return self._replog_digest(0)
-
-    def _replog_hosted_classes(self) -> Iterable[tuple[str, type]]:
-        """The application's classes that this machine runs, each with a name for its role."""
-        return ()
-
-    def _replog_has_timers(self) -> bool | None:
-        """Whether `advance` runs the application's code. None: it does if it is overridden."""
-        return None
-
-    def _replog_needs_clock(self) -> bool:
-        """Whether the leader must log its wall clock, for `_replog_set_clock`."""
-        return False
-
-    def _replog_set_clock(self, offset_ms: int, seed: bytes, time: Time) -> None:
-        """From `time` on, Unix time is cluster time plus `offset_ms`, and `seed` is the seed."""
-
-    def _replog_code_changed(self) -> None:
-        """Another code version is in force from the next entry on."""
-
-    def _replog_blank_type(self) -> type[StateMachine] | None:
-        """A class whose new instances have this state, if known. Called before the node starts."""
-        return None
-
-    def _replog_has_skipped(self) -> bool:
-        """Whether commands were skipped on purpose since the last call, as `UnknownCall`."""
-        return False
-
-    def _replog_would_lose_state(self) -> bool:
-        """Whether a snapshot would lack state that the previous version of the code needs."""
-        return False
-
-    def _replog_call_in_thread(self) -> tuple[int, object] | None:
-        """The id of the thread that is running a command or query off the event loop, if any.
-
-        The second value is the command's `Entry`, or another object that stands for the query. The
-        watchdog calls this from its own thread.
-        """
-        return None
-
-    def _prepare_advance(self, time: Time, is_over: Callable[[], bool]) -> bool:  # noqa: ARG002 - for subclasses
-        """Precompute for `advance` without changing state, until `is_over()`. False: call again."""
-        return True
-
-    def _begin_replay(self) -> None:
-        """The node replays its log at startup. Work that is cheaper in bulk may be deferred."""
-
-    def _end_replay(self) -> Iterator[None]:
-        """The steps of the deferred work. Commands and queries may run between them."""
-        return iter(())
-
-    def _replog_needs_only_flush(self) -> bool:
-        """Whether `needs_checkpoint` is true for the sake of readers, and not of the log's size."""
-        return False
-
-    def _run_background_step(self) -> None:
-        """Do a short step of local work that changes no result. Called on every tick."""
-
-    def _replog_memory_needed(self) -> int | None:
-        """The most that a snapshot or a deletion allocates. None: enough for an encoded state."""
-        return None
-
-    def _replog_snapshot_bytes_min(self) -> int:
-        """A lower bound for the size of a snapshot, if the state can outgrow its log."""
-        return 0
-
-    def _shed(self) -> bool:
-        """Space is short: drop some of what a snapshot need not have. True: call again."""
-        return False
-
-    def ambiguity(self, payload: bytes) -> str:  # noqa: ARG002 - for subclasses
-        """Why builds without a cluster version disagree on this command; empty: they agree."""
-        return ""
-
-    def is_of_format_1(self, request: bytes, *, is_query: bool) -> bool:  # noqa: ARG002 - as above
-        """Whether this may be a request of a format 1 client that has another meaning today."""
-        return False
-
-    def check_snapshot(self, source: BinaryIO) -> None:
-        """Raise `FormatUnknown` if a newer release wrote this state. Changes nothing."""
-
-
-class NullMachine(BuiltInStateMachine):
-    """It has no state, and its commands and internal hooks do nothing."""
-
-    def apply(self, entry: Entry) -> bytes:  # noqa: ARG002 - the interface
-        return b""
-
-    def snapshot(self) -> SnapshotWriter:
-        raise NotImplementedError
-
-    def restore(self, source: BinaryIO) -> None:
-        raise NotImplementedError
-
-
-def internal_hooks(machine: object) -> BuiltInStateMachine:
-    """`machine` if it is built in, and otherwise the defaults.
-
-    The hooks are not part of `StateMachine`, since applications may use their names.
-    """
-    return machine if isinstance(machine, BuiltInStateMachine) else NullMachine()
-
-
-def forwarded_hook(machine: object, name: Literal["_apply_format_1", "_start_queries", "_queries_on_loop"]) -> Any:
-    """A hook that `machine` has, or forwards to a built-in one with `__getattr__`; or None.
-
-    A default in `StateMachine` would hide the wrapped hook, and so change such a wrapper's results.
-    """
-    return getattr(machine, name, None)
-
-
-class VersionedStateMachine(BuiltInStateMachine):
-    """A state machine that supports rolling application upgrades (`evolution.versions`)."""
-
-    _replog_results_before_refusal: Sequence[bytes | CommandError] = ()
-    """After `apply_batch` has raised `IncompatibleSchema`: the results of the commands before."""
-
-    @property
-    @abstractmethod
-    def description(self) -> str:
-        """A description of its schema, for display and for `are_alike`."""
-
-    @abstractmethod
-    def known_commands(self) -> bytes:
-        """The commands that this node supports, as advertised to its peers."""
-
-    @abstractmethod
-    def announcement(
-        self, members: Sequence[NodeId], known: Mapping[NodeId, bytes], cluster_version: int, *, follows_code: bool
-    ) -> bytes | None:
-        """On the leader: the payload to log for `announce`, or None if the state is up to date.
-
-        `known` holds the `known_commands` of the members that have connected. `cluster_version` is
-        logged, but may not be applied yet. With `follows_code`, changes of the recorded state are
-        left to `_replog_schema_switch`.
-        """
-
-    @abstractmethod
-    def _replog_is_switch_due(self) -> bool:
-        """Whether the recorded schema must change before this code decides a command."""
-
-    @abstractmethod
-    def _replog_schema_switch(self, node: NodeId, members: Sequence[NodeId], last_command: Index) -> bytes:
-        """On the leader `node`: rehearse the due switch, and return the payload for `announce`.
-
-        Raises `IncompatibleSchema` if the rehearsal fails. A smaller switch may then be due.
-        """
-
-    @abstractmethod
-    def _replog_may_suspend(
-        self, node: NodeId, announcements: Sequence[tuple[Index, bytes]], *, has_other_code: bool
-    ) -> bool:
-        """After `preview` has raised: whether `node` should start all the same, and keep its vote.
-
-        That is so if it still awaits its upgrade, or if it only lacks a command of the code in
-        force. Code that would discard stored data must be refused before it replaces a majority.
-        """
-
-    @abstractmethod
-    def _replog_restore_view(self, source: BinaryIO, node: NodeId, *, is_provisional: bool = False) -> bool | None:
-        """After `restore` has raised `IncompatibleSchema`: load what this code can read of it.
-
-        Returns whether the objects now show that state, or None if `node` must not be suspended.
-        `is_provisional` says that other code than the one in force has built the state.
-        """
-
-    def _replog_is_unmigrated(self) -> bool:
-        """Whether the code that holds the state has a migration for it that has not run."""
-        return False
-
-    @abstractmethod
-    def _replog_changed_by_loading(self, source: BinaryIO) -> str:
-        """After `restore`: name a part of the state that differs from its snapshot, if any does."""
-
-    def _replog_discard(self, paths: Sequence[str]) -> None:
-        """Receive `NodeConfig.discard`, before the state is restored."""
-
-    def _replog_is_discarding(self) -> bool:
-        """Whether `NodeConfig.discard` leaves out part of the state that the cluster still has."""
-        return False
-
-    def _replog_mistyped_attributes(self) -> tuple[str, ...]:
-        """Name the attributes that are known to hold a value that contradicts its annotation."""
-        return ()
-
-    def _replog_failed_migrations(self) -> Sequence[str]:
-        """Describe the migrations that the latest `announcement` left out, because they raised."""
-        return ()
-
-    @abstractmethod
-    def announce(self, news: bytes, time: Time) -> bool:
-        """Apply the leader's announcement, and return whether a switch has converted the state.
-
-        It is called in log order. If it raises `IncompatibleSchema`, it has changed nothing.
-        """
-
-    @abstractmethod
-    def preview(
-        self, announcements: Sequence[tuple[Index, bytes]], commands: Callable[[Index, Index | None], Iterable[bytes]]
-    ) -> None:
-        """At startup: raise `ApplicationOutdated` if the log after the snapshot cannot be replayed.
-
-        `commands` reads the commands from one index up to another, or to the end of the log.
-        """
-
-
-OBJECTS: Final = "objects "
-"""The prefix of a `VersionedStateMachine.description` that lists replicated objects."""
-
-
-def describe_objects(objects: dict[str, str]) -> str:
-    """Describe `objects` (name to class name), for display and for `are_alike`."""
-    each = (name if name == cls else f"{name} ({cls})" for name, cls in sorted(objects.items()))
-    return OBJECTS + ", ".join(each)
-
-
-def are_alike(one: str, other: str) -> bool:
-    """Whether two state machines may share a cluster, judging by their descriptions.
-
-    One may have a superset of the other's objects, because upgrades add or remove objects.
-    """
-    if not (one.startswith(OBJECTS) and other.startswith(OBJECTS)):
-        return one == other
-    first, second = (set(each.removeprefix(OBJECTS).split(", ")) for each in (one, other))
-    return first <= second or second <= first

@@ -1,0 +1,53 @@
+"""Runs a batch of commands or queries one by one, so that an exception fails only one. Internal."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TypeVar
+
+from replog.errors import QueryFailed
+from replog.system.interrupts import reraise_if_interrupt
+from replog.text.escaping import readable
+from replog.types import CommandError, Entry, EntryKind, Index, Term, Time
+
+_T = TypeVar("_T")
+
+
+def apply_each(
+    apply: Callable[[Entry], bytes],
+    first_index: Index,
+    term: Term,
+    time: Time,
+    payloads: Sequence[bytes],
+    *,
+    seconds: Callable[[], float] = lambda: 0.0,
+    until: float = 0.0,
+) -> list[bytes | CommandError]:
+    """Call `apply` for each command until the clock `seconds` passes `until`.
+
+    Returns the results of the commands that were applied, at least one.
+    """
+    results: list[bytes | CommandError] = []
+    for index, payload in enumerate(payloads, first_index):
+        try:
+            results.append(apply(Entry(index, term, EntryKind.COMMAND, payload, time)))
+        except BaseException as error:  # noqa: BLE001 - any exception is the command's result
+            reraise_if_interrupt(error)
+            results.append(CommandError.of(error))
+        if index & 1 and seconds() > until:  # halves the number of clock reads
+            break
+    return results
+
+
+def answer_each(query: Callable[[bytes], _T], requests: Sequence[bytes]) -> list[_T | Exception]:
+    """Return the response of `query`, or the exception that it has raised, for each request."""
+    answers: list[_T | Exception] = []
+    for request in requests:
+        try:
+            answers.append(query(request))
+        except BaseException as error:  # noqa: BLE001 - any exception is the query's result
+            reraise_if_interrupt(error)
+            answers.append(
+                error if isinstance(error, Exception) else QueryFailed(type(error).__name__, readable(error))
+            )
+    return answers
