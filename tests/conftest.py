@@ -20,9 +20,10 @@ from pytest_asyncio import is_async_test
 
 from replog.errors import ConfigError
 from replog.text import advice, loggers
-from tests import ROOT, steps
-from tests.own_clock import own_the_clock
-from tests.stall_free_clock import StallFreeClock
+from tests import ROOT
+from tests.support import steps
+from tests.support.own_clock import own_the_clock
+from tests.support.stall_free_clock import StallFreeClock
 
 # An example's duration depends on the machine's load. `--hypothesis-profile=fresh` tries new ones.
 settings.register_profile("fresh", derandomize=False, deadline=None, suppress_health_check=[HealthCheck.too_slow])

@@ -18,7 +18,7 @@ from replog.testing.shell import VirtualCluster
 from tests.compat.format_1 import load
 from tests.data.compat import generate
 from tests.data.compat.generate import BANK, CONTENTS, JOBS, LOCKS, cluster_of
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 
 @pytest.fixture(params=range(VERSION_2, NEWEST_VERSION + 1), ids="format {}".format)

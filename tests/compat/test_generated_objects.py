@@ -10,7 +10,7 @@ import pytest
 
 from tests.compat import generated_objects as generated
 from tests.compat.releases import RELEASES, extract
-from tests.sweeps import exhaustive
+from tests.support.sweeps import exhaustive
 
 VALUES, PROGRAMS = 300, 30
 SHARE_SET_MEMBERS = ("dd21ca85", "ef75da4a")

@@ -14,7 +14,7 @@ from replog.objects import Queue
 from replog.objects.machine import ObjectMachine
 from replog.objects.recipes.locks import LOCKS_NAME
 from tests.data.compat import golden
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 
 @pytest.mark.parametrize("restores", [False, True], ids=["in one run", "across snapshots"])

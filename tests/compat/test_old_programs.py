@@ -9,8 +9,9 @@ import pytest
 
 from replog.server.local import LocalCluster
 from replog.server.local_files import plan_nodes
-from tests import ROOT, test_example_gunicorn, test_example_servers
+from tests import ROOT
 from tests.compat.releases import RELEASES, extract, python_blocks
+from tests.docs import test_example_gunicorn, test_example_servers
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600), pytest.mark.xdist_group("old_programs")]
 

@@ -31,7 +31,7 @@ from tests.integration.backup.test_merging import renew
 from tests.integration.backup.test_verification import verified
 from tests.integration.cluster_of_nodes import until
 from tests.integration.test_event_log_copies import restored_records
-from tests.s3_server import ACCESS_KEY, READER_KEY, SECRET_KEY, WRITER_KEY, S3Server, use_credentials
+from tests.support.s3_server import ACCESS_KEY, READER_KEY, SECRET_KEY, WRITER_KEY, S3Server, use_credentials
 from tests.unit.events.support import embedded_node
 
 pytestmark = [pytest.mark.fault, pytest.mark.slow, pytest.mark.long, pytest.mark.xdist_group("s3")]

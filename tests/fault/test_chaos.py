@@ -16,7 +16,7 @@ import pytest
 
 from cluster.chaos import network
 from tests import ROOT
-from tests.sweeps import fresh_seeds
+from tests.support.sweeps import fresh_seeds
 
 pytestmark = [pytest.mark.long, pytest.mark.fault, pytest.mark.slow, pytest.mark.xdist_group("namespaces")]
 """One at a time: each chaos run removes the namespaces that killed runs have left."""

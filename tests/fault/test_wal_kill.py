@@ -17,14 +17,14 @@ import pytest
 from replog import wal
 from replog.errors import WalLocked
 from replog.wal import WalOptions
-from tests.log_workloads import payload
+from tests.support.log_workloads import payload
 
 pytestmark = [pytest.mark.fault, pytest.mark.slow]
 
 APPENDER = """
 import sys
 from replog import wal
-from tests.log_workloads import payload
+from tests.support.log_workloads import payload
 from replog.wal import WalOptions
 
 directory, policy, segment_bytes = sys.argv[1], sys.argv[2], int(sys.argv[3])

@@ -18,7 +18,7 @@ from replog.errors import WalError
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, LengthEncoding, WalOptions
 from replog.wal.format.header import Header, encode_header
-from tests.log_workloads import read_all
+from tests.support.log_workloads import read_all
 
 OPTIONS = WalOptions(entry_bytes_max=1 << 20, segment_bytes_max=4096, prepare_next=False)
 

@@ -17,7 +17,7 @@ from replog.server.local_files import free_ports
 from replog.statemachine import StateMachine
 from replog.storage.interface import Storage
 from replog.testing.disks.memory_storage import MemoryDisk, MemoryStorage
-from tests.certificates import Authority
+from tests.support.certificates import Authority
 from tests.unit.replica.harness import Register
 
 

@@ -19,7 +19,7 @@ from replog.kv.commands import encode_put
 from replog.security.identity import ClientRole
 from replog.server.local import LocalCluster
 from replog.testing.shell import VirtualCluster, run
-from tests.certificates import Authority
+from tests.support.certificates import Authority
 from tests.unit.events.support import embedded_node, shrink
 
 pytestmark = pytest.mark.long

@@ -14,7 +14,7 @@ import pytest
 
 from replog import blocking
 from replog.security.identity import ClientRole
-from tests.certificates import Authority
+from tests.support.certificates import Authority
 from tests.unit.events.support import embedded_node
 
 

@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from tests.model.spin import RULES, search
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 pytestmark = [
     pytest.mark.long,

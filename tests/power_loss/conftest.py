@@ -15,7 +15,7 @@ from tests.power_loss.services import SERVICES
 from tests.power_loss.shim import build_library
 from tests.power_loss.traffic import Traffic
 from tests.power_loss.trial import Trial
-from tests.sweeps import FIRST_SEED
+from tests.support.sweeps import FIRST_SEED
 
 
 @pytest.fixture(autouse=True)

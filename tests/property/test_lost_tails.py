@@ -20,7 +20,7 @@ from replog.raft.messages import PreVoteRequest, VoteRequest
 from replog.raft.rules import election
 from replog.raft.state import State
 from replog.testing.cores.cluster import CoreCluster, members
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 from tests.unit.raft.support import CONFIG, TIMEOUT, stabilize
 
 STEPS = 40

@@ -18,7 +18,7 @@ from replog.raft.messages import InstallSnapshot
 from replog.testing.cores.cluster import CoreCluster, CoreNode, members
 from replog.types import Membership, NodeId
 from tests.property.schedule import SMALL
-from tests.sweeps import fresh_seeds
+from tests.support.sweeps import fresh_seeds
 
 VOTERS, JOINING = ("1", "2", "3"), ("4", "5")
 

@@ -18,7 +18,7 @@ from replog.raft import CoreConfig
 from replog.raft.messages import AppendEntries, CoreMessage, HeartbeatReply
 from replog.testing.cores.cluster import CoreCluster, CoreNode, members
 from replog.types import Index, NodeId
-from tests.sweeps import fresh_seeds
+from tests.support.sweeps import fresh_seeds
 
 NAMES = ("1", "2", "3")
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from tests.property.schedule import Schedule
-from tests.sweeps import fresh_seeds, sweep
+from tests.support.sweeps import fresh_seeds, sweep
 
 KINDS: dict[str, dict[str, Any]] = {
     "three nodes": {"nodes": 3},

@@ -15,8 +15,8 @@ from replog.errors import WalCorrupt, WalError
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, LengthEncoding, WalOptions, codec_of
 from replog.wal.format.header import Header, encode_header
-from tests import sweeps
-from tests.log_workloads import read_all
+from tests.support import sweeps
+from tests.support.log_workloads import read_all
 
 pytestmark = pytest.mark.long
 

@@ -11,7 +11,7 @@ from replog.config import MIB
 from replog.kv.commands import encode_put
 from replog.kv.store import KeyValueStore
 from replog.testing.shell import VirtualCluster, run
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 CHANGES = {
     "shorter": {

@@ -16,7 +16,7 @@ from replog.rpc.etcd import api_pb2 as pb
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.cluster import PORT
 from tests.simulation.end_to_end.grpc_client import GrpcClient
-from tests.sweeps import exhaustive, sweep
+from tests.support.sweeps import exhaustive, sweep
 
 PUT = encode_put(b"k", b"v")
 

@@ -13,7 +13,7 @@ from replog.testing.simulator.clock import MILLISECOND, SECOND
 from replog.testing.simulator.faults import SimulatorFaults
 from replog.testing.simulator.simulator import Plan, Simulator
 from replog.types import Index, NodeId
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 FAULT_SECONDS = 4
 

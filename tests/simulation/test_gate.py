@@ -17,7 +17,7 @@ from replog.testing.simulator.coverage import Coverage
 from replog.testing.simulator.profiles import ALL_PROFILES
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Report
-from tests.sweeps import fresh_seeds
+from tests.support.sweeps import fresh_seeds
 
 SEEDS = int(os.environ.get("REPLOG_SIM_SEEDS", "2"))
 SEEDS_MAX = max(SEEDS, 30)

@@ -17,7 +17,7 @@ from replog.storage.data_directory import DiskStorage
 from replog.storage.interface import Write
 from replog.testing.disks.virtual import PowerCut, VirtualDisk
 from replog.types import HardState
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 
 def open_storage(disk: VirtualDisk) -> DiskStorage:

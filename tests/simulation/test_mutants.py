@@ -16,7 +16,7 @@ from replog.testing.command import main
 from replog.testing.mutants import ALL, CannotPlant, Edit, Mutant, detect, planted
 from replog.testing.mutants.kills import CRASHES, Scenario, Seed
 from tests.simulation.test_documentation import SAFETY
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 BY_NAME = {mutant.name: mutant for mutant in ALL}
 HARMLESS = Mutant(

@@ -15,7 +15,7 @@ from replog.errors import Busy, OutcomeUnknown, ReplogError
 from replog.node.driver.inbox import Inbox
 from replog.replica.sessions.session import Session
 from replog.testing.shell import VirtualCluster, run
-from tests.sweeps import exhaustive
+from tests.support.sweeps import exhaustive
 
 FAULTS = ("kill", "stop", "transfer", "pause", "isolate", "cut the clients", "lose the quorum", "delay forwarding")
 CRAMPED = {"inbox_proposals_max": 8, "turn_bytes_max": 4096, "uncommitted_bytes_max": 4096}

@@ -21,7 +21,7 @@ from replog.testing.shell.cluster import PORT
 from replog.testing.stores import ChannelFailed
 from replog.types import NO_NUMBERS, CommandError, Entry, SnapshotWriter
 from tests.simulation.end_to_end.grpc_client import GrpcClient
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 PUT = commands.encode_put(b"key", b"value")
 Fault = Callable[[VirtualCluster, str], None]

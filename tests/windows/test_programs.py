@@ -23,7 +23,7 @@ from replog.server.local import LocalCluster
 from replog.server.process import notify
 from replog.testing.machines.determinism import compare_processes
 from tests import ROOT
-from tests.test_examples import SAYS
+from tests.docs.test_examples import SAYS
 from tests.windows.exchange import Steps
 
 SECONDS_MAX = 120

@@ -24,7 +24,7 @@ from tests import ROOT
 from tests.compat.format_1 import files_in
 from tests.compat.releases import RELEASES, release_id
 from tests.fault.conftest import MakeCluster
-from tests.sweeps import exhaustive
+from tests.support.sweeps import exhaustive
 
 FORMAT_1: Final = "37cadf2"
 FORMAT_2: Final = "62e0f62"

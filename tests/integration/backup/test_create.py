@@ -18,9 +18,9 @@ from replog.errors import BackupStoreFailed, Busy, ConfigError, NodeStopped, Per
 from replog.node.backup import exporter
 from replog.node.handlers import backups
 from replog.security.identity import ClientRole
-from tests.certificates import Authority
 from tests.integration.backup.support import COMPACTING, Writer, commands_at, corrupt_snapshot, real_node
 from tests.integration.cluster_of_nodes import nodes, until
+from tests.support.certificates import Authority
 
 
 @pytest.fixture(params=["embedded", "remote"])

@@ -9,8 +9,8 @@ from replog.backup import Catalog
 from replog.client import AdminClient
 from replog.errors import BackupCorrupt, ConfigError
 from replog.events import EventLog
-from tests.s3_bucket import Bucket
-from tests.s3_server import use_credentials
+from tests.support.s3_bucket import Bucket
+from tests.support.s3_server import use_credentials
 from tests.unit.events.support import embedded_node
 
 BRIEF = {"backup_retention_seconds": 1, "backup_interval_seconds": 0.1}

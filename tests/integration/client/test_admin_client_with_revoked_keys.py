@@ -13,8 +13,8 @@ from replog.config import CertificateFiles
 from replog.errors import OutcomeUnknown, PeerRefused, PermissionDenied
 from replog.net.certificates import Certificates
 from replog.security.identity import ClientRole
-from tests.certificates import EXPIRED, Authority, revoke
 from tests.integration.cluster_of_nodes import nodes, until
+from tests.support.certificates import EXPIRED, Authority, revoke
 from tests.unit.net.served_site import serving
 
 

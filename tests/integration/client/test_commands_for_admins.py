@@ -17,8 +17,8 @@ from replog.kv.client import KeyValueClient
 from replog.kv.commands import Adopt, Alarm, Compact, Keep, decode_command, encode_command, encode_put
 from replog.kv.commands.auth import AddUser, SetAuth
 from replog.security.identity import ClientRole
-from tests.certificates import Authority
 from tests.integration.etcd.etcd_caller import etcd_nodes
+from tests.support.certificates import Authority
 
 FOR_ADMINS: list[commands.Command] = [
     AddUser("eve", b"secret"),

@@ -10,8 +10,8 @@ from replog.cli.etcd import _replog
 from replog.cli.options import Where
 from replog.net.certificates import Certificates
 from replog.rpc.etcd import api_pb2 as pb
-from tests.certificates import Authority, revoke
 from tests.integration.etcd.etcd_caller import etcd_nodes
+from tests.support.certificates import Authority, revoke
 from tests.unit.net.served_site import serving
 
 

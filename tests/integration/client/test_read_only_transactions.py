@@ -12,8 +12,8 @@ from replog.errors import CommandFailed, PermissionDenied, QueryFailed
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import Changes, Compare, Delete, Field, Put, Range, Relation, Transaction, encode_command
 from replog.security.identity import ClientRole
-from tests.certificates import Authority
 from tests.integration.etcd.etcd_caller import etcd_nodes
+from tests.support.certificates import Authority
 
 HAS_VALUE = [Compare(b"k", Relation.EQUAL, Field.VALUE, b"v")]
 

@@ -30,9 +30,9 @@ from replog.node.node import Node
 from replog.node.reads import Reads
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import ClientRole
-from tests.certificates import Authority
 from tests.integration.client.test_commands_for_admins import traces
 from tests.integration.etcd.etcd_caller import etcd_nodes
+from tests.support.certificates import Authority
 
 ON: list[Command] = [AddUser("root", b""), GrantRole("root", "root"), SetAuth(True, b"secret")]
 OFF: list[Command] = [SetAuth(False, b""), DeleteUser("root")]

@@ -29,9 +29,9 @@ from replog.server.process import make_node
 from replog.server.state_machine import make_machine
 from replog.sqlite.service import activity
 from tests import ROOT
-from tests.certificates import Authority
 from tests.integration.cluster_of_nodes import settled, until
 from tests.integration.contract import subjects
+from tests.support.certificates import Authority
 
 pytestmark = pytest.mark.long
 

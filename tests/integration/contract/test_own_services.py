@@ -13,9 +13,9 @@ from replog.service import ClientRole, HasServices, Route, Service
 from replog.testing import StateMachineFault, virtual_time
 from replog.testing import cluster as simulated
 from replog.testing.shell import VirtualCluster
-from tests.certificates import Authority
 from tests.integration.cluster_of_nodes import NodeCluster, nodes, running
 from tests.integration.contract.test_contract import Caller
+from tests.support.certificates import Authority
 
 
 class Lines(StateMachine, HasServices):

@@ -16,8 +16,8 @@ from replog.kv.etcd.options import EtcdOptions
 from replog.kv.store import KeyValueStore
 from replog.node.node import Node
 from replog.rpc.etcd import api_pb2 as pb
-from tests.certificates import Authority
 from tests.integration.cluster_of_nodes import NodeCluster, running
+from tests.support.certificates import Authority
 
 _M = TypeVar("_M", bound=Message)
 

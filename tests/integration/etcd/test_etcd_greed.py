@@ -23,8 +23,8 @@ from replog.node.handlers.health import CHECK
 from replog.rpc import methods
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import ClientRole
-from tests.certificates import Authority
 from tests.integration.etcd.etcd_caller import EtcdCaller, Refusal, etcd_nodes
+from tests.support.certificates import Authority
 
 
 async def test_answers_that_are_put_together_at_a_time_have_a_limit(etcd: EtcdCaller) -> None:

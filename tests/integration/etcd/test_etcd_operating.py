@@ -21,9 +21,9 @@ from replog.kv.commands import Alarm
 from replog.node.node import Node
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.identity import ClientRole
-from tests.certificates import Authority
 from tests.integration.cluster_of_nodes import until
 from tests.integration.etcd.etcd_caller import EtcdCaller, Refusal, etcd_nodes
+from tests.support.certificates import Authority
 
 pytestmark = pytest.mark.slow
 

@@ -30,7 +30,7 @@ from replog.rpc.etcd import api_pb2 as pb
 from tests.integration.cluster_of_nodes import until
 from tests.integration.etcd.etcd_caller import etcd_nodes
 from tests.integration.etcd.stores import Store, etcd_store, nobody, replog_store
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 pytestmark = [pytest.mark.long, pytest.mark.slow]
 

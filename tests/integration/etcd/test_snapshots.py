@@ -20,7 +20,7 @@ from replog.rpc.etcd import api_pb2 as pb
 from replog.system import platform
 from tests.integration.etcd.etcd_caller import EtcdCaller
 from tests.integration.etcd.stores import Store, etcd_store, nobody, replog_store
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 pytestmark = [pytest.mark.long, pytest.mark.slow]
 

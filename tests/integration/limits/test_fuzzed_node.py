@@ -19,7 +19,7 @@ from replog.rpc.methods import CLIENT_PROTOCOL, PEER_PROTOCOL
 from replog.testing.shell import VirtualCluster, VirtualLoop, run
 from replog.testing.shell.cluster import PORT
 from tests.integration.limits.test_limits_are_counted import answer_to, upgrade
-from tests.sweeps import fresh_seeds
+from tests.support.sweeps import fresh_seeds
 
 METHODS: Final = (b"GET", b"GET", b"POST", b"POST", b"HEAD", b"CONNECT", b"OPTIONS", b"PRI")
 TARGETS: Final = (

@@ -11,7 +11,7 @@ from replog.statemachine import BytesSnapshot, StateMachine
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.running import virtual_loop
 from replog.types import Entry, SnapshotWriter
-from tests.sweeps import exhaustive
+from tests.support.sweeps import exhaustive
 
 
 class Nothing(StateMachine):

@@ -11,11 +11,11 @@ import pytest
 from replog import ClusterConfig, Node, NodeConfig
 from replog.server.local_files import free_ports
 from replog.sqlite import SQLiteStateMachine
-from tests.certificates import Authority
 from tests.fault.operations.operating import replog
 from tests.integration.backup.support import COMPACTING, commands_at, real_node, shipped
 from tests.integration.cluster_of_nodes import running, until
 from tests.integration.nodes.test_damaged_directories import DiskCluster
+from tests.support.certificates import Authority
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

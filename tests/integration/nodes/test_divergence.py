@@ -18,8 +18,8 @@ from replog.kv import commands
 from replog.kv.commands import TO_THE_END, Delete, Found, Item, Range
 from replog.kv.store import KeyValueStore
 from replog.node.node import Node
-from tests.bad_memory import flip_bit
 from tests.integration.cluster_of_nodes import NodeCluster, running, until
+from tests.support.bad_memory import flip_bit
 
 pytestmark = pytest.mark.slow
 

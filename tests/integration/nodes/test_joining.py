@@ -16,9 +16,9 @@ from replog.node.joining.seeds import Seeds
 from replog.rpc import methods
 from replog.server.local_files import free_ports
 from replog.server.reset import reset_directory
-from tests.certificates import Authority, revoke
 from tests.integration.cluster_of_nodes import NodeCluster, until
 from tests.integration.door import Door
+from tests.support.certificates import Authority, revoke
 from tests.unit.replica.harness import Register
 
 FAST = ClusterConfig(tick_ms=10, heartbeat_ticks=3, election_timeout_ticks_min=25, election_timeout_ticks_max=50)

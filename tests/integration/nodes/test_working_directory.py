@@ -15,7 +15,7 @@ from replog.kv.commands import encode_put
 from replog.net import certificates
 from replog.objects import Counter
 from replog.server.local_files import free_ports
-from tests.certificates import Authority
+from tests.support.certificates import Authority
 
 ALONE = replog.ClusterConfig(initial_members={"n1": "127.0.0.1:0"})
 

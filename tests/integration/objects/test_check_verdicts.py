@@ -12,7 +12,7 @@ import replog
 from replog.errors import ApplicationOutdated, ReplogError
 from replog.server.upgrade_check import check_directory, cluster_findings, trial_machine
 from replog.testing.shell import run
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 from tests.unit.objects.releases import Fleet
 
 

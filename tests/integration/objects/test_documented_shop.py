@@ -7,7 +7,7 @@ import pytest
 
 import replog
 from replog.testing import virtual_time
-from tests.test_doc_samples import sample
+from tests.docs.test_doc_samples import sample
 
 pytestmark = pytest.mark.long
 

@@ -16,7 +16,7 @@ from replog.client.cluster_report import report_of
 from replog.errors import IncompatibleSchema, Unavailable, UnknownCall, UpgradePending
 from replog.objects import Counter, Queue
 from replog.testing.shell import run
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 from tests.unit.objects.releases import (
     CentShop,
     Fleet,

@@ -9,7 +9,7 @@ import pytest
 import replog
 from replog.objects import Counter
 from replog.testing.shell import run
-from tests.test_doc_samples import sample
+from tests.docs.test_doc_samples import sample
 from tests.unit.objects.releases import Fleet
 
 pytestmark = pytest.mark.long

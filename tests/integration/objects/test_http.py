@@ -20,8 +20,8 @@ from replog.security.identity import ClientRole
 from replog.testing import virtual_time
 from replog.testing.shell.cluster import PORT
 from replog.types import Numbers
-from tests.certificates import Authority
 from tests.integration.objects.single_node import alone_in
+from tests.support.certificates import Authority
 from tests.unit.objects.releases import Fleet, NewSale, release_1, release_2
 
 

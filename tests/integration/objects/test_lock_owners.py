@@ -15,7 +15,7 @@ from replog.service.leases.blocks import Blocks
 from replog.testing.shell import VirtualCluster, run
 from tests.integration.cluster_of_nodes import free_ports
 from tests.simulation.disks.support import virtual
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 from tests.unit.objects.samples import Flags
 
 WRAPPERS = {

@@ -14,7 +14,7 @@ from replog.errors import LeaseLost
 from replog.objects import Queue
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.running import virtual_loop
-from tests.sweeps import fresh_seeds
+from tests.support.sweeps import fresh_seeds
 from tests.unit.objects.samples import Flags
 
 TTL = 3.0

@@ -8,7 +8,7 @@ import pytest
 import replog
 import replog.blocking
 from replog.server.local_files import free_ports
-from tests.certificates import Authority
+from tests.support.certificates import Authority
 
 leases = []
 

@@ -18,8 +18,8 @@ from replog import blocking
 from replog.security.discovery import in_directory
 from replog.server.local import LocalCluster
 from tests import ROOT
+from tests.docs.test_doc_samples import samples
 from tests.integration.programs.test_cluster_commands import environment
-from tests.test_doc_samples import samples
 
 pytestmark = [pytest.mark.long, pytest.mark.slow, pytest.mark.xdist_group("event guide")]
 

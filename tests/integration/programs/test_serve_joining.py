@@ -12,8 +12,8 @@ from replog.client.admin import AdminClient
 from replog.errors import ReplogError
 from replog.server.local import free_ports
 from tests import ROOT
-from tests.certificates import Authority
 from tests.compat.releases import extract
+from tests.support.certificates import Authority
 
 pytestmark = [pytest.mark.long, pytest.mark.slow]
 

@@ -24,10 +24,10 @@ from replog.node.node import Node
 from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import CLIENT_PROTOCOL, CLOCK_PROTOCOL, PEER_PROTOCOL
 from replog.security.identity import ClientRole
-from tests.certificates import EXPIRED, Authority
 from tests.integration.cluster_of_nodes import nodes
 from tests.integration.door import frames_to
 from tests.integration.services.transport_nodes import Endpoint, reply, running, until
+from tests.support.certificates import EXPIRED, Authority
 
 
 @pytest.fixture(scope="session")

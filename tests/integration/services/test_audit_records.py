@@ -14,9 +14,9 @@ from replog.kv.commands.auth import AddUser
 from replog.net.certificates import Certificates
 from replog.net.dial import fetch
 from replog.security.audit import on_behalf_of
-from tests.certificates import Authority
 from tests.integration.etcd.etcd_caller import etcd_nodes
 from tests.integration.served_node import until
+from tests.support.certificates import Authority
 
 
 @pytest.mark.long

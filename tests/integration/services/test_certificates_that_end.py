@@ -19,8 +19,8 @@ from replog.errors import ReplogError
 from replog.net import certificates
 from replog.security.pem import read_certificates
 from replog.security.trust import add_revoked, key_mark
-from tests.certificates import Authority
 from tests.integration.cluster_of_nodes import NodeCluster, nodes, until
+from tests.support.certificates import Authority
 
 SECOND = 1 / 86_400
 """In days."""

@@ -17,8 +17,8 @@ from replog.net.listener import Listener
 from replog.node.node import Node
 from replog.node.status_page import feed
 from replog.security.identity import ClientRole
-from tests.certificates import Authority
 from tests.integration.cluster_of_nodes import nodes
+from tests.support.certificates import Authority
 
 pytestmark = pytest.mark.slow
 Sample = dict[str, Any]

@@ -19,8 +19,8 @@ from replog import ReplogClient
 from replog.client import AdminClient
 from replog.errors import ConfigError, ReplogError
 from replog.net import certificates
-from tests.certificates import Authority
 from tests.integration.cluster_of_nodes import free_ports, nodes, until
+from tests.support.certificates import Authority
 
 
 @pytest.mark.long

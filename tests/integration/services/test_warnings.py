@@ -13,8 +13,8 @@ from replog.security.callers import TRUSTED
 from replog.server import reload
 from replog.server.audit_file import audit_to
 from replog.server.config_file import Configuration, ProcessConfig
-from tests.certificates import Authority, revoke
 from tests.integration.cluster_of_nodes import nodes
+from tests.support.certificates import Authority, revoke
 
 
 async def until_warned(node, *kinds):

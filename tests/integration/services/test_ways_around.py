@@ -25,10 +25,10 @@ from replog.rpc.etcd import api_pb2 as pb
 from replog.rpc.methods import PEER_PROTOCOL
 from replog.security import authority as signing
 from replog.security.identity import ClientRole
-from tests.certificates import Authority, revoke
 from tests.integration.cluster_of_nodes import nodes, until
 from tests.integration.door import frames_to
 from tests.integration.etcd.etcd_caller import Refusal, etcd_nodes
+from tests.support.certificates import Authority, revoke
 from tests.unit.net.served_site import serving
 
 

@@ -17,8 +17,8 @@ from replog.errors import PermissionDenied
 from replog.security.identity import ClientRole
 from replog.sqlite import protocol
 from replog.sqlite.service import activity
-from tests.certificates import Authority
 from tests.integration.sql.conftest import ENDLESS, column, sql_node, states, wait_until
+from tests.support.certificates import Authority
 
 INSERT = "INSERT INTO t (v) VALUES (?)"
 

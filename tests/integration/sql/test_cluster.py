@@ -14,8 +14,8 @@ from replog.security.identity import ClientRole
 from replog.server.local_files import free_ports
 from replog.sqlite import SQLService, dbapi
 from replog.transport.transport import PeerTransport
-from tests.certificates import Authority
 from tests.integration.sql.conftest import column, sql_node
+from tests.support.certificates import Authority
 
 SHORT_LOG = {"snapshots_retained": 1, "trailing_entries": 0, "segment_bytes_max": 4096}
 SLOW = "SELECT printf('%s', v) FROM t"

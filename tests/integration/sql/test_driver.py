@@ -31,8 +31,8 @@ from replog.sqlite.service import (
     spools,
 )
 from replog.statemachine.digests import finish
-from tests.certificates import Authority
 from tests.integration.sql.conftest import column, sql_node
+from tests.support.certificates import Authority
 
 INSERT = "INSERT INTO t (v) VALUES (?)"
 COUNT = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {}) "

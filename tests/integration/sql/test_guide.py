@@ -1,7 +1,7 @@
 """The retry loop of docs/sql.md runs as written."""
 
 from replog.sqlite import dbapi
-from tests.test_doc_samples import sample
+from tests.docs.test_doc_samples import sample
 
 
 def test_the_retry_loop_keeps_a_concurrent_update(connect):

@@ -25,7 +25,7 @@ from tests.simulation.audit.support import (
     same,
 )
 from tests.simulation.disks.support import FAST, cluster_of, until, virtual, whole, wipe
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 each_kind = pytest.mark.parametrize("kind", KINDS)
 

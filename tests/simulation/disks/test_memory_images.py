@@ -16,7 +16,7 @@ from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
 from tests.simulation.disks.support import cluster_of, until, whole, wipe
 from tests.simulation.disks.test_one_history import fenced, images_of, pairs, write
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 SETTLED = 4
 PASSED_ON = "a lagging node passes on a longer branch"

@@ -34,7 +34,7 @@ from tests.simulation.disks.support import (
     whole,
     wipe,
 )
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 LONG_ENOUGH = 8
 """Seconds in which nodes that may found a cluster or elect a leader have done so."""

@@ -19,7 +19,7 @@ from replog.errors import CommandFailed, StorageError
 from replog.raft.events import LeaderChanged
 from replog.testing.shell import VirtualCluster, run
 from tests.simulation.disks.support import FAST, Pairs, image_of, local_failure, lose_hard_state, until, whole, wipe
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 
 class DiskFaults:

@@ -22,7 +22,7 @@ from tests.simulation.disks.support import (
     wipe,
 )
 from tests.simulation.repair.scene import scene_with
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 LONG_ENOUGH = 20
 """Seconds after which nodes that may resume have done so, and have elected a leader."""

@@ -20,7 +20,7 @@ from tests.simulation.disks.support import (
     wipe,
 )
 from tests.simulation.disks.test_one_history import LONG_ENOUGH, fenced, grow, pairs, recover, start, write
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 EVERYTHING = {"old": "1", "kept": "1"}
 

@@ -15,7 +15,7 @@ from replog.node.driver.read_batches import EmbeddedQueries
 from replog.replica.sessions.ranges import Ranges
 from tests.simulation.end_to_end.commands import run_commands
 from tests.simulation.end_to_end.ledger import Broken
-from tests.sweeps import fresh_seeds, sweep
+from tests.support.sweeps import fresh_seeds, sweep
 
 pytestmark = pytest.mark.long
 

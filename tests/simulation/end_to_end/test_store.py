@@ -14,7 +14,7 @@ from replog.node.reads import Reads
 from replog.testing.shell.cluster import VirtualNode
 from tests.simulation.end_to_end.ledger import Broken
 from tests.simulation.end_to_end.store import run_store
-from tests.sweeps import fresh_seeds, sweep
+from tests.support.sweeps import fresh_seeds, sweep
 
 pytestmark = pytest.mark.long
 

@@ -11,7 +11,7 @@ import pytest
 from replog.objects.evolution.versions import Versions
 from tests.simulation.end_to_end.ledger import Broken
 from tests.simulation.end_to_end.upgrade import run_upgrade
-from tests.sweeps import fresh_seeds
+from tests.support.sweeps import fresh_seeds
 
 pytestmark = pytest.mark.long
 

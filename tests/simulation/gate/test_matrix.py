@@ -19,7 +19,7 @@ from replog.testing.shell import run
 from tests.simulation.gate import states
 from tests.simulation.gate.entry_points import EXEMPT, HELD, OTHERS, Refused, etcd_entries
 from tests.simulation.gate.states import LOCKS, Scene
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 SETTLED_SECONDS = 8
 """Then a node knows its state, and every grace period is over."""

@@ -14,7 +14,7 @@ from replog.testing.mutants.planting import edited
 from replog.testing.shell import run
 from tests.simulation.disks.support import run_with_seeds, until, virtual, wipe
 from tests.simulation.joining.support import LONG_ENOUGH, SeededCluster, mutant
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 TWICE = "founded twice"
 

@@ -12,7 +12,7 @@ from replog.testing.mutants.planting import edited
 from replog.testing.shell import run
 from tests.simulation.disks.support import Pairs, until, virtual, wipe
 from tests.simulation.joining.support import LONG_ENOUGH, SeededCluster, mutant
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 THREE = ("n1", "n2", "n3")
 

@@ -23,7 +23,7 @@ from tests.simulation.disks.support import until, virtual
 from tests.simulation.joining.support import SeededCluster
 from tests.simulation.joining.test_joining import THREE, Running
 from tests.simulation.sequences.machines import image_of
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 GONE = 4
 """Seconds after which a silent member is no longer taken to be restarting."""

@@ -21,7 +21,7 @@ from replog.testing.simulator.corruption import intact_entries
 from replog.transport.transport import PeerTransport
 from tests.simulation.disks.support import until
 from tests.simulation.repair.scene import CORRUPTIONS, OPTIONS, Commands, Scene, command, scene_with
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 
 @pytest.mark.parametrize("how", sweep(CORRUPTIONS, always=["flipped bit", "missing segment"]))

@@ -22,7 +22,7 @@ from replog.testing.shell import run
 from replog.types import EntryId, EntryKind
 from tests.simulation.disks.support import run_with_seeds, until
 from tests.simulation.repair.scene import CORRUPTIONS, OPTIONS, command, scene_with
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 
 def copies(scene, name, data):

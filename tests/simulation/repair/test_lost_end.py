@@ -15,7 +15,7 @@ from replog.testing.mutants import Edit, edited
 from replog.testing.shell import VirtualCluster, run
 from tests.simulation.disks.support import until
 from tests.simulation.repair.scene import OPTIONS, Commands, Scene, command, scene_with
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 LARGE = {"segment_bytes_max": 65_536, "preallocate": True}
 _HEAD_BYTES = 45

@@ -9,7 +9,7 @@ from replog.config import KIB
 from replog.testing.shell import run
 from tests.simulation.disks.support import until
 from tests.simulation.repair.scene import CORRUPTIONS, UNCACHED, scene_with
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 
 @pytest.mark.parametrize("how", sweep(CORRUPTIONS, always=["flipped bit", "missing segment"]))

@@ -13,7 +13,7 @@ from replog.storage.quorum_recovery import record_move
 from replog.testing.shell import run
 from tests.simulation.disks.support import until
 from tests.simulation.gate.states import Scene
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 pytestmark = pytest.mark.slow
 

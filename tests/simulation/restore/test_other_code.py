@@ -14,7 +14,7 @@ from replog.storage import outcomes, restore
 from replog.testing import virtual_time
 from tests.simulation.disks.support import Never
 from tests.simulation.rollout.shop import PRICES, Shops, as_custom, as_object, as_opaque, as_sqlite
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 pytestmark = pytest.mark.slow
 

@@ -21,7 +21,7 @@ from tests.simulation.disks.support import Never, until
 from tests.simulation.gate.entry_points import grpc
 from tests.simulation.gate.states import COUNTER, KEY, Scene
 from tests.simulation.restore.history import History
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 pytestmark = pytest.mark.slow
 

@@ -25,7 +25,7 @@ from replog.testing.shell import VirtualCluster, run
 from tests.simulation.disks.support import repairs, until
 from tests.simulation.restore.test_other_code import back_up, restore_all
 from tests.simulation.rollout.shop import PRICES, Shops, as_custom, as_object, as_sqlite
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 pytestmark = pytest.mark.slow
 COMPACTING = {"segment_bytes_max": 4096, "trailing_entries": 0, "trailing_bytes": 0, "snapshots_retained": 1}

@@ -15,7 +15,7 @@ from replog.sqlite import SQLiteStateMachine
 from tests.integration.cluster_of_nodes import metric
 from tests.simulation.disks.support import until, virtual
 from tests.simulation.rollout.shop import Shops, as_custom, as_sqlite
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 
 def with_timer(price):

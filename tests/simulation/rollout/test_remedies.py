@@ -17,7 +17,7 @@ from tests.simulation.audit.support import Counters, doubles_seven
 from tests.simulation.disks.support import until, virtual, whole, wipe
 from tests.simulation.rollout.shop import Shops, as_custom, as_object, as_opaque, as_sqlite
 from tests.simulation.rollout.test_rollouts import redeploy
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 each_kind = pytest.mark.parametrize("kind", sweep([as_object, as_sqlite, as_custom]))
 

@@ -20,7 +20,7 @@ from replog.testing.mutants.planting import Edit, edit, edited
 from tests.simulation.sequences.search import replay
 from tests.simulation.sequences.steps import Sequence, subsets
 from tests.simulation.sequences.world import World
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 pytestmark = pytest.mark.slow
 

@@ -12,8 +12,8 @@ from replog.backup.location import parse_location
 from replog.backup.store import open_store
 from replog.config import MIB
 from replog.errors import BackupStoreFailed
-from tests.s3_bucket import Bucket
-from tests.s3_server import use_credentials
+from tests.support.s3_bucket import Bucket
+from tests.support.s3_server import use_credentials
 
 FOLDER = "shop-20260101T000000Z-abcdef"
 ERASURE = 10

@@ -17,8 +17,8 @@ from replog.backup.store import open_store
 from replog.config import MIB
 from replog.errors import BackupNotFound, BackupStoreFailed, ConfigError
 from replog.system import posix
-from tests.certificates import Authority
-from tests.s3_server import ACCESS_KEY, SECRET_KEY, use_credentials
+from tests.support.certificates import Authority
+from tests.support.s3_server import ACCESS_KEY, SECRET_KEY, use_credentials
 
 
 class Denying(BaseHTTPRequestHandler):

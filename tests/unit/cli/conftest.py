@@ -13,7 +13,7 @@ import typer.main
 from replog import wal
 from replog.cli import main
 from replog.wal import WalOptions
-from tests.log_workloads import payload
+from tests.support.log_workloads import payload
 
 
 class Outcome(NamedTuple):

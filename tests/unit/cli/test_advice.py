@@ -32,9 +32,9 @@ from replog.server.local_files import free_ports
 from replog.types import Member, Membership
 from replog.wal.segment import reset_name
 from tests import ROOT
-from tests.certificates import EXPIRED
 from tests.integration.backup.support import COMPACTING, corrupt_snapshot, real_node
 from tests.integration.cluster_of_nodes import NodeCluster, settled, until
+from tests.support.certificates import EXPIRED
 from tests.unit.cli.conftest import flip, get_command, make_app
 
 _INLINE = re.compile(r"`replog ([a-z][^`]*)`")

@@ -10,7 +10,7 @@ import pytest
 from replog import blocking
 from replog.kv import KeyValueStore
 from replog.security.identity import ClientRole
-from tests.certificates import Authority
+from tests.support.certificates import Authority
 from tests.unit.events.support import embedded_node, holders_of
 
 pytestmark = pytest.mark.slow

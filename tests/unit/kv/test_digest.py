@@ -11,7 +11,7 @@ from replog.errors import SnapshotCorrupt
 from replog.kv.commands import Delete, Grant, Put, encode_command, encode_put
 from replog.kv.store import KeyValueStore
 from tests import ROOT
-from tests.bad_memory import flip_bit
+from tests.support.bad_memory import flip_bit
 
 PUTS = [encode_put(b"a", b"1" * 32), encode_put(b"b", b"2" * 32)]
 

@@ -14,7 +14,7 @@ import pytest
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
 from replog.net.certificates import Certificates
-from tests.certificates import Authority, revoke
+from tests.support.certificates import Authority, revoke
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ import pytest
 from replog.net import scheduling, tls
 from replog.net.certificates import Certificates
 from replog.net.dial import connect, diagnose_certificates
-from tests.certificates import EXPIRED, Authority
+from tests.support.certificates import EXPIRED, Authority
 from tests.unit.net.served_site import serving
 from tests.unit.net.wire import MIB
 

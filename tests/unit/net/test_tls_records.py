@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 from replog.net.certificates import Certificates
 from replog.net.scheduling import HandshakeQueue
 from replog.net.tls import TlsLayer
-from tests.certificates import Authority
+from tests.support.certificates import Authority
 
 HEAD_BYTES = 5
 

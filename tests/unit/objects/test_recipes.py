@@ -13,7 +13,7 @@ from replog.objects import Counter, Dict, Queue, Set, named
 from replog.objects.recipes.barriers import Barriers
 from replog.objects.recipes.locks import LOCKS_NAME, Locks
 from replog.testing import check_state_machine
-from tests.sweeps import fresh_seeds
+from tests.support.sweeps import fresh_seeds
 from tests.unit.objects.samples import Accounts, Payment, alone, apply, encoded
 
 

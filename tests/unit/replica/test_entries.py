@@ -11,7 +11,7 @@ from replog.storage.data_directory import DiskStorage
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.memory_storage import MemoryDisk, MemoryStorage
 from replog.types import EntryKind
-from tests.bad_memory import flip_bit
+from tests.support.bad_memory import flip_bit
 
 CLUSTER = ClusterConfig()
 CONFIG = NodeConfig(node_id="n1", data_dir="memory", append_bytes_max=3000)

@@ -25,7 +25,7 @@ from replog.security.identity import ClientRole, serial_of
 from replog.security.pem import read_certificates, write_certificates, write_keys
 from replog.security.revocation import revoke
 from replog.security.trust import TrustStore, add_revoked, parse_peer_certificate, read_revoked
-from tests.certificates import Authority
+from tests.support.certificates import Authority
 
 SERVER, CLIENT = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
 

@@ -12,7 +12,7 @@ from replog import Entry, LocalFailure, StateCorrupt
 from replog.cluster_version import VERSION_4, VERSION_5
 from replog.errors import ApplicationOutdated, QueryFailed
 from replog.sqlite import RefusedSQL, SQLiteStateMachine
-from tests.test_doc_samples import sample
+from tests.docs.test_doc_samples import sample
 
 
 class Scripts(SQLiteStateMachine):

@@ -26,7 +26,7 @@ from replog.types import HardState
 from replog.wal.format import FRAME_OVERHEAD_BYTES_MAX
 from replog.wal.segment_set import Frames
 from tests.compat.releases import extract
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 from tests.unit.storage.support import SCRIPTS, changed, conflicts, nothing, refused_unchanged, segments
 
 PREALLOCATING = replace(NODE, preallocate=True)

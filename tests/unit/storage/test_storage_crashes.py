@@ -17,7 +17,7 @@ from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.storage_samples import frames_of, payload_of, read_all
 from replog.testing.disks.storage_script import INCARNATION, observe, open_storage, states
 from replog.types import HardState
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 from tests.unit.storage.support import SCRIPTS
 
 

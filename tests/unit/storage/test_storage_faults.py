@@ -33,7 +33,7 @@ from replog.testing.disks.storage_samples import (
 )
 from replog.testing.disks.storage_script import observe, open_storage, states
 from replog.types import HardState, SnapshotMeta
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 from tests.unit.storage.support import SCRIPTS, nothing, used
 
 

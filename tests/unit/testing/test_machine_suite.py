@@ -18,7 +18,7 @@ from replog.testing.machines.loading import NotAStateMachine, name_of
 from replog.testing.machines.workload import CommandsWorkload, FaultOfReplog
 from replog.testing.mutants import ALL, planted
 from replog.testing.simulator.workload import KvMachine
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 from tests.unit.testing import machines
 from tests.unit.testing.machines import COMMANDS, QUERIES, Reminds, Teams
 

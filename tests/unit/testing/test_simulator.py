@@ -22,7 +22,7 @@ from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Report, Simulator
 from replog.testing.sweep import Sweep, SweepTotals, sweep
 from replog.transport.handshake import ReplicaHandshake
-from tests.sweeps import exhaustive
+from tests.support.sweeps import exhaustive
 
 pytestmark = pytest.mark.long
 

@@ -9,7 +9,7 @@ from replog.errors import WalSequenceUnknown
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import WalOptions
 from replog.wal.segment import SparseIndex
-from tests.log_workloads import payload
+from tests.support.log_workloads import payload
 from tests.unit.wal.support import MIXED, WatchedFileSystem, all_of, new_log, path, reopened_after
 
 

@@ -15,7 +15,7 @@ from replog.kv.etcd.services import keys
 from tests.integration.etcd.differential.differences import INTENDED
 from tests.integration.etcd.differential.session import session
 from tests.integration.etcd.stores import ETCD
-from tests.sweeps import SECONDS
+from tests.support.sweeps import SECONDS
 
 needs_etcd = pytest.mark.skipif(shutil.which(ETCD) is None, reason="etcd is not installed")
 

@@ -44,7 +44,7 @@ from replog.kv.disk.rows import INLINE_BYTES_MAX
 from replog.kv.disk.table import RowTable
 from replog.kv.steps import finished
 from replog.kv.store import KeyValueStore
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 from tests.unit.kv.engines import Record, checkpoint, opened, tiny_disk_steps
 from tests.unit.kv.steps import tiny_steps
 

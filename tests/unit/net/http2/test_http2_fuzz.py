@@ -18,8 +18,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests import sweeps
-from tests.own_clock import own_the_clock
+from tests.support import sweeps
+from tests.support.own_clock import own_the_clock
 from tests.unit.net.http2 import frames_of_http2 as f
 from tests.unit.net.wire import RawClient, Site
 

@@ -16,8 +16,8 @@ from replog import wal
 from replog.errors import WalCorrupt, WalEntryDamaged, WalFormatUnknown, WalHeaderDamaged, WalLengthDamaged
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, LengthEncoding, WalOptions
-from tests.log_workloads import payload, read_all, small_options
-from tests.sweeps import sweep
+from tests.support.log_workloads import payload, read_all, small_options
+from tests.support.sweeps import sweep
 
 pytestmark = pytest.mark.long
 

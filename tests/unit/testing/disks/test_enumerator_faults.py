@@ -17,8 +17,8 @@ from replog import wal
 from replog.errors import DiskFull, StorageError, WalError
 from replog.testing.disks.enumerator import Image, Mark, Marked, RecordingFileSystem, check_record, record_run
 from replog.wal import ChecksumType, LengthEncoding
-from tests.log_workloads import DIRECTORY, WORKS, Creating, LogWorkload, MarkedLog, small_options
-from tests.sweeps import sweep
+from tests.support.log_workloads import DIRECTORY, WORKS, Creating, LogWorkload, MarkedLog, small_options
+from tests.support.sweeps import sweep
 
 pytestmark = pytest.mark.long
 

@@ -25,7 +25,7 @@ from replog.testing.disks.enumerator import (
 )
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, LengthEncoding
-from tests.log_workloads import (
+from tests.support.log_workloads import (
     DIRECTORY,
     WORKS,
     LogWorkload,
@@ -33,7 +33,7 @@ from tests.log_workloads import (
     append_over_two_rollovers,
     small_options,
 )
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 pytestmark = pytest.mark.long
 

@@ -16,7 +16,7 @@ from replog.errors import WalCorrupt
 from replog.storage.corruption.offline_repair import plan_repair, repair
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, LengthEncoding, WalOptions
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 from tests.unit.wal.support import SMALL, WatchedFileSystem, all_of, codec, flipped, path, segment
 
 SETTINGS = list(product(LengthEncoding, ChecksumType))

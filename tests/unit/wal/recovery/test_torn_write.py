@@ -11,7 +11,7 @@ from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, Codec, LengthEncoding
 from replog.wal.recovery.decisions import Symptom
 from replog.wal.recovery.inspect import classify_end
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 from tests.unit.wal.support import codec
 
 SETTINGS = list(product(LengthEncoding, ChecksumType))

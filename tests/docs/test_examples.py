@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from tests import ROOT
-from tests.sweeps import sweep
+from tests.support.sweeps import sweep
 
 EXAMPLES = ROOT / "examples"
 
@@ -30,7 +30,7 @@ SAYS = {
     "three_nodes.py": ["over 'first'", "read: 'second'"],
 }
 SERVERS = {"flags_fastapi.py", "jobs_flask.py", "scheduler.py", "shop_gunicorn.py"}
-"""Run by `tests/test_example_servers.py` and `tests/test_example_gunicorn.py`."""
+"""Run by `tests/docs/test_example_servers.py` and `tests/docs/test_example_gunicorn.py`."""
 
 
 @pytest.mark.slow

@@ -19,7 +19,7 @@ import pytest
 
 from replog.server.local_files import free_ports
 from tests import ROOT
-from tests.test_doc_samples import sample, samples
+from tests.docs.test_doc_samples import sample, samples
 
 pytestmark = [pytest.mark.long, pytest.mark.slow]
 

@@ -10,7 +10,8 @@ import sys
 import pytest
 import yaml
 
-from tests import ROOT, steps
+from tests import ROOT
+from tests.support import steps
 
 SKIPS = """
 import pytest

@@ -15,7 +15,7 @@ _NEEDS_CHECKSUM = "Content-MD5 OR x-amz-checksum- HTTP header is required with O
 
 
 class Bucket(ThreadingHTTPServer):
-    """A context manager. Call `tests.s3_server.use_credentials` first."""
+    """A context manager. Call `tests.support.s3_server.use_credentials` first."""
 
     def __init__(self):
         super().__init__(("127.0.0.1", 0), _Handler)

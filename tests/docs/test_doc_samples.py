@@ -27,7 +27,7 @@ from replog.server.local_files import free_ports
 from replog.testing.shell import VirtualCluster, run
 from replog.text.source import parse_source
 from tests import ROOT
-from tests.test_documentation import PAGES
+from tests.docs.test_documentation import PAGES
 
 pytestmark = pytest.mark.long
 

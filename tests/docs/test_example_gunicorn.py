@@ -14,8 +14,8 @@ from threading import Event
 import pytest
 
 from tests import ROOT
+from tests.docs.test_example_servers import until
 from tests.integration.cluster_of_nodes import free_ports
-from tests.test_example_servers import until
 
 pytestmark = [pytest.mark.long, pytest.mark.slow]
 REPLOG = ("replog_program",)

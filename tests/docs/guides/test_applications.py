@@ -17,8 +17,8 @@ from types import SimpleNamespace
 import pytest
 
 from replog.server.local import LocalCluster
+from tests.docs.test_doc_samples import run_program, sample, samples
 from tests.integration.programs.test_manual_commands import configure, serving
-from tests.test_doc_samples import run_program, sample, samples
 
 pytestmark = pytest.mark.long
 

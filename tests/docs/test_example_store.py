@@ -8,7 +8,7 @@ import pytest
 
 from tests import ROOT
 from tests.compat import surface
-from tests.test_doc_samples import samples
+from tests.docs.test_doc_samples import samples
 
 DIRECTORY = ROOT / "examples" / "lmdb_store"
 SOURCE = "".join(path.read_text(encoding="utf-8") for path in DIRECTORY.glob("*.py"))

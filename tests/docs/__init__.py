@@ -1,0 +1,1 @@
+"""Tests of the manual, the README and the examples."""

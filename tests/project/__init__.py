@@ -1,0 +1,1 @@
+"""Tests of the project itself: its CI, its release workflow and its version number."""
