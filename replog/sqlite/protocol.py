@@ -313,8 +313,18 @@ def describe(error: sqlite3.Error) -> str:
     return f"{type(error).__name__} {code} {name} {error}"
 
 
-_KINDS: Final[list[type[sqlite3.Error]]] = [RefusedSQL, sqlite3.InterfaceError, sqlite3.DatabaseError]
-ERRORS: Final = {each.__name__: each for each in _KINDS + sqlite3.DatabaseError.__subclasses__()}
+_ERROR_CLASSES: Final[tuple[type[sqlite3.Error], ...]] = (
+    RefusedSQL,
+    sqlite3.InterfaceError,
+    sqlite3.DatabaseError,
+    sqlite3.DataError,
+    sqlite3.IntegrityError,
+    sqlite3.InternalError,
+    sqlite3.NotSupportedError,
+    sqlite3.OperationalError,
+    sqlite3.ProgrammingError,
+)
+ERRORS: Final = {each.__name__: each for each in _ERROR_CLASSES}
 _REMEDY_FOR_SUBCLASSES: Final = re.compile(r", (?:or|and) call Database\.(?:allow_steps|set_clock)[a-z ]*$")
 _ROLLBACK_REMEDIES: Final = (
     "use ABORT; each command is one transaction; raise an exception to roll it back",
