@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
-from inspect import ismethod
+from inspect import ismethod, unwrap
 from threading import get_ident
+from types import FunctionType, MethodType
 from typing import Any, Final, TypeVar, cast
 
 from prometheus_client.metrics_core import Metric
@@ -20,6 +21,9 @@ from replog.replica.application.failures import Failures
 from replog.service import HasServices, Request, Route, Service, ServiceContext
 from replog.service.built_in import BuiltInService
 from replog.statemachine import StateMachine
+from replog.text.loggers import named_logger
+
+logger = named_logger("replog.node")
 
 _S = TypeVar("_S")
 DRAIN_SECONDS_MAX: Final = 8.0
@@ -156,6 +160,22 @@ def _services_without_mixin(machine: StateMachine, context: ServiceContext) -> S
         return ()
     if isinstance(method.__self__, HasServices):
         return _services_of(cast("StateMachine", method.__self__), context)
-    if any(each is not BuiltInService for each in Service.__subclasses__()):  # no released program has one
-        raise TypeError(f"{type(machine).__name__}.node_services needs the base class replog.service.HasServices")
+    name = f"{type(machine).__name__}.node_services"
+    if _is_defined_beside_a_service(method):
+        raise TypeError(f"{name} needs the base class replog.service.HasServices")
+    logger.warning("%s is not called. If it creates services, add the base class replog.service.HasServices", name)
     return ()
+
+
+def _is_defined_beside_a_service(method: MethodType) -> bool:
+    """Whether the module of `method` defines or imports one of the application's `Service` classes.
+
+    The author has then forgotten the mixin, and the service's roles would protect nothing. Any
+    other method may be a namesake in a program that predates services, so it must not be called.
+    """
+    function = unwrap(method.__func__)
+    values = list(function.__globals__.values()) if isinstance(function, FunctionType) else []
+    classes = (each for each in values if issubclass(type(each), type))  # `isinstance` would evaluate a lazy proxy
+    return any(
+        each is not Service and issubclass(each, Service) and not issubclass(each, BuiltInService) for each in classes
+    )

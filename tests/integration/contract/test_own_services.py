@@ -3,6 +3,7 @@
 import asyncio
 import json
 from contextlib import AsyncExitStack, asynccontextmanager
+from types import FunctionType
 
 import pytest
 
@@ -241,15 +242,17 @@ async def test_a_subclass_of_the_store_keeps_its_roles_in_the_api_of_etcd(tmp_pa
                 assert (await caller.http("POST", path, b'{"key": "aw=="}'))[0] == status
 
 
-def test_a_forwarding_wrapper_has_the_services_and_a_namesake_is_left_alone(tmp_path, monkeypatch):
+def test_a_forwarding_wrapper_has_the_services_and_a_namesake_is_left_alone(tmp_path, caplog):
     def services(**methods):
         machine = type("Own", (StateMachine,), dict.fromkeys(["apply", "snapshot", "restore"]) | methods)()
         config = NodeConfig(node_id="n1", data_dir=str(tmp_path), bind_address="127.0.0.1:0")
         return Node(ClusterConfig(cluster_id="test"), config, machine)._group.services
 
     assert services(__getattr__=lambda _, name: getattr(Lines(Careless), name)).roles.for_admins([b"wipe"])
-    monkeypatch.setattr(Service, "__subclasses__", list, raising=False)  # as in a released program
-    assert not services(node_services=lambda _, host: [host]).resources
+    # This process has services, but the module of a program that predates them has none.
+    namesake = FunctionType((lambda _, host: [host]).__code__, {"__name__": "app"})
+    assert not services(node_services=namesake).resources
+    assert "Own.node_services is not called" in caplog.text
 
 
 @virtual_time
