@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Protocol, cast
+from typing import Protocol
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 
@@ -17,9 +17,6 @@ from replog.kv.watch import Watched, WatchHub
 from replog.service import ClientRole, ServiceContext
 from replog.service.built_in import ActiveAlarm, BuiltInService
 
-if TYPE_CHECKING:
-    from replog.node.service_context import NodeContext
-
 
 class ServedStore(Watched, CompactedStore, Protocol):
     """What the service needs of `replog.kv.store.KeyValueStore`."""
@@ -30,14 +27,14 @@ class ServedStore(Watched, CompactedStore, Protocol):
 class StoreService(BuiltInService):
     def __init__(self, context: ServiceContext, store: ServedStore) -> None:
         super().__init__(context)
-        self._host, self._store = cast("NodeContext", context), store
-        self.hub = WatchHub(store, self._host.config.caller_bytes_max)
+        self._store = store
+        self.hub = WatchHub(store, self.context.config.caller_bytes_max)
         self.upkeep = StoreUpkeep(store, context)
         self.for_admins, self.hold_query = for_admins, self._hold_watch
 
     def connect(self) -> None:
-        self.hub.joined, self.hub.left = self._host.commit_waiters.join, self._host.commit_waiters.leave
-        self._host.call_after_restore(self.hub.poll)
+        self.hub.joined, self.hub.left = self.context.commit_waiters.join, self.context.commit_waiters.leave
+        self.context.call_after_restore(self.hub.poll)
 
     def command_role(self, command: bytes) -> ClientRole:
         return ClientRole.ADMIN if for_admins([command]) else ClientRole.WRITER
@@ -51,7 +48,7 @@ class StoreService(BuiltInService):
     def metrics(self) -> Iterator[Metric]:
         """The state's metrics are absent while the gate is closed, since they would be too low."""
         yield GaugeMetricFamily("replog_kv_watches", "Open watches on this node, of both APIs", self.hub.watches)
-        if self._host.gate.refusal() is not None:
+        if self.context.gate.refusal() is not None:
             return
         store, versions = self._store, self._store.versions
         size_bytes = versions.size_bytes + store.leases.size_bytes
@@ -73,5 +70,5 @@ class StoreService(BuiltInService):
         await self.upkeep.run()
 
     async def _hold_watch(self, request: bytes, seconds: float) -> bytes:
-        await self._host.gate.enter()
+        await self.context.gate.enter()
         return await self.hub.hold_back(request, seconds)

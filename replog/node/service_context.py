@@ -1,4 +1,4 @@
-"""`NodeContext`: the implementation of `replog.service.ServiceContext`."""
+"""`NodeContext`: the implementation of `ServiceContext` and of `BuiltInContext`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ from replog.node.driver.commit_waiters import CommitWaiters
 from replog.node.gate import Gate
 from replog.node.group import Group
 from replog.replica.audit.trust import Use
-from replog.service import ServiceContext
+from replog.service.built_in import BuiltInContext
+from replog.service.requests import Requests
 from replog.types import Consistency, Index, NodeId, Term
 from replog.validation.arguments import check_timeout
 
@@ -25,7 +26,7 @@ _RECHECK_SECONDS: Final = 1.0
 
 
 class NodeCalls(Protocol):
-    """What services use of `replog.node.node.Node`."""
+    """What the endpoints use of `replog.node.node.Node`."""
 
     async def propose(self, command: bytes, *, timeout: float | None = None) -> bytes: ...
 
@@ -40,9 +41,9 @@ class NodeCalls(Protocol):
     async def long_poll(self, request: bytes, *, timeout: float | None = None) -> bytes: ...
 
 
-class NodeContext(ServiceContext):
-    def __init__(self, node: NodeCalls, group: Group) -> None:
-        self.node = node
+class NodeContext(BuiltInContext):
+    def __init__(self, node: Requests, group: Group) -> None:
+        self._node = node
         self._group = group
 
     @property
@@ -62,7 +63,7 @@ class NodeContext(ServiceContext):
         return self._group.started().replica.space.room_bytes
 
     async def propose(self, command: bytes, *, timeout: float | None = None) -> bytes:
-        return await self._paced(self.node.propose(command, timeout=timeout))
+        return await self._paced(self._node.propose(command, timeout=timeout))
 
     async def query(
         self,
@@ -71,7 +72,7 @@ class NodeContext(ServiceContext):
         max_age: float | None = None,
         timeout: float | None = None,
     ) -> bytes:
-        return await self._paced(self.node.query(request, consistency, max_age, timeout))
+        return await self._paced(self._node.query(request, consistency, max_age, timeout))
 
     async def read_barrier(self, *, timeout: float | None = None) -> Index:
         await self._paced(within(timeout, self._group.reads.confirm_state(), reads=True))
@@ -106,6 +107,10 @@ class NodeContext(ServiceContext):
     # -- only for `replog.service.built_in` -------------------------------------------------------
 
     @property
+    def requests(self) -> Requests:
+        return self._node
+
+    @property
     def cluster(self) -> ClusterConfig:
         return self._group.cluster
 
@@ -127,13 +132,11 @@ class NodeContext(ServiceContext):
 
     @property
     def is_blocked(self) -> bool:
-        """Whether the node has stopped applying, because its code cannot hold what follows."""
         state = self._group.started().replica.state
         return bool(state.quarantine.blocked or state.trust.suspension)
 
     @property
     def forwards_reads(self) -> bool:
-        """Whether a peer answers this node's linearizable reads, as during a deployment."""
         return self._group.forwarded_reads.are_needed()
 
     @property
@@ -143,3 +146,6 @@ class NodeContext(ServiceContext):
 
     def call_after_restore(self, callback: Callable[[], None]) -> None:
         self._group.started().after_restore = callback
+
+    def call_on_tick(self, callback: Callable[[], None]) -> None:
+        self._group.gate.on_poll = callback

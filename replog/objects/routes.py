@@ -15,13 +15,13 @@ from functools import partial
 from typing import Any, Final, cast, get_args
 
 from replog.errors import CommandFailed, QueryFailed, ReplogError, Unavailable, UnknownCall
-from replog.node.service_context import NodeContext
 from replog.objects.caller import Caller
 from replog.objects.encoding.json_values import NotJson, canonical, parse, render, to_json
 from replog.objects.json_calls import JsonMethod, describe_objects, lineage_of, state_of, untyped_result
 from replog.objects.machine import BUGS, ObjectMachine
 from replog.security.audit import describe_target
 from replog.service import ClientRole, HttpError, Request, Route
+from replog.service.built_in import BuiltInContext
 from replog.service.http import converted, seconds_in, wrong_argument
 from replog.service.requests import Requests
 from replog.text.escaping import readable
@@ -39,7 +39,7 @@ _STATUSES: Final[tuple[tuple[Any, int], ...]] = (
 
 
 class ObjectRoutes:
-    def __init__(self, context: NodeContext, machine: ObjectMachine) -> None:
+    def __init__(self, context: BuiltInContext, machine: ObjectMachine) -> None:
         self._context = context
         self._machine = machine
         self._dumping = asyncio.Lock()
@@ -90,7 +90,7 @@ class ObjectRoutes:
             raise wrong_argument("consistency", f"expected one of {', '.join(_CONSISTENCIES)}")
         max_age = seconds_in(parameters, "max_age")
         args, kwargs, content = await converted(len(request.body), partial(_read, request, method))
-        sender = _Sender(cast("Requests", self._context.node), request, content)
+        sender = _Sender(self._context.requests, request, content)
         caller = Caller(sender, timeout=request.timeout, consistency=consistency, max_age=max_age)
         try:
             result = await (caller.call if method.is_command else caller.read)(method.bound, *args, **kwargs)

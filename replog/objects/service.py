@@ -8,12 +8,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import cast
 
 from replog.errors import NodeStopped, QueryFailed
 from replog.node.deadlines import within
 from replog.node.embedded_objects import HostedObjects
-from replog.node.service_context import NodeContext
 from replog.objects.constructors import local_values
 from replog.objects.machine import ObjectMachine
 from replog.objects.routes import ObjectRoutes
@@ -30,23 +28,22 @@ class ObjectService(BuiltInService, HostedObjects):
     def __init__(self, context: ServiceContext, machine: ObjectMachine) -> None:
         super().__init__(context)
         self.machine = machine
-        self._node = cast("NodeContext", context)
         self._is_announced = False
         self._may_call = asyncio.Event()
         """Set once the commands are announced, and while the node would refuse a call anyway."""
-        self.waiters = ObjectWaiters(self._node, machine)
+        self.waiters = ObjectWaiters(self.context, machine)
         self.hold_query = self._hold_until_true
-        if not self._node.cluster.state_digest_entries:  # otherwise no caller has seen those values
+        if not self.context.cluster.state_digest_entries:  # otherwise no caller has seen those values
             machine._replog_on_reset = self._log_reset
         for name, lineage in machine.code.lineages.items():
             for message in {message for _, message in local_values(name, lineage.newest.hosted.instance)}:
                 logger.error("%s: %s", context.node_id, message)
 
     def routes(self) -> dict[str, Callable[[Request], Route]]:
-        return {"objects": ObjectRoutes(self._node, self.machine)}
+        return {"objects": ObjectRoutes(self.context, self.machine)}
 
     def connect(self) -> None:
-        self._node.gate.on_poll = self._follow_node  # a snapshot can bring the announcement too
+        self.context.call_on_tick(self._follow_node)  # a snapshot can bring the announcement too
         self.machine.announced = self._check_after_turn
         self._follow_node()
 
@@ -77,7 +74,7 @@ class ObjectService(BuiltInService, HostedObjects):
         logger.warning(
             "%s: the new schema resets what commands have stored in %s, because state_digest_entries is 0. To keep such"
             " values in later deployments, raise that setting, or pause writes until every member is upgraded",
-            self._node.node_id,
+            self.context.node_id,
             path,
         )
 
@@ -87,10 +84,10 @@ class ObjectService(BuiltInService, HostedObjects):
             asyncio.get_running_loop().call_soon(self._follow_node)
 
     def _follow_node(self) -> None:
-        self._is_announced = self._is_announced or self.machine.is_announced(self._node.node_id)
-        if isinstance(refusal := self._node.gate.refusal(), NodeStopped):
+        self._is_announced = self._is_announced or self.machine.is_announced(self.context.node_id)
+        if isinstance(refusal := self.context.gate.refusal(), NodeStopped):
             self.waiters.end_waiting(refusal)
-        if self._is_announced or self._node.is_blocked or isinstance(refusal, NodeStopped):
+        if self._is_announced or self.context.is_blocked or isinstance(refusal, NodeStopped):
             self._may_call.set()
         else:
             self._may_call.clear()

@@ -9,12 +9,11 @@ from typing import Any, Final
 
 from replog.errors import NodeStopped
 from replog.net.scheduling import BackgroundBudget
-from replog.node.gate import Gate
-from replog.node.service_context import NodeContext
 from replog.objects.machine import ObjectMachine
 from replog.objects.recipes.queue import Queue
 from replog.objects.recipes.wakeups import WaitKey, key_of
 from replog.replica.application.queries import as_exception
+from replog.service.built_in import BuiltInContext, StateGate
 from replog.service.leases.idle_workers import OFFER_SECONDS, IdleWorkers
 from replog.service.query_deadline import run_query
 from replog.system.interrupts import reraise_if_interrupt
@@ -32,7 +31,7 @@ _CONDITION_SECONDS_MAX: Final = 15.0
 class ObjectWaiters:
     """The waiters on one node's replicated objects."""
 
-    def __init__(self, node: NodeContext, machine: ObjectMachine) -> None:
+    def __init__(self, node: BuiltInContext, machine: ObjectMachine) -> None:
         self.machine = machine
         self._node = node
         self._waiting: dict[asyncio.Future[object], Callable[[], object]] = {}
@@ -192,7 +191,7 @@ class ObjectWaiters:
             future.set_exception(as_exception(error))
 
 
-def _may_read(gate: Gate) -> bool:
+def _may_read(gate: StateGate) -> bool:
     """Whether the state may be read now. Raises `NodeStopped` if it never will be."""
     refusal = gate.refusal()
     if isinstance(refusal, NodeStopped):

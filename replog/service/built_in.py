@@ -1,4 +1,4 @@
-"""What only replog's own services implement. Internal.
+"""What only replog's own services implement, and what only they use of their node. Internal.
 
 Each member serves a released protocol that is specific to one service, or spares a call for each
 command. Whatever another service could use belongs in `Service`.
@@ -12,7 +12,10 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from replog.service.interface import Service
+from replog.config import ClusterConfig, NodeConfig
+from replog.errors import ReplogError
+from replog.service.interface import Service, ServiceContext
+from replog.service.requests import Requests
 from replog.types import Index
 
 
@@ -69,7 +72,88 @@ class ActiveAlarm:
     """The effect and the remedy."""
 
 
+class StateGate(Protocol):
+    """Decides whether the state may be read (`replog.node.gate`)."""
+
+    def refusal(self) -> ReplogError | None:
+        """Why the state must not be read now; None if it may, up to the next `await`."""
+        ...
+
+    def admit(self) -> None:
+        """Reject a request that would ask the leader and then be refused anyway."""
+        ...
+
+    async def enter(self) -> None:
+        """Return when the state may be read, or raise the refusal after a grace period."""
+        ...
+
+
+class CommitWaiting(Protocol):
+    """Counts the callers that wait for the next commit, so that the leader reports it at once."""
+
+    def join(self) -> None: ...
+
+    def leave(self) -> None: ...
+
+    def __enter__(self) -> None: ...
+
+    def __exit__(self, *_: object) -> None: ...
+
+
+class BuiltInContext(ServiceContext, Protocol):
+    """What a node offers to replog's own services, in addition to the public context."""
+
+    @property
+    def requests(self) -> Requests:
+        """The node's own way of calling replicated objects."""
+        ...
+
+    @property
+    def cluster(self) -> ClusterConfig: ...
+
+    @property
+    def config(self) -> NodeConfig: ...
+
+    @property
+    def gate(self) -> StateGate: ...
+
+    @property
+    def commit_waiters(self) -> CommitWaiting: ...
+
+    @property
+    def has_leader(self) -> bool:
+        """Whether this node is running and knows of a leader."""
+        ...
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether the node has stopped applying, because its code cannot hold what follows."""
+        ...
+
+    @property
+    def forwards_reads(self) -> bool:
+        """Whether a peer answers this node's linearizable reads, as during a deployment."""
+        ...
+
+    @property
+    def forwards_stale_reads(self) -> bool:
+        """Whether a peer also answers the reads that this node would serve from its own state."""
+        ...
+
+    def call_after_restore(self, callback: Callable[[], None]) -> None:
+        """Call `callback` whenever a snapshot has replaced the state."""
+        ...
+
+    def call_on_tick(self, callback: Callable[[], None]) -> None:
+        """Call `callback` on every tick, and whenever the gate may have opened or closed."""
+        ...
+
+
 class BuiltInService(Service):
+    """A service of replog. A node has at most one, and calls these members directly."""
+
+    context: BuiltInContext
+    """The public signature of `node_services` promises less, but every node passes this."""
     eraser: Eraser | None = None
     for_admins: Callable[[Sequence[bytes]], str] | None = None
     """Does the work of `command_role` for a batch: it returns the names of the admin commands."""

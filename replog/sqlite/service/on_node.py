@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final
 
 from replog.service import ClientRole, ServiceContext
 from replog.service.built_in import BuiltInService
 from replog.sqlite import protocol
 from replog.sqlite.service.activity import lock_warning
 from replog.sqlite.service.dispatcher import Dispatcher
-
-if TYPE_CHECKING:
-    from replog.node.service_context import NodeContext
 
 _IDLE_SECONDS: Final = 8.0
 """A drain does not wait for a cursor that has been idle for this long."""
@@ -37,7 +34,7 @@ class SQLOnNode(BuiltInService):
 
     async def drain(self) -> None:
         """Keep serving the reads that began here, while another node serves everything else."""
-        node, clock = cast("NodeContext", self.context), asyncio.get_running_loop().time
+        node, clock = self.context, asyncio.get_running_loop().time
         tick_seconds, leader_seen_at = node.cluster.tick_ms / 1000, clock()
         while (dispatcher := self._dispatcher()) and dispatcher.drain(_IDLE_SECONDS):
             if node.has_leader:
