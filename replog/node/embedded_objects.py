@@ -15,9 +15,9 @@ from replog.statemachine import StateMachine
 from replog.statemachine.kinds import MachineKind
 
 if TYPE_CHECKING:
-    from replog.objects.machine import ObjectMachine
     from replog.objects.machine import Objects as Objects
     from replog.objects.replicated import Replicated as Replicated
+    from replog.objects.served import ServedObjects
 
 
 def as_state_machine(hosted: StateMachine | Objects) -> StateMachine:
@@ -31,7 +31,7 @@ def as_state_machine(hosted: StateMachine | Objects) -> StateMachine:
 class HostedObjects(ABC):
     """What a node's own calls need of `replog.objects.service.ObjectService`."""
 
-    machine: ObjectMachine
+    machine: ServedObjects
 
     @abstractmethod
     async def until_announced(self, timeout: float | None, *, waits: bool) -> bool:

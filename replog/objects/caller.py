@@ -16,7 +16,7 @@ from replog.objects.binding import method_of
 from replog.objects.calls import EXACT, ObjectMethod
 from replog.objects.evolution.versions import VERSIONS_QUERY, Versions
 from replog.objects.exceptions import exception_of, understood_exact
-from replog.objects.machine import NOT_ANNOUNCED, UPGRADE_PENDING
+from replog.objects.execution.foreign_commands import NOT_ANNOUNCED, UPGRADE_PENDING
 from replog.objects.moments import NEEDS_CLOCK
 from replog.objects.validation_errors import for_both_handlers
 from replog.service.check import ExpectedService

@@ -13,15 +13,15 @@ from replog.objects.encoding import tags
 from replog.objects.encoding.json_members import annotation_text
 from replog.objects.encoding.json_values import NotJson, named_values, within
 from replog.objects.evolution.lineage import ObjectLineage
-from replog.objects.machine import ObjectMachine
 from replog.objects.moments import Moment, at
+from replog.objects.served import ServedObjects
 
 
-def _own_lineages(machine: ObjectMachine) -> dict[str, ObjectLineage]:
+def _own_lineages(machine: ServedObjects) -> dict[str, ObjectLineage]:
     return {each.name: machine.code.lineages[each.name] for each in machine.own_hosted}
 
 
-def lineage_of(machine: ObjectMachine, name: str) -> ObjectLineage:
+def lineage_of(machine: ServedObjects, name: str) -> ObjectLineage:
     """The application's object that is or was called `name`. Raises `UnknownCall`."""
     lineages = _own_lineages(machine)
     for lineage in lineages.values():
@@ -74,7 +74,7 @@ def untyped_result(data: bytes) -> Any:
     return msgspec.msgpack.decode(tags.untagged(data))
 
 
-def describe_objects(machine: ObjectMachine) -> dict[str, Any]:
+def describe_objects(machine: ServedObjects) -> dict[str, Any]:
     """The application's objects and their methods, as this node's code defines them."""
     described = {}
     for name, lineage in _own_lineages(machine).items():

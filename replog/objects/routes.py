@@ -17,8 +17,9 @@ from typing import Any, Final, cast, get_args
 from replog.errors import CommandFailed, QueryFailed, ReplogError, Unavailable, UnknownCall
 from replog.objects.caller import Caller
 from replog.objects.encoding.json_values import NotJson, canonical, parse, render, to_json
+from replog.objects.execution.commands import BUGS
 from replog.objects.json_calls import JsonMethod, describe_objects, lineage_of, state_of, untyped_result
-from replog.objects.machine import BUGS, ObjectMachine
+from replog.objects.served import ServedObjects
 from replog.security.audit import describe_target
 from replog.service import ClientRole, HttpError, Request, Route
 from replog.service.built_in import BuiltInContext
@@ -39,7 +40,7 @@ _STATUSES: Final[tuple[tuple[Any, int], ...]] = (
 
 
 class ObjectRoutes:
-    def __init__(self, context: BuiltInContext, machine: ObjectMachine) -> None:
+    def __init__(self, context: BuiltInContext, machine: ServedObjects) -> None:
         self._context = context
         self._machine = machine
         self._dumping = asyncio.Lock()

@@ -13,8 +13,8 @@ from replog.errors import NodeStopped, QueryFailed
 from replog.node.deadlines import within
 from replog.node.embedded_objects import HostedObjects
 from replog.objects.constructors import local_values
-from replog.objects.machine import ObjectMachine
 from replog.objects.routes import ObjectRoutes
+from replog.objects.served import ServedObjects
 from replog.objects.waiters import ObjectWaiters
 from replog.service import Request, Route, ServiceContext
 from replog.service.built_in import BuiltInService
@@ -25,7 +25,7 @@ logger = named_logger("replog")
 
 
 class ObjectService(BuiltInService, HostedObjects):
-    def __init__(self, context: ServiceContext, machine: ObjectMachine) -> None:
+    def __init__(self, context: ServiceContext, machine: ServedObjects) -> None:
         super().__init__(context)
         self.machine = machine
         self._is_announced = False

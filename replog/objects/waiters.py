@@ -9,9 +9,9 @@ from typing import Any, Final
 
 from replog.errors import NodeStopped
 from replog.net.scheduling import BackgroundBudget
-from replog.objects.machine import ObjectMachine
 from replog.objects.recipes.queue import Queue
 from replog.objects.recipes.wakeups import WaitKey, key_of
+from replog.objects.served import ServedObjects
 from replog.replica.application.queries import as_exception
 from replog.service.built_in import BuiltInContext, StateGate
 from replog.service.leases.idle_workers import OFFER_SECONDS, IdleWorkers
@@ -31,7 +31,7 @@ _CONDITION_SECONDS_MAX: Final = 15.0
 class ObjectWaiters:
     """The waiters on one node's replicated objects."""
 
-    def __init__(self, node: BuiltInContext, machine: ObjectMachine) -> None:
+    def __init__(self, node: BuiltInContext, machine: ServedObjects) -> None:
         self.machine = machine
         self._node = node
         self._waiting: dict[asyncio.Future[object], Callable[[], object]] = {}

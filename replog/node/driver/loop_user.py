@@ -14,6 +14,7 @@ _CALL_THE_STATE_MACHINE: Final = (
     "replog.service.query_deadline",
     "replog.statemachine",
     "replog.objects.machine",
+    "replog.objects.execution.",
     "replog.objects.hosted",
     "replog.objects.rollback.",
     "replog.objects.evolution.",
