@@ -28,7 +28,7 @@ from replog.objects.encoding.conversion import within
 from replog.objects.encoding.mistyped import AttributeCodec, has_mistyped_object
 from replog.objects.encoding.records import UNSET_KEY
 from replog.objects.encoding.schema import current_name, differences, members
-from replog.objects.encoding.shapes import Shape
+from replog.objects.encoding.shapes import Shape, field_shapes
 from replog.objects.encoding.values import ValueCodec
 from replog.objects.evolution.compatibility import Code
 from replog.objects.evolution.lineage import Generation, ObjectLineage
@@ -250,7 +250,7 @@ def _plan(record: RecordedState, generation: Generation, defaulting: frozenset[s
     # An attribute without an agreed initial value differs between the members by design.
     compared = record.initial.keys() - {path.replace("[", ".").split(".")[1] for path in lost}
     layouts = {}
-    for name, _, shape in record.state[2:]:
+    for name, shape in field_shapes(record.state).items():
         if name in compared:
             has_defaultdict = current_name(state, name) in defaulting
             layout = (_Version6Layout if is_version_6 else Layout)([shape])

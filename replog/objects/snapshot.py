@@ -18,6 +18,7 @@ from replog.objects.encoding.canonical import round_trips
 from replog.objects.encoding.conversion import always, never
 from replog.objects.encoding.scalars import REGISTERED
 from replog.objects.encoding.schema import current_name, differences
+from replog.objects.encoding.shapes import field_shapes
 from replog.objects.encoding.tags import untagged
 from replog.objects.evolution import remedies
 from replog.objects.evolution.compatibility import Code
@@ -110,7 +111,7 @@ def changed_by_loading(code: Code, found: Snapshot) -> Iterator[str]:
         stored, active = found.versions.stored(lineage.names), lineage.active
         if stored is None or stored.state is None:
             continue
-        for name, _, shape in stored.state[2:]:
+        for name, shape in field_shapes(stored.state).items():
             now, raw = current_name(active.schema.state, name), found.objects.get(stored.name, {}).get(name)
             codec = active.hosted.state.codecs.get(now)
             if raw is None or codec is None or codec.model.classes.isdisjoint(REGISTERED):

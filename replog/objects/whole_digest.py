@@ -27,7 +27,7 @@ from replog.objects.encoding import tags
 from replog.objects.encoding.conversion import within
 from replog.objects.encoding.records import UNSET_KEY
 from replog.objects.encoding.schema import current_name, differences, members
-from replog.objects.encoding.shapes import Shape
+from replog.objects.encoding.shapes import Shape, field_shapes
 from replog.objects.evolution.compatibility import Code
 from replog.objects.evolution.lineage import Generation
 from replog.objects.evolution.versions import Versions
@@ -70,9 +70,9 @@ def whole_digest(code: Code, versions: Versions) -> Generator[None, None, Digest
         if stored.state is None or not values.keys() <= active.hosted.state.codecs.keys():
             return Digest({})
         removed = {each.path for each in differences(stored.state, active.schema.state, "") if each.kind == "removed"}
-        if removed - {f".{name}" for name, _, _ in stored.state[2:]}:
+        if removed - {f".{name}" for name in field_shapes(stored.state)}:
             return Digest({})  # this code has dropped a field inside an attribute
-        for name, _, shape in stored.state[2:]:
+        for name, shape in field_shapes(stored.state).items():
             if (own_name := current_name(active.schema.state, name)) in values:
                 as_stored = partial(_as_stored, active, stored.state, name)
                 path, strict = f"{stored.name}.{name}", StrictChecksum(shape, values[own_name])

@@ -97,6 +97,12 @@ _OF_MANY: Final = ("VarTuple", "Set", "FrozenSet")
 """These share one encoding. All are read as tuples, which can also hold unhashable items."""
 
 
+def field_shapes(record: Shape) -> dict[str, Shape]:
+    """The shape of each field of a record, by name."""
+    _type_name, _constraints, *fields = record
+    return {name: shape for name, _is_required, shape in fields}
+
+
 def shape_of(hint: types.Type, inside: tuple[type, ...] = (), *, with_declarations: bool = False) -> Shape:
     """The shape of `hint`. Types with equal encodings have equal shapes, in any Python process.
 

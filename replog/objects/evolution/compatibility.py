@@ -34,7 +34,7 @@ from replog.objects.encoding.schema import (
     split,
     widens,
 )
-from replog.objects.encoding.shapes import Command, Shape, extends
+from replog.objects.encoding.shapes import Command, Shape, extends, field_shapes
 from replog.objects.evolution import remedies
 from replog.objects.evolution.lineage import CallReader, Generation, ObjectLineage, check_unique
 from replog.objects.evolution.migration_records import can_undo, irreplaceable, skipped
@@ -553,7 +553,7 @@ def _initial_values(versions: Versions, name: str, generation: Generation, skipp
     attributes in `skipped` are not checked.
     """
     record, own, shapes = versions.recorded[name], generation.schema, generation.shapes
-    for attribute, _, shape in record.state[2:]:
+    for attribute, shape in field_shapes(record.state).items():
         now = current_name(own.state, attribute)
         if (
             now in skipped

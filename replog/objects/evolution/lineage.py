@@ -47,7 +47,7 @@ from replog.objects.encoding.conversion import (
 )
 from replog.objects.encoding.mistyped import has_mistyped
 from replog.objects.encoding.schema import MethodSchema, ObjectSchema, accepts, bare, current_name, split, widens
-from replog.objects.encoding.shapes import Shape, default_limits
+from replog.objects.encoding.shapes import Shape, default_limits, field_shapes
 from replog.objects.evolution import remedies
 from replog.objects.evolution.in_place import Reset, resets
 from replog.objects.evolution.initial_values import InitialValue
@@ -134,7 +134,7 @@ class Generation:
         removed = sorted(set(declaration.removed) - set(methods))
         self.schema = _as_decoded(ObjectSchema(top, state, initial, methods, list(former), removed))
         self.state = bare(self.schema.state)
-        self.shapes: dict[str, Shape] = {name: shape for name, _, shape in self.schema.state[2:]}
+        self.shapes = field_shapes(self.schema.state)
 
     def reader(self, tag: str) -> CallReader | None:
         """Return the reader of the method that now handles calls with `tag`, if there is one.
@@ -226,7 +226,7 @@ class Generation:
     def unchanged(self, stored: Shape | None) -> set[str]:
         """Return the attributes that have the same type in this class as in `stored`."""
         shapes = {current_name(self.schema.state, name): shape for name, _, shape in (stored or [])[2:]}
-        return {name for name, _, shape in self.state[2:] if shapes.get(name) == shape}
+        return {name for name, shape in field_shapes(self.state).items() if shapes.get(name) == shape}
 
 
 class ObjectLineage:
@@ -525,7 +525,7 @@ def _record_of(
 def _carried_over(old: Generation, new: Generation, attributes: Attributes, keeps: Keeps) -> Attributes:
     """The attributes that `new` can take from `old` as they are, or under a declared name."""
     shapes, found = new.shapes, {}
-    for name, _, shape in old.state[2:]:
+    for name, shape in field_shapes(old.state).items():
         now = current_name(new.schema.state, name)
         if name in attributes and now in shapes and accepts(shapes[now], shape):
             found[now] = int_keeper(shapes[now], shape, keeps)(upgrade_large(attributes[name], shapes[now], name))

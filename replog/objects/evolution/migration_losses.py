@@ -1,8 +1,13 @@
 """Finds the stored attributes that a migration from a previous class leaves behind.
 
-The migrations run once more for each attribute that is not copied, with that attribute at its
-initial value. If they give the same state, nothing of the stored value has reached the new class.
-Unlike a record of attribute accesses, this also follows `vars(old)` and other objects' migrations.
+Suppose that a release replaces the class `Shop`, which has `orders` and `coupons`, and that its
+migration fills the new class from `old.orders` alone. The coupons would vanish without an error, so
+the check before an upgrade reports `Shop.coupons`.
+
+To find such an attribute, the migrations run twice: on the stored state, and on that state with the
+attribute reset to its initial value. If both runs give the same result, nothing of the stored value
+has reached the new class. A record of attribute accesses would be cheaper, but it would miss a
+migration that uses `vars(old)`, or that reads the attribute from another object.
 """
 
 from __future__ import annotations
@@ -12,6 +17,7 @@ from contextlib import suppress
 
 from replog.objects.encoding.canonical import comparable
 from replog.objects.encoding.schema import accepts, current_name
+from replog.objects.encoding.shapes import field_shapes
 from replog.objects.evolution.compatibility import Code
 from replog.objects.evolution.lineage import Generation
 from replog.objects.evolution.versions import Versions
@@ -25,16 +31,19 @@ def lost_attributes(code: Code, versions: Versions) -> list[str]:
 
     `code` must hold the state that `versions` describes, and belong to no running node.
     """
-    moment, expected = Moment.local(), None
+    moment = Moment.local()  # shared, so that the time and random values are equal in all runs
+    expected = None  # the result for the stored state, computed when it is first needed
     lost: list[str] = []
     for name, lineage in code.lineages.items():
         old = lineage.active
-        state = vars(instance := old.hosted.instance)
+        instance = old.hosted.instance
+        state = vars(instance)
         for attribute in _not_copied(old, lineage.newest):
             initial = old.initial[attribute]
             if not initial.is_replaced_by(state[attribute]):
-                continue
-            # A migration that fails without the value has used it. Other failures are findings.
+                continue  # the attribute still has its initial value, so there is nothing to lose
+            # A migration that raises without the value has used it, so the value is not lost. If it
+            # also raises with the value, another part of the upgrade check reports that.
             with suppress(Exception):
                 expected = expected or _migrated(code, versions, moment)
                 set_state(instance, state | {attribute: initial.new_value()})
@@ -47,14 +56,20 @@ def lost_attributes(code: Code, versions: Versions) -> list[str]:
 
 
 def _not_copied(old: Generation, new: Generation) -> Iterator[str]:
-    for name, _, shape in old.state[2:] if old is not new else ():
+    """Yield the attributes of the class `old` that cannot pass to the class `new` unchanged.
+
+    The new class either lacks such an attribute, or gives it a type that refuses the old values.
+    """
+    if old is new:
+        return  # the newest class holds the state already
+    for name, shape in field_shapes(old.state).items():
         successor = new.shapes.get(current_name(new.schema.state, name))
         if successor is None or not accepts(successor, shape):
             yield name
 
 
 def _migrated(code: Code, versions: Versions, moment: Moment) -> dict[str, bytes]:
-    """Return the state of each object that has pending migrations, after it has run them."""
+    """Run the pending migrations on copies, and return each result in a comparable form."""
     states = {}
     for name, lineage in code.lineages.items():
         stored, newest = versions.stored(lineage.names), lineage.newest.schema.version

@@ -73,10 +73,10 @@ class ClientTransaction:
         self.is_implicit = True
         """The program has not run `BEGIN`, so it may not know of this transaction."""
         self.has_ended = False
-        """It was committed or rolled back. Its cursors may still be open."""
+        """The transaction was committed or rolled back. Its cursors may still be open."""
         self._seconds = 0.0
         self._failure: type[sqlite3.Error] | None = None
-        """All further calls raise it, so that no retry commits only a part, or nothing."""
+        """The error of all further calls, so that no retry commits only a part, or nothing."""
         self._cause = ""
 
     def __del__(self) -> None:
