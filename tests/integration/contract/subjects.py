@@ -20,12 +20,27 @@ from replog.sqlite.protocol import kill_command
 
 
 class Subject:
-    admin_command = admin_target = metric = warning = None
-    http_write = http_read = http_stream = None
+    """A subclass adds `app`, as `replog serve` takes it, and `write`, `has` and `delete`."""
+
+    admin_command = admin_target = None
+    """A command that needs the admin role, and the target that its audit record names."""
+    can_erase = False
+    metric = None
+    """A gauge of the service's state."""
+    warning = None
+    """The kind of warning that the node reports while the context manager `trouble` is open."""
+    http_write = http_read = None
+    """Return the method, path and body of the HTTP request for a key."""
+    http_stream = None
+    """The path of server-sent events that report a write of the key "pushed"."""
     denied, too_large, disk_full = PermissionDenied, ProposalTooLarge, DiskFull
 
     async def prepare(self, caller):
         pass
+
+    async def destroy(self, caller, key):
+        """Remove `key` with the most destructive commands. For services without `admin_command`."""
+        await self.delete(caller, key)
 
 
 class KeyValue(Subject):
@@ -92,6 +107,7 @@ class SQL(Subject):
 class Events(Subject):
     app, metric, warning = "events", "replog_events_last_position", "event_records_expired"
     http_stream = "/v1/events/subscribe?stream=pushed"
+    can_erase = True
 
     async def write(self, caller, key, value="v"):
         await EventLog(caller.client).append(key, value.encode())
@@ -101,6 +117,10 @@ class Events(Subject):
 
     async def delete(self, caller, key):
         await EventLog(caller.client).delete_stream(key)
+
+    async def destroy(self, caller, key):
+        await caller.client.propose(protocol.pack(protocol.SetRetention(None, None)))
+        await self.delete(caller, key)
 
     def http_write(self, key):
         return "POST", "/v1/events/append", json.dumps({"stream": key, "data": "v"}).encode()
