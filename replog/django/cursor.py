@@ -10,7 +10,7 @@ from typing import Final, Self
 from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
 from replog.sqlite.dbapi import Cursor, schema_copy
-from replog.sqlite.engine import Parameters
+from replog.sqlite.screening import Parameters
 
 _MAY_HAVE_TYPES: Final = re.compile(r"(?i)\bFROM\b(?!\s+sqlite_master\b)")
 _INVOLVED: Final = """

@@ -77,8 +77,8 @@ def _in_database(directory: str) -> tuple[Index, str]:
         import sqlite3
     except ImportError:  # not every Python has it
         return 0, ""
-    from replog.sqlite.engine import RECORD_TABLE
     from replog.sqlite.files import FILE_NAME
+    from replog.sqlite.screening import RECORD_TABLE
     from replog.system import sqlite_connection
 
     # With `immutable`, SQLite takes no lock and creates no file. A torn read fails the checksum.

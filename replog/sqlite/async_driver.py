@@ -20,7 +20,7 @@ from sqlalchemy.util.concurrency import in_greenlet
 from replog.sqlite.dbapi.channel import SQLChannel
 from replog.sqlite.dbapi.connection import Connection, Cursor, open_channel
 from replog.sqlite.dbapi.parsing import classify
-from replog.sqlite.engine import Parameters
+from replog.sqlite.screening import Parameters
 from replog.sqlite.statements import split
 
 _LOCAL: Final = ("pragma", "nothing")

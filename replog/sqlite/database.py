@@ -5,9 +5,10 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Callable, Iterable
 
-from replog.sqlite.engine import Engine, Parameters
-from replog.sqlite.engine import RefusedSQL as RefusedSQL
+from replog.sqlite.engine import Engine
+from replog.sqlite.failures import RefusedSQL as RefusedSQL
 from replog.sqlite.rows import Rows
+from replog.sqlite.screening import Parameters
 
 
 class Database:

@@ -20,9 +20,9 @@ from zlib import crc32
 import msgspec
 
 from replog.cluster_version import VERSION_6, VERSION_7
-from replog.sqlite.engine import RECORD_TABLE
 from replog.sqlite.failures import suggests_corruption
 from replog.sqlite.rowids import clustered_index, quoted, rowid_of
+from replog.sqlite.screening import RECORD_TABLE
 from replog.statemachine.digests import Digest, Parts
 
 BLOCK_ROWS: Final = 256

@@ -45,6 +45,12 @@ _SPARE_DISK_BYTES: Final = 1 << 20
 _SPARE_MEMORY_BYTES: Final = 256 << 20
 
 
+class RefusedSQL(sqlite3.ProgrammingError):
+    """The statement could make replicas diverge, or would write in a query. It had no effect."""
+
+    __module__ = "replog.sqlite.engine"  # pickles and the results of commands record this name
+
+
 class Aborted(LocalFailure):
     """A request has left the open transaction unusable (`replog.sqlite.transaction`)."""
 

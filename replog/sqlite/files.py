@@ -24,11 +24,12 @@ from replog.filesystem import OS_FILE_SYSTEM
 from replog.sqlite.budget import CACHED_STATEMENTS, Budget
 from replog.sqlite.database import Database
 from replog.sqlite.digest import count_rows, digest
-from replog.sqlite.engine import RECORD_TABLE, Engine, Mode
+from replog.sqlite.engine import Engine
 from replog.sqlite.failures import as_local_failure, first_fault, free_bytes_in, suggests_corruption, verify
 from replog.sqlite.functions import declare_functions
 from replog.sqlite.memory import heap_bytes
 from replog.sqlite.schema_warnings import SchemaWarnings
+from replog.sqlite.screening import RECORD_TABLE, Mode
 from replog.sqlite.space import PageUsage, is_full
 from replog.sqlite.virtual_tables import reload_schema
 from replog.statemachine.digests import Digest

@@ -18,10 +18,11 @@ from replog.errors import LocalFailure, QueryFailed
 from replog.service.query_deadline import current_deadline, run_query
 from replog.sqlite.budget import Budget
 from replog.sqlite.database import Database
-from replog.sqlite.engine import RECORD_TABLE, Engine
+from replog.sqlite.engine import Engine
 from replog.sqlite.failures import NoSpace, free_bytes_in
 from replog.sqlite.files import Copy, DatabaseFile
 from replog.sqlite.memory import HEAP, SpareMemory
+from replog.sqlite.screening import RECORD_TABLE
 from replog.sqlite.transaction import OpenTransaction
 from replog.sqlite.whole_digest import WholeDigest
 from replog.statemachine import AppliesInSteps, Checkpoint, DiskStateMachine, ScreensCommands

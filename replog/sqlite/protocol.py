@@ -20,7 +20,8 @@ from typing import Any, Final
 
 from msgspec import DecodeError, Raw, Struct, msgpack
 
-from replog.sqlite.engine import RECORD_TABLE, RefusedSQL
+from replog.sqlite.failures import RefusedSQL
+from replog.sqlite.screening import RECORD_TABLE
 
 FORMAT: Final = b"\x01"
 PART_BYTES: Final = 1 << 20

@@ -27,10 +27,10 @@ from replog.sqlite.dbapi.parsing import bindings_of, classify
 from replog.sqlite.dbapi.script import Script
 from replog.sqlite.dbapi.settings import ConnectionSettings
 from replog.sqlite.dbapi.transaction import ClientTransaction
-from replog.sqlite.engine import Parameters
 from replog.sqlite.foreign_keys import BOOLEANS
 from replog.sqlite.protocol import Bindings, Read, SQLReply, SQLStep, Statement, StepKind, error_of
 from replog.sqlite.rowids import quoted
+from replog.sqlite.screening import Parameters
 from replog.sqlite.statements import keywords, lazy_tokens, renames_table, split, write_verb
 from replog.system import sqlite_connection
 from replog.text.loggers import named_logger

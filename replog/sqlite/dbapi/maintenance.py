@@ -11,7 +11,7 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Final
 
-from replog.sqlite.engine import RefusedSQL
+from replog.sqlite.failures import RefusedSQL
 from replog.sqlite.planner import STATISTICS_TABLE, analysis_in
 from replog.sqlite.protocol import Bindings, SQLReply
 from replog.sqlite.statements import lazy_tokens, name_in, written_table

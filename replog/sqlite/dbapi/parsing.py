@@ -10,9 +10,9 @@ from functools import lru_cache
 from typing import Any, Final
 
 from replog.sqlite.dbapi.settings import MAINTENANCE, SWITCHES, TUNING
-from replog.sqlite.engine import Parameters
 from replog.sqlite.foreign_keys import BOOLEANS
 from replog.sqlite.protocol import Bindings, Statement, encode
+from replog.sqlite.screening import Parameters
 from replog.sqlite.statements import keywords, write_verb
 
 _COMMENTS: Final = re.compile(r"""('[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\])|--[^\n]*|/\*.*?(?:\*/|\Z)|\ufeff""", re.DOTALL)

@@ -7,7 +7,7 @@ from typing import NoReturn, Protocol
 
 
 class Caller(Protocol):
-    """`Engine` implements this."""
+    """`ReplacedFunctions` implements this."""
 
     def random_bytes(self, size: int) -> bytes:
         """Return the next bytes that follow from the statement's seed."""

@@ -9,7 +9,8 @@ from typing import Final
 from zlib import crc32
 
 from replog.sqlite import protocol
-from replog.sqlite.engine import Engine, RefusedSQL
+from replog.sqlite.engine import Engine
+from replog.sqlite.failures import RefusedSQL
 from replog.sqlite.protocol import Discard, RunStatements, SQLReply, Stage, Statement, Status, encode
 from replog.sqlite.rowids import ROWID_MAX, TOO_LARGE
 from replog.sqlite.rows import Rows

@@ -87,8 +87,8 @@ def test_an_orphan_does_not_make_the_import_of_a_tree_quadratic(tmp_path, monkey
     with closing(sqlite3.connect(tmp_path / "file")) as source, source:
         source.execute("CREATE TABLE tree (id INTEGER PRIMARY KEY, up INTEGER REFERENCES tree)")
         source.executemany("INSERT INTO tree VALUES (?, ?)", [(n + 1, n) for n in range(4000)])
-    steps, on_tick = [], Engine._on_tick
-    monkeypatch.setattr(Engine, "_on_tick", lambda db, count: steps.append(count) or on_tick(db, count))
+    steps, on_tick = [], Engine.on_tick
+    monkeypatch.setattr(Engine, "on_tick", lambda db, count: steps.append(count) or on_tick(db, count))
     with sql_node(tmp_path / "n1") as node, closing(dbapi.connect(node.bound_address, tls="")) as db:
         assert import_file(db, tmp_path / "file") == 4000
         assert column(db, "SELECT name FROM sqlite_master WHERE tbl_name = 'tree'") == ["tree"]

@@ -47,7 +47,7 @@ def test_a_writer_announces_itself_while_it_waits_for_the_lock(node, auto, conne
 
 def test_transactions_after_a_schema_change_soon_stop_compiling_their_statements(auto, monkeypatch):
     compiled = []
-    monkeypatch.setattr("replog.sqlite.engine.Engine._objection", lambda *_: compiled.append(1) or "")
+    monkeypatch.setattr("replog.sqlite.authorizer.Authorizer._objection", lambda *_: compiled.append(1) or "")
 
     def compiles():
         compiled.clear()

@@ -18,10 +18,10 @@ MUTANTS = {
         "replog.sqlite.planner", "Statistics.after_statement", " or _has_statistics(connection)", ""
     ),
     "local randomness": Edit(
-        "replog.sqlite.engine",
-        "Engine.random_bytes",
+        "replog.sqlite.replaced_functions",
+        "ReplacedFunctions.random_bytes",
         "_random_stream().blob(size)",
-        '_built_in("randomblob", [size])',
+        'built_in("randomblob", [size])',
     ),
 }
 

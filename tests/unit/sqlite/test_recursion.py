@@ -8,7 +8,8 @@ from itertools import product
 import pytest
 
 from replog.cluster_version import VERSION_7, VERSION_8
-from replog.sqlite import dates, engine, recursion
+from replog.sqlite import dates, recursion
+from replog.sqlite.authorizer import Authorizer
 from replog.sqlite.functions import DATE_FUNCTIONS, VOLATILE
 from tests.unit.sqlite.test_containment import BASES, ENDLESS, opened, shrink_limits
 from tests.unit.sqlite.test_sqlite_machine import rows, run
@@ -100,9 +101,9 @@ def test_a_view_that_a_rollback_restores_is_tried_again(machine):
 
 @pytest.mark.parametrize(("verb", "size"), [("", 400), ("INSERT INTO big", 4000)])
 def test_a_recursion_over_small_values_runs_once_and_stays_compiled(tmp_path, monkeypatch, verb, size):
-    calls, authorize = [], engine.Engine._authorize
+    calls, authorize = [], Authorizer.authorize
     monkeypatch.setattr(dates, "_with_cache", lambda *_: lambda *_: calls.append("run"))
-    monkeypatch.setattr(engine.Engine, "_authorize", lambda *given: calls.append(given[1]) or authorize(*given))
+    monkeypatch.setattr(Authorizer, "authorize", lambda *given: calls.append(given[1]) or authorize(*given))
     with opened(tmp_path, VERSION_8) as machine:
         run(machine, f"CREATE TABLE big (a); {INDEX}")
         for _ in range(2):
