@@ -14,7 +14,7 @@ from replog.errors import CallerError
 from replog.security.discovery import SERVICES_DIRECTORY, local_clusters
 from replog.server.config_file import load
 from replog.server.local import LocalCluster
-from replog.server.services import OBJECTS, Service, service_of
+from replog.server.services import OBJECTS, HostedApp, service_of
 from replog.server.state_machine import KEY_VALUE
 from replog.text.escaping import quote
 
@@ -26,7 +26,7 @@ class ProjectCluster:
     """The directory is a home of `replog init`, rather than a cluster of `replog up`."""
 
     @cached_property
-    def service(self) -> Service:
+    def service(self) -> HostedApp:
         if self.is_deployed:
             return service_of(layout.app_of(Host(), self.directory) or KEY_VALUE)
         path, first = Path(self.directory), next(iter(LocalCluster.open(self.directory).nodes.values()))
@@ -60,7 +60,7 @@ def suitable(clusters: Sequence[ProjectCluster], app: str) -> list[ProjectCluste
     """Return the clusters that host `app`, or all if none does. `app` can also be `OBJECTS`."""
     if not app or len(clusters) < 2:
         return list(clusters)
-    wanted = Service(name=OBJECTS, app="") if app == OBJECTS else service_of(app)
+    wanted = HostedApp(name=OBJECTS, app="") if app == OBJECTS else service_of(app)
     same = [each for each in clusters if each.service.app == app]
     return same or [each for each in clusters if wanted.continues(each.service)] or list(clusters)
 

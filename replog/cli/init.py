@@ -26,7 +26,7 @@ from replog.deploy.project_name import create_backup_directory, name_generated_p
 from replog.deploy.scaffold import SAMPLE, Choices, Deployment
 from replog.errors import CallerError, ConfigError
 from replog.server.local_files import taken_port
-from replog.server.services import Service, service_of, split_services
+from replog.server.services import HostedApp, service_of, split_services
 from replog.server.state_machine import KEY_VALUE, MACHINE_HELP, module_names
 from replog.text.escaping import quote
 
@@ -117,7 +117,7 @@ def init(
     print_result(as_json, {**reports[0], "files": files, "services": reports}, *lines)
 
 
-def _plan(host: Host, named: list[Service]) -> list[Deployment]:
+def _plan(host: Host, named: list[HostedApp]) -> list[Deployment]:
     """Give each service its home. If none is named, the services are those that the project has."""
     present = {home: service_of(layout.app_of(host, str(home)) or KEY_VALUE) for home in scaffold.present_homes(host)}
     if not named:

@@ -27,13 +27,15 @@ _UNNAMED: Final = re.compile(r"\s*([\w.]+):([\w.]+)(?:\[.*\])?\s*")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Service:
+class HostedApp:
+    """The application that one cluster hosts, as the command line and the settings name it."""
+
     name: str
     """`kv`, `sql`, `events`, `objects`, or a word for a class. Two classes can have one word."""
     app: str
     """The nodes' setting `app`."""
 
-    def continues(self, other: Service) -> bool:
+    def continues(self, other: HostedApp) -> bool:
         """Whether this service belongs in the cluster of `other`. The set of objects may change."""
         return self.app == other.app or self.name == other.name == OBJECTS
 
@@ -57,27 +59,27 @@ def is_declared_state_machine(app: str) -> bool:
     return found is not None and _leads_to_state_machine(f"{found[1]}.{found[2]}", set())
 
 
-def service_of(app: str, is_state_machine: Callable[[str], bool] = is_declared_state_machine) -> Service:
+def service_of(app: str, is_state_machine: Callable[[str], bool] = is_declared_state_machine) -> HostedApp:
     """Return the service of a cluster whose setting is `app`."""
     if app in SERVICES or app in old_settings.APPS:
-        return Service(name=app, app=app)
+        return HostedApp(name=app, app=app)
     found = _UNNAMED.fullmatch(app) if len(split_list(app)) == 1 else None
     if found is None or not is_state_machine(app):
-        return Service(name=OBJECTS, app=app)
+        return HostedApp(name=OBJECTS, app=app)
     # The word becomes part of a directory's name, a Compose project's name and a host name.
     word = "-".join(re.findall("[a-z0-9]+", found[2].lower()[:30])) or "machine"
-    return Service(name=f"own-{word}" if word in (*SERVICES, OBJECTS) else word, app=app)
+    return HostedApp(name=f"own-{word}" if word in (*SERVICES, OBJECTS) else word, app=app)
 
 
 def split_services(
     field: str, names: Iterable[str], is_state_machine: Callable[[str], bool] = is_declared_state_machine
-) -> list[Service]:
+) -> list[HostedApp]:
     """Return the services that `names` make up. Raises `ConfigError`, which names `field`."""
     parts = [part.strip() for name in names for part in split_list(name)]
     for part in parts:
         check_machine(field, part)
     each = [service_of(part, is_state_machine) for part in parts]
-    objects = Service(name=OBJECTS, app=",".join(service.app for service in each if service.name == OBJECTS))
+    objects = HostedApp(name=OBJECTS, app=",".join(service.app for service in each if service.name == OBJECTS))
     return list(dict.fromkeys(objects if service.name == OBJECTS else service for service in each))
 
 

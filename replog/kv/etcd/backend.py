@@ -557,7 +557,7 @@ class Backend:
         return self._tasks.start(work)
 
 
-class Service:
+class Handlers:
     """The handlers of one etcd service. `replog.kv.etcd.api.methods_of` lists them all."""
 
     def __init__(self, api: Backend) -> None:

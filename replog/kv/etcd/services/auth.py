@@ -18,7 +18,7 @@ from replog.kv.commands import TO_THE_END
 from replog.kv.commands import auth as commands
 from replog.kv.commands.auth import AuthCommand, Permission
 from replog.kv.etcd import errors
-from replog.kv.etcd.backend import Backend, Service
+from replog.kv.etcd.backend import Backend, Handlers
 from replog.kv.etcd.convert import permission
 from replog.kv.etcd.methods import CallContext
 from replog.net import streams
@@ -50,7 +50,7 @@ _COMMANDS: Final[dict[type[Message], Callable[[Any], AuthCommand]]] = {
 """The command for each request that has no password."""
 
 
-class AuthService(Service):
+class AuthService(Handlers):
     def __init__(self, api: Backend) -> None:
         super().__init__(api)
         self._hashing = asyncio.Semaphore(_CONCURRENT_HASHES)

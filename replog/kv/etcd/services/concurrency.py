@@ -29,7 +29,7 @@ from replog.kv.commands import (
     new_lease_id,
 )
 from replog.kv.etcd import errors
-from replog.kv.etcd.backend import Backend, Service
+from replog.kv.etcd.backend import Backend, Handlers
 from replog.kv.etcd.convert import key_value
 from replog.kv.etcd.methods import CallContext, next_message, parse
 from replog.kv.lock import enqueue_transaction, waiter_key
@@ -48,7 +48,7 @@ TTL_SECONDS: int = 60
 _LEAVE_SECONDS_MAX: Final = 1.0
 
 
-class LockService(Service):
+class LockService(Handlers):
     async def lock(self, request: pb.LockRequest, call: CallContext) -> pb.LockResponse:
         """Wait for the lock. A caller that cancels is removed from the queue."""
         api = self._api
@@ -67,7 +67,7 @@ class LockService(Service):
         return pb.UnlockResponse(header=self._api.header(answer.revision))
 
 
-class ElectionService(Service):
+class ElectionService(Handlers):
     async def campaign(self, request: pb.CampaignRequest, call: CallContext) -> pb.CampaignResponse:
         """Wait until the caller leads. A caller that cancels is removed from the queue."""
         api = self._api

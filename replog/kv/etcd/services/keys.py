@@ -12,7 +12,7 @@ from replog.kv import commands
 from replog.kv.commands import Compact, Decided, Deleted, Found, Written
 from replog.kv.errors import TooManyOperations
 from replog.kv.etcd import convert, errors
-from replog.kv.etcd.backend import Service
+from replog.kv.etcd.backend import Handlers
 from replog.kv.etcd.methods import CallContext, Encoded, next_message, parse
 from replog.kv.screening import adds_data
 from replog.kv.transactions import check_operation, check_size
@@ -25,7 +25,7 @@ _CHUNK_BYTES_MAX: Final = 512 * 1024
 _UNREAD_SECONDS_MAX: Final = 60.0
 
 
-class KeyService(Service):
+class KeyService(Handlers):
     async def range(self, request: pb.RangeRequest, call: CallContext) -> Encoded:
         """Read a range at one revision, which is pinned against compaction meanwhile."""
         api, wanted = self._api, convert.range_of(request)

@@ -18,7 +18,7 @@ from replog.kv.commands import (
     new_lease_id,
 )
 from replog.kv.etcd import errors
-from replog.kv.etcd.backend import Backend, Service
+from replog.kv.etcd.backend import Backend, Handlers
 from replog.kv.etcd.methods import CallContext, Encoded, next_message, parse
 from replog.kv.leases import StoredLease
 from replog.kv.steps import draining, merge_sort
@@ -30,7 +30,7 @@ _RENEWALS_MAX: Final = 512
 """Pending renewals per stream at which reading pauses (backpressure)."""
 
 
-class LeaseService(Service):
+class LeaseService(Handlers):
     async def grant(self, request: pb.LeaseGrantRequest, call: CallContext) -> pb.LeaseGrantResponse:
         self._api.guard.check_token(call)
         if request.TTL > TTL_SECONDS_MAX:

@@ -15,7 +15,7 @@ from replog import filesystem
 from replog.config import NodeConfig
 from replog.kv.commands import PAGE_BYTES_MAX, TO_THE_END, Alarm
 from replog.kv.etcd import errors
-from replog.kv.etcd.backend import Backend, Service, number_of
+from replog.kv.etcd.backend import Backend, Handlers, number_of
 from replog.kv.etcd.database.buckets import write_database
 from replog.kv.etcd.methods import CallContext, next_message, parse
 from replog.kv.etcd.options import STORAGE_VERSION, VERSION
@@ -39,7 +39,7 @@ UNREAD_SECONDS_MAX: Final = 30.0
 """A download that has stalled for this long is aborted if another client needs its slot."""
 
 
-class MaintenanceService(Service):
+class MaintenanceService(Handlers):
     def __init__(self, api: Backend) -> None:
         super().__init__(api)
         self._copies: dict[asyncio.Timeout, float] = {}

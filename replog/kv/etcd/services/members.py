@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 from replog.errors import Unavailable
 from replog.kv.etcd import errors
-from replog.kv.etcd.backend import Backend, Service, number_of
+from replog.kv.etcd.backend import Backend, Handlers, number_of
 from replog.kv.etcd.methods import CallContext
 from replog.net.streams import Refused
 from replog.node.handlers.admin import change_of
@@ -24,7 +24,7 @@ from replog.types import NodeId
 _CHANGE_SECONDS_MAX: Final = 3.0
 
 
-class MemberService(Service):
+class MemberService(Handlers):
     @property
     def _scheme(self) -> str:
         return "https" if self._api.node.config.certificate_files else "http"

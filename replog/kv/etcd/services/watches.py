@@ -27,7 +27,7 @@ from typing import Final, Self
 from replog.errors import Busy, Unavailable
 from replog.kv.commands import TO_THE_END
 from replog.kv.etcd import errors
-from replog.kv.etcd.backend import Backend, Service
+from replog.kv.etcd.backend import Backend, Handlers
 from replog.kv.etcd.methods import CallContext, next_message, parse
 from replog.kv.etcd.plain import Headers, event, watch_id
 from replog.kv.versions.version import Version
@@ -66,7 +66,7 @@ _NO_WATCH_ID: Final = -1
 """The watch ID of a failed creation, and of a progress notification for the whole stream."""
 
 
-class WatchService(Service):
+class WatchService(Handlers):
     def __init__(self, api: Backend) -> None:
         super().__init__(api)
         self._headers = Headers(api.header_begins)
