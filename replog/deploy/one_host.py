@@ -1,4 +1,11 @@
-"""A cluster whose nodes are the services of one Compose project on this machine."""
+"""A cluster whose nodes are the services of one Compose project on this machine.
+
+`replog.deploy.cluster.Cluster` documents the methods that the procedures call. The compose file
+always defines five nodes, and a variable in `.env` says whether the last two run.
+
+Compose names a project after its directory, so two checkouts called `app` would operate the same
+containers and volumes. `OneHost.claim` refuses that, unless the user has chosen the project's name.
+"""
 
 from __future__ import annotations
 
@@ -18,15 +25,20 @@ _WITH_REGISTRY: Final = re.compile(r"(localhost|[^/]*[.:][^/]*)/")
 """Docker takes the first part of an image's name for a host if it has one of these forms."""
 _ALL_FIVE: Final = ("--profile", "five")
 _ONCE: Final = ("run", "--rm", "--no-deps", "-T")
+"""Runs one command in a temporary container, without starting other services or a terminal."""
 
 
 def marked_directory(host: Host, path: str = env_file.FILE) -> str:
-    lines = (host.read(path) or "").splitlines()
-    return next((line.removeprefix(MARKER) for line in reversed(lines) if line.startswith(MARKER)), "")
+    """Return the directory that the last `MARKER` in the file names; empty if there is none."""
+    for line in reversed((host.read(path) or "").splitlines()):
+        if line.startswith(MARKER):
+            return line.removeprefix(MARKER)
+    return ""
 
 
 class OneHost(Cluster):
-    _has_sought_image = False
+    _has_tried_pull = False
+    """`pull_missing_image` acts once per command, although many steps call it."""
 
     # -- Running Docker and Compose ---------------------------------------------------------------
 
@@ -34,23 +46,26 @@ class OneHost(Cluster):
         return self.host.run("docker", *arguments, streams=Streams.CAPTURED).checked().strip()
 
     def pull_missing_image(self) -> None:
-        """Fetch `REPLOG_IMAGE` if it names a registry. Any other name may be a stranger's there.
+        """Pull `REPLOG_IMAGE` if this machine lacks it and its name includes a registry.
 
-        A compose file cannot make that distinction, so it never pulls.
+        Docker would look for a plain name such as `shop` on Docker Hub, where it may be a
+        stranger's image. A compose file cannot make that distinction, so it never pulls.
         """
-        if self._has_sought_image:
+        if self._has_tried_pull:
             return
-        self._has_sought_image = True
+        self._has_tried_pull = True
         host, image = self.host, env_file.setting(self.host, "REPLOG_IMAGE")
         if not _WITH_REGISTRY.match(image):
             return
-        if not host.run("docker", "image", "inspect", image, streams=Streams.SILENT).has_succeeded:
-            self.warn(f"pulling {image}")
-            if not host.run("docker", "pull", image, streams=Streams.CAPTURED).has_succeeded:
-                self.warn(f"warning: {image} could not be pulled, so it must be built here")
+        if host.run("docker", "image", "inspect", image, streams=Streams.SILENT).has_succeeded:
+            return
+        self.warn(f"pulling {image}")
+        if not host.run("docker", "pull", image, streams=Streams.CAPTURED).has_succeeded:
+            self.warn(f"warning: {image} could not be pulled, so it must be built here")
 
     def _run_compose(self, *arguments: str, streams: Streams, piped: str = "") -> Result:
-        if {"run", "up"}.intersection(arguments[:3]):  # the command follows at most a profile
+        leading_words = arguments[:3]  # at most `--profile NAME` precedes Compose's command
+        if "run" in leading_words or "up" in leading_words:  # these create containers
             self.pull_missing_image()
         return self.host.run(*self.compose_program, *arguments, streams=streams, piped=piped)
 
@@ -66,7 +81,11 @@ class OneHost(Cluster):
         return (*self.compose_program, *_ALL_FIVE, *_ONCE, "--entrypoint", "sh", service, "-euc", script)
 
     def start_all(self) -> None:
-        """Start what is not running. Only an upgrade may replace nodes, since it takes turns."""
+        """Start the nodes that are not running, and leave the others alone.
+
+        After a change of the image, a plain `up` would replace all containers at once, and the
+        cluster would lose its quorum. Only an upgrade replaces them, one at a time.
+        """
         self.claim()
         self._run_compose("up", "--detach", "--no-recreate", streams=Streams.SHOWN).checked()
         for node in self.current_nodes():
@@ -76,15 +95,20 @@ class OneHost(Cluster):
     # -- Whose project it is ----------------------------------------------------------------------
 
     def is_here(self, directory: str) -> bool:
+        """Whether `directory` is the current one or its checkout, also through a symbolic link."""
         found = self.host.real_path(directory)
         return found is not None and found in map(self.host.real_path, (".", self.checkout))
 
     def is_named_here(self) -> bool:
-        """A name in a `.env` that was copied from another directory does not count."""
+        """Whether the user has chosen the project's name for this directory."""
         host = self.host
         if host.variable(PROJECT_VARIABLE):
-            return True
-        return bool(env_file.setting(host, PROJECT_VARIABLE)) and self.is_here(marked_directory(host) or ".")
+            return True  # it is set in the environment of this very command
+        if not env_file.setting(host, PROJECT_VARIABLE):
+            return False  # Compose derives the name from the directory's
+        # A copy of a checkout brings the original's `.env` along, whose marker reveals that. A name
+        # without a marker was written by hand.
+        return self.is_here(marked_directory(host) or ".")
 
     def owner(self) -> str:
         """Return the directory from which the project's containers were created, if it exists."""
@@ -95,11 +119,15 @@ class OneHost(Cluster):
         return directory if self.host.real_path(directory) else ""
 
     def claim(self, *, needs_all: bool = False) -> None:  # noqa: ARG002 - there is only this machine
-        if not self.is_named_here() and not self.is_here((owner := self.owner()) or "."):
-            raise Failure(
-                f"this project belongs to the checkout {owner}; nothing was changed.\nFor a separate cluster, run"
-                f" `{self.program} setup`. To operate that one from here, pass its project's name to that command."
-            )
+        if self.is_named_here():
+            return  # the user has chosen this project, whoever has created its containers
+        owner = self.owner()
+        if self.is_here(owner or "."):
+            return  # the containers are this directory's, or no other directory has any
+        raise Failure(
+            f"this project belongs to the checkout {owner}; nothing was changed.\nFor a separate cluster, run"
+            f" `{self.program} setup`. To operate that one from here, pass its project's name to that command."
+        )
 
     # -- The nodes --------------------------------------------------------------------------------
 
@@ -123,13 +151,18 @@ class OneHost(Cluster):
 
     def record_size(self, size: int) -> None:
         """Tell Compose whether its own commands include node4 and node5."""
-        name, for_three, for_five = ("REPLOG_FIVE_NODES", "0", "1") if self.is_generated else ("REPLOG_NODES", "3", "5")
+        if self.is_generated:  # the compose file of `replog init` scales each of them to 0 or 1
+            name, for_three, for_five = "REPLOG_FIVE_NODES", "0", "1"
+        else:  # the repository's compose file selects a list of services by the number
+            name, for_three, for_five = "REPLOG_NODES", "3", "5"
         value = for_five if size == len(FIVE) else for_three
-        if (env_file.recorded(self.host).get(name) or for_three) != value:
-            try:
-                env_file.record(self.host, {name: value})
-            except (OSError, Failure):
-                self.warn(f"cannot write .env; set {name}={value} for Compose yourself")
+        recorded = env_file.recorded(self.host).get(name) or for_three
+        if recorded == value:
+            return
+        try:
+            env_file.record(self.host, {name: value})
+        except (OSError, Failure):  # the cluster has its new size already, so this is no failure
+            self.warn(f"cannot write .env; set {name}={value} for Compose yourself")
 
     def forget(self, nodes: Sequence[str]) -> None:
         """The compose file keeps all five."""
@@ -147,8 +180,9 @@ class OneHost(Cluster):
         streams: Streams = Streams.SHOWN,
         piped: str | None = None,
     ) -> Result:
-        words = (*_ONCE, *(("--entrypoint", program) if program else ()), node, *arguments)
-        return self._run_compose(*(_ALL_FIVE if piped is None else ()), *words, streams=streams, piped=piped or "")
+        profile = _ALL_FIVE if piped is None else ()
+        entrypoint = ("--entrypoint", program) if program else ()
+        return self._run_compose(*profile, *_ONCE, *entrypoint, node, *arguments, streams=streams, piped=piped or "")
 
     def start(self, nodes: Sequence[str], *options: str) -> None:
         self.compose("up", "--detach", "--no-deps", *options, *nodes)
@@ -185,18 +219,16 @@ class OneHost(Cluster):
 
     @contextmanager
     def new_image(self) -> Iterator[None]:
-        """If a rejected image kept the name, the next `up` would deploy it to all nodes at once.
+        """Build the image, and give its name back to the former image if the block fails.
 
-        The former image gets a second name meanwhile, because containerd's image store forgets one
+        If a rejected image kept the name, the next `up` would deploy it to all nodes at once. The
+        former image has a spare name meanwhile, because containerd's image store forgets an image
         that has none.
         """
         containers = self.containers(*FIVE)
         name = self.docker("inspect", "--format", "{{.Config.Image}}", containers[0])
         spare_name = f"{name}-before-upgrade"
-        # If a killed upgrade has left the spare name, `name` leads to an unchecked image.
-        former = self._image_id(spare_name)
-        if former not in self.docker("inspect", "--format", "{{.Image}}", *containers).split():
-            former = self._image_id(name)
+        former = self._former_image(name, spare_name, containers)
         if former:
             self.docker("tag", former, spare_name)
         try:
@@ -210,7 +242,16 @@ class OneHost(Cluster):
             raise
         self._untag(spare_name)
 
+    def _former_image(self, name: str, spare_name: str, containers: Sequence[str]) -> str:
+        """Return the id of the image that a failed upgrade restores; empty if there is none."""
+        spare = self._image_id(spare_name)
+        in_use = self.docker("inspect", "--format", "{{.Image}}", *containers).split()
+        if spare in in_use:
+            return spare  # an upgrade was killed after its build, so `name` is an unchecked image
+        return self._image_id(name)
+
     def build(self) -> None:
+        """All services share one image, so building that of `certificates` builds the nodes'."""
         self.compose("build", "certificates")
 
     def build_command(self) -> str:

@@ -1,11 +1,15 @@
 """The fast path for plain puts and single-key reads, which batches concurrent calls.
 
-Served individually, each call would need a task, a deadline and a proposal. Instead, the puts of
-one loop iteration are proposed as one batch, and its reads share one read barrier. All other
-requests take the general path, `Backend.answer`.
+A *plain* request has only a key, or a key and a value (`replog.kv.etcd.plain`). Served
+individually, each call would need a task, a deadline and a proposal. Instead, the puts of one loop
+iteration are proposed as one batch, and its reads share one read barrier. All other requests take
+the general path, `Backend.answer`, and so does a plain one that needs a check of its own.
 
-While calls keep arriving one at a time, each is started immediately. Responses are sent from within
-the owner's iteration, as soon as the batch is applied or confirmed.
+Waiting for the end of the iteration would only delay a client that sends one call at a time. So
+while the batches have one call each and none is in flight, a call starts immediately.
+
+A batch (`_Puts` or `_Reads`) looks like a future to the node's owner task. The owner completes it
+as soon as the batch is applied or confirmed, and the responses are sent within that call.
 """
 
 from __future__ import annotations
@@ -37,9 +41,12 @@ from replog.types import CommandError, Index
 logger = named_logger("replog.etcd")
 
 _pack_revision: Final = struct.Struct("<Q").pack
+_NOT_PLAIN: Final = b""
+"""What `commands_of` returns in place of a command for a request that is not plain."""
 _DISK_SECONDS_MAX: Final = 0.01
 """How long the keys of one batch are read from disk before the event loop gets its turn."""
 _STEP_BYTES_MAX: Final = 1024 * 1024
+"""How many bytes of responses are encoded before the event loop gets its turn."""
 _HALVED_MIN: Final = 32
 """A batch of this many disk reads is answered in halves. Clients then send their next requests, and
 those get their quorum round, while the second half is read.
@@ -47,8 +54,13 @@ those get their quorum round, while the second half is read.
 
 
 class RequestBatcher:
+    """Handles `KV/Put` and `KV/Range` for one node, on its event loop."""
+
     def __init__(self, api: Backend, put: Rpc, read: Rpc, on_single_read: Callable[[], None]) -> None:
-        """`put` and `read` are the general methods, for requests that are not plain."""
+        """`put` and `read` are the general methods, for requests that are not plain.
+
+        `on_single_read` is called after each read that has started without waiting for a batch.
+        """
         self._api = api
         self._waiting_bytes_max = bytes_for("etcd plain calls", api.node.config.caller_bytes_max)
         self._loop = asyncio.get_running_loop()
@@ -59,15 +71,18 @@ class RequestBatcher:
         self._put_counts = api.calls[put.path]
         self._range_counts = api.calls[read.path]
         self._putting: list[UnaryCall] = []
+        """The puts that wait for the end of this loop iteration."""
         self._requests: list[bytes] = []
-        """Parallel to `_putting`."""
+        """The request of each call in `_putting`."""
         self._headers = Headers(api.header_begins)
         self._reading: list[UnaryCall] = []
+        """The reads that wait for the end of this loop iteration."""
         self._keys: list[bytes] = []
-        """Parallel to `_reading`."""
+        """The key of each call in `_reading`."""
         self._stepping = asyncio.Lock()
         """Held by the batch that is being answered in steps."""
         self._waiting_bytes = 0
+        """The size of the proposed puts that have no result yet. The store does not count them."""
         self._in_flight: dict[_CallBatch, float] = {}
         """The batches in flight and their deadlines, in deadline order."""
         self._last_count = 0
@@ -100,6 +115,8 @@ class RequestBatcher:
     def _resume_unbatched(self) -> None:
         self._last_count = self._last_count or 1
 
+    # -- puts -------------------------------------------------------------------------------------
+
     def put(self, call: UnaryCall, data: bytes) -> None:
         """The handler of `KV/Put`."""
         if spans.active is not None and self._is_traced(spans.active, self._put_method, call, data):
@@ -109,7 +126,7 @@ class RequestBatcher:
             return
         self._putting.append(call)
         self._requests.append(data)
-        if len(self._putting) == 1:
+        if len(self._putting) == 1:  # the first call of a batch arranges for it to be sent
             if self._is_unbatched():
                 self._send_puts()
             else:
@@ -135,27 +152,34 @@ class RequestBatcher:
         calls, self._putting, requests, self._requests = self._putting, [], self._requests, []
         api, commands = self._api, commands_of(requests)
         size_bytes = sum(map(len, commands))
+        # Just after a restart, the state may be from before authentication was turned on.
         is_early = not api.guard.knows_rights and any(api.guard.is_early_for(call.caller) for call in calls)
         if is_early or not self._is_open() or not self._fits_quota(size_bytes):
-            commands = [b""] * len(calls)
+            commands = [_NOT_PLAIN] * len(calls)  # the general path decides for each call
         if not all(commands):
-            for call, request, command in zip(calls, requests, commands, strict=True):
-                if not command and not call.is_over:
-                    api.answer(self._put_method, call, request)
-            calls, commands = list(compress(calls, commands)), list(filter(None, commands))
+            calls, commands = self._divert_general_puts(calls, requests, commands)
             if not calls:
                 return
         self._waiting_bytes += size_bytes
         batch = _Puts(self, self._put_counts, perf_counter(), calls, commands, size_bytes)
-        if not api.node.is_leader:
+        if not api.node.is_leader:  # forwarding to the leader needs a task
             api.spawn(self._write(batch, api.node.propose_many(commands)))
             return
         self._begin(batch)
         api._replog_context.propose_for(batch, commands, None)
         self._wait_if_answered()
 
+    def _divert_general_puts(
+        self, calls: list[UnaryCall], requests: list[bytes], commands: list[bytes]
+    ) -> tuple[list[UnaryCall], list[bytes]]:
+        """Pass the calls without a command to the general path, and return the others."""
+        for call, request, command in zip(calls, requests, commands, strict=True):
+            if command == _NOT_PLAIN and not call.is_over:
+                self._api.answer(self._put_method, call, request)
+        return list(compress(calls, commands)), list(filter(None, commands))
+
     async def _write(self, batch: _Puts, work: Coroutine[Any, Any, Sequence[Result]]) -> None:
-        """`work` proposes the commands, forwarding them to the leader if necessary."""
+        """Answer a batch that the owner could not take directly. `work` proposes its commands."""
         api = self._api
         try:
             async with asyncio.timeout(api.request_seconds_max):
@@ -170,10 +194,12 @@ class RequestBatcher:
         self._answer_puts(batch, results)
 
     def _answer_puts(self, batch: _Puts, results: Sequence[Result]) -> None:
+        """Respond to each put. Its result is the store's new revision, or an error."""
         calls, answer, term = batch.calls, self._headers.answer, self._api.node.term
         if len(results) > 1:
             first = _revision_of(results[0])
-            if results == list(map(_pack_revision, range(first, first + len(results)))):  # the common case
+            # Usually all puts succeed, with consecutive revisions, and can be encoded together.
+            if results == list(map(_pack_revision, range(first, first + len(results)))):
                 for call, message in zip(calls, self._headers.answers(first, len(results), term), strict=True):
                     call.reply(message)
                 batch.counts.record(batch.began, len(calls))
@@ -203,13 +229,13 @@ class RequestBatcher:
         if spans.active is not None and self._is_traced(spans.active, self._range_method, call, data):
             return
         key, guard = key_of(data), self._api.guard
-        is_early = not guard.knows_rights and guard.is_early_for(call.caller)
+        is_early = not guard.knows_rights and guard.is_early_for(call.caller)  # see `_send_puts`
         if is_early or not key or NEEDS_LEADER in call.head.fields or not self._is_open():
             self._api.answer(self._range_method, call, data)
             return
         self._reading.append(call)
         self._keys.append(key)
-        if len(self._reading) == 1:
+        if len(self._reading) == 1:  # the first call of a batch arranges for it to be sent
             if self._is_unbatched():
                 self._send_reads()
                 self._on_single_read()
@@ -217,12 +243,13 @@ class RequestBatcher:
                 self._loop.call_soon(self._send_reads)
 
     def _send_reads(self) -> None:
+        """Confirm that this node's state is current, once for all pending reads."""
         batch, api = _Reads(self, self._range_counts, perf_counter(), self._reading, self._keys), self._api
         self._reading, self._keys = [], []
-        if api.has_newest_state():
+        if api.has_newest_state():  # the leader's lease confirms it
             self._last_count = len(batch.calls)
             self.answer_reads(batch)
-        elif api.gate.refusal() is not None:
+        elif api.gate.refusal() is not None:  # the node serves no reads now, as during a restore
             api.spawn(self._read_later(batch))
         else:
             self._begin(batch)
@@ -232,7 +259,7 @@ class RequestBatcher:
         self._wait_if_answered()
 
     async def _read_later(self, batch: _Reads) -> None:
-        """Wait for a leader, or for the gate, first."""
+        """Answer `batch` in a task, which can wait for a leader or for the gate to open."""
         try:
             async with asyncio.timeout(self._api.request_seconds_max):
                 await self._api.read()
@@ -251,7 +278,11 @@ class RequestBatcher:
             self._api.spawn(self._answer_in_steps(batch))
 
     async def _answer_in_steps(self, batch: _Reads) -> None:
-        """The state only advances, so the barrier still holds unless the gate has closed."""
+        """Answer a batch that is too large or too slow for one iteration of the loop.
+
+        The state only advances between the steps, so the batch needs no new read barrier. A closed
+        gate is the exception: the state may then be replaced, as by a snapshot.
+        """
         async with self._stepping:
             while True:
                 await asyncio.sleep(0)
@@ -266,6 +297,7 @@ class RequestBatcher:
                     return
 
     def _in_time(self, keys: Iterable[bytes]) -> Iterator[bytes]:
+        """Yield keys until their reader has used up `_DISK_SECONDS_MAX`, but at least one."""
         time = self._loop.time
         until = time() + _DISK_SECONDS_MAX
         for key in keys:
@@ -273,15 +305,22 @@ class RequestBatcher:
             if time() > until:
                 return
 
+    def _keys_to_read_from_disk(self, keys: Sequence[bytes], *, is_step: bool) -> Iterable[bytes]:
+        """Select the keys to read now. `_answer_in_steps` comes back for the others."""
+        if is_step:
+            return self._in_time(keys)
+        if self._stepping.locked():
+            return ()  # an earlier batch is using the disk's share of each iteration
+        if len(keys) >= _HALVED_MIN:
+            return self._in_time(keys[: len(keys) // 2])
+        return self._in_time(keys)
+
     def _answers_to(self, keys: Sequence[bytes], *, is_step: bool = False) -> dict[bytes, bytes]:
         """Encode one response per distinct key, as far as their size and the disk's speed allow."""
         api = self._api
         versions = api.store.versions
-        due: Iterable[bytes] = keys
-        if versions.read_cost > 1:
-            if not is_step and len(keys) >= _HALVED_MIN:
-                due = keys[: len(keys) // 2]
-            due = self._in_time(due) if is_step or not self._stepping.locked() else ()
+        is_on_disk = versions.read_cost > 1
+        due = self._keys_to_read_from_disk(keys, is_step=is_step) if is_on_disk else keys
         find = versions.quick_find
         header = self._headers.answer(api.store.revision, api.node.term)
         answers: dict[bytes, bytes] = {}
@@ -289,6 +328,7 @@ class RequestBatcher:
         for key in due:
             if key not in answers:
                 found = find(key)
+                # A deleted key has the version 0. The response for no key is just the header.
                 answer = answers[key] = found_one(header, found) if found is not None and found.version else header
                 if (left_bytes := left_bytes - len(answer)) < 0:
                     break
@@ -336,15 +376,17 @@ class _CallBatch(Struct, eq=False):
 
 
 class _Puts(_CallBatch):
+    """Puts that the leader has proposed. The result has one element for each call."""
+
     def succeed(self, result: Sequence[Result]) -> None:
         self.batcher._waiting_bytes -= self.size_bytes
         self.batcher._answer_puts(self, result)
 
     def fail(self, error: BaseException) -> None:
         batcher, api = self.batcher, self.batcher._api
-        if isinstance(error, (NotLeader, Busy)):  # nothing was appended
+        if isinstance(error, (NotLeader, Busy)):  # nothing was appended, so the puts can be proposed anew
             api.spawn(batcher._write(self, api.node.propose_many(self.payloads)))
-        elif isinstance(error, Interrupted):
+        elif isinstance(error, Interrupted):  # they may be in the log, and must not be applied twice
             api.spawn(batcher._write(self, api._replog_context.propose_again(self.payloads, error, self)))
         else:
             batcher._waiting_bytes -= self.size_bytes
@@ -352,13 +394,15 @@ class _Puts(_CallBatch):
 
 
 class _Reads(_CallBatch):
+    """Reads that wait for a read barrier. The result is the index that they must reflect."""
+
     answers: dict[bytes, bytes] | None = None
     """Responses precomputed from the state at `answers_index`."""
     answers_index: Index = 0
 
     def succeed(self, result: Index) -> None:
         if self.answers is not None and result <= self.answers_index:
-            self.batcher.reply(self, self.answers)
+            self.batcher.reply(self, self.answers)  # the precomputed responses are recent enough
         else:
             self.batcher.answer_reads(self)
 
@@ -383,4 +427,5 @@ class _Reads(_CallBatch):
 
 
 def _revision_of(result: Result) -> int:
+    """The revision that a put has created; 0 if it has failed."""
     return int.from_bytes(result, "little") if type(result) is bytes else 0

@@ -1,4 +1,16 @@
-"""Decides who may write next, from the write lock, the handover and the deferred writes."""
+"""Decides which connection may write next.
+
+A transaction runs its statements on the leader before they are logged, and commits only if no other
+write has been applied meanwhile. Three parts keep other writes out of its way, or out of the log:
+
+- the `WriteLock` queues the writers, so that a transaction does not conflict at its commit;
+- the `Handover` lets an interrupted transaction go first on a new leader;
+- `DeferredWrites` holds a costly write back until a dry run has shown that it ends.
+
+Writers arrive in two ways. A *command* is screened just before it is logged, and one that must wait
+is replaced by a `Hello`, whose result makes the client repeat it. A *query* asks for the lock:
+`Speculate` for a transaction, and `Share` for a single statement.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +32,7 @@ from replog.types import Term
 
 
 class Writers:
-    """All methods run on the event loop."""
+    """The writers of one node. All methods run on the event loop."""
 
     def __init__(
         self, worker: Worker, speculator: Speculator, handover: Handover, jobs: Jobs, flushes: Flushes
@@ -29,6 +41,7 @@ class Writers:
         self.lock, self.handover = WriteLock(), handover
         self.deferred = DeferredWrites(worker, speculator, self.lock, jobs, flushes)
         self._held_for_handover: list[Future[bytes]] = []
+        """The replies to the queries that wait for the end of the handover."""
 
     def tick(self, now: float) -> None:
         self.handover.observe_role()
@@ -39,46 +52,60 @@ class Writers:
     # -- commands --
 
     def screen(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
-        """Defer the writes that need a dry run, or would overtake a transaction."""
+        """Return the command to log for each of `payloads`: itself, or a replacement."""
         if not any(map(protocol.killed_by, payloads)):
             return self._screen_writes(payloads)
-        screened = {each: self._screen_kill(each) for each in payloads if protocol.killed_by(each)}
-        others = iter(self._screen_writes([each for each in payloads if each not in screened]))
-        return [screened.get(each) or next(others) for each in payloads]
+        # The kills go first, so that no command of a killed transaction passes in the same batch.
+        screened_kills = {each: self._screen_kill(each) for each in payloads if protocol.killed_by(each)}
+        screened_writes = iter(self._screen_writes([each for each in payloads if each not in screened_kills]))
+        return [screened_kills[each] if each in screened_kills else next(screened_writes) for each in payloads]
 
     def _screen_kill(self, command: bytes) -> bytes:
         """A kill acts before it is applied, since an earlier command may wait for its target."""
         activity_id = protocol.killed_by(command)
-        is_recorded = (
-            self._worker.cluster_version >= VERSION_15
-            and not any(job.reader and job.origin.id == activity_id for job in self._jobs.by_query.values())
-            and self.lock.take_over(activity_id, connection_of(command))
-        )
+        is_recorded = self._take_lock_to_record(activity_id, connection_of(command))
         self._kill(activity_id)
         return kills.recording(command) if is_recorded else _in_place_of(command)
 
+    def _take_lock_to_record(self, activity_id: str, connection: bytes) -> bool:
+        """Return whether a kill is logged as a write, so that no leader resumes its target."""
+        if self._worker.cluster_version < VERSION_15:
+            return False  # earlier releases do not know these records
+        if any(job.reader and job.origin.id == activity_id for job in self._jobs.by_query.values()):
+            return False  # the target is a read, which has no transaction to resume
+        # This fails if another transaction has the lock, since the write would make it conflict.
+        return self.lock.take_over(activity_id, connection)
+
     def _screen_writes(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
         lock = self.lock
-        if lock.killed:
+        if lock.killed:  # the client of a killed transaction may still send its commit
             payloads = [_in_place_of(each) if connection_of(each) in lock.killed else each for each in payloads]
-        if self.handover.is_waiting:
+        if self.handover.is_waiting:  # an insert could take the rowid of the interrupted transaction
             payloads = [each if self.handover.passes(each) else _in_place_of(each) for each in payloads]
         is_contended = lock.is_contended
-        if payloads and not is_contended:  # the next transaction waits until these are applied
-            lock.acquire(last := connection_of(payloads[-1]), is_exclusive=False)
+        if payloads and not is_contended:
+            # A transaction that began before this batch is applied would run on an outdated state.
+            # A share of the lock in the name of the last command makes it wait for the whole batch.
+            last = connection_of(payloads[-1])
+            lock.acquire(last, is_exclusive=False)
             lock.on_proposed(last, is_write=True)
         return [
-            each
-            if not each.startswith(protocol.FORMAT)
-            or (self.deferred.passes(each) and (not is_contended or self._admit_from_holder(each)))
-            else _in_place_of(each)
-            for each in payloads
+            each if self._admit_command(each, is_contended=is_contended) else _in_place_of(each) for each in payloads
         ]
 
-    def _admit_from_holder(self, command: bytes) -> bool:
-        if is_holder := self.lock.is_held_by(connection := connection_of(command)):
-            self.lock.on_proposed(connection, is_write=protocol.is_write(command))
-        return is_holder
+    def _admit_command(self, command: bytes, *, is_contended: bool) -> bool:
+        """Return whether `command` is logged now, and if so note that in its claim on the lock."""
+        if not command.startswith(protocol.FORMAT):
+            return True  # it is not of this service's protocol, so `apply` deals with it
+        if not self.deferred.passes(command):
+            return False  # it may run for long on every node, and has had no dry run yet
+        if not is_contended:
+            return True  # no transaction holds the lock or waits for it
+        connection = connection_of(command)
+        if not self.lock.is_held_by(connection):
+            return False  # it would overtake a transaction, whose commit would then conflict
+        self.lock.on_proposed(connection, is_write=protocol.is_write(command))
+        return True
 
     def on_applied(self, payload: bytes, term: Term) -> None:
         self._speculator.gate.on_applied(payload)
@@ -91,6 +118,7 @@ class Writers:
         self.deferred.on_applied(connection, is_write=is_write)
 
     def _kill(self, activity_id: str) -> None:
+        """End the transaction or the read with this id, if it runs on this node."""
         if self._worker.cluster_version < VERSION_14:  # an older node would forward it for any writer
             return
         if connection := self.lock.kill(activity_id):
@@ -119,23 +147,38 @@ class Writers:
         reply: Future[bytes],
         wake: Callable[[], None],
     ) -> Job | SQLReply | None:
-        """Queue for the lock. Return the query's job or its outcome, or None if `reply` is held."""
+        """Queue for the lock. Return the query's job or its outcome, or None if `reply` is held.
+
+        `wake` is called when a lock that is refused now has been granted. The outcome
+        `UNKNOWN_WRITER` makes the client log a `Hello`, and then repeat its query.
+        """
         is_exclusive = isinstance(query, protocol.Speculate)
-        if not self.lock.is_writer(connection) or (is_exclusive and self.handover.redirects(connection)):
+        if not self.lock.is_writer(connection):
+            # A reader may send any query. Only an applied command proves the writer role.
+            return SQLReply(Status.UNKNOWN_WRITER)
+        if is_exclusive and self.handover.redirects(connection):
+            # This node is a follower. The `Hello` leads the client to the leader and its lock.
             return SQLReply(Status.UNKNOWN_WRITER)
         if not self._may_queue(connection, query):
+            # This new leader still waits for the transaction that had the previous leader's lock.
             self._held_for_handover.append(reply)
             self._hold(reply, Status.RUNNING, protocol.AWAITS_HANDOVER)
             return None
-        dry_run, is_new = None, connection not in self.lock
+
+        is_new_in_queue = connection not in self.lock
         if not is_exclusive and self.deferred.needs_dry_run(connection):
-            is_granted = (dry_run := self.deferred.try_dry_run(connection, wake)) is not None
+            dry_run = self.deferred.try_dry_run(connection, wake)
+            is_granted = dry_run is not None
         else:
-            self.deferred.forget(connection)
+            dry_run = None
+            self.deferred.forget(connection)  # the client has given up any write that was deferred
             is_granted = self.lock.acquire(connection, is_exclusive=is_exclusive, wake=wake)
         self.lock.note(connection, query)
-        if is_exclusive and (is_new or is_granted) and not self.handover.is_announced(connection):
-            return SQLReply(Status.UNKNOWN_WRITER)  # it keeps its place, and logs a `Hello` while it waits
+
+        if is_exclusive and (is_new_in_queue or is_granted) and not self.handover.is_announced(connection):
+            # A next leader would wait only for connections with a recent `Hello` in the log. This
+            # one keeps its place in the queue while it logs one.
+            return SQLReply(Status.UNKNOWN_WRITER)
         if not is_granted:
             self._hold(reply, Status.LOCKED, self.lock.describe_holder())
             return None
@@ -144,6 +187,7 @@ class Writers:
         return self._speculator.start(connection, query)
 
     def _hold(self, reply: Future[bytes], status: Status, cause: str) -> None:
+        """Keep the client waiting, and answer with `status` if nothing changes in time."""
         self._jobs.hold(reply, status, cause if self._worker.cluster_version >= VERSION_11 else "")
 
     def _may_queue(self, connection: bytes, query: protocol.Speculate | protocol.Share) -> bool:
@@ -152,22 +196,24 @@ class Writers:
         return self.handover.admits(connection, resumes=_resumes(query))
 
     def unlock(self, connection: bytes, query: protocol.Unlock) -> Status:
+        """Handle a rollback, or the cancellation of a statement within a transaction."""
         if query.keeps_lock:
             self._cancel_speculations(connection, query.serial)
         elif self.lock.is_overtaken(connection, query.serial, unlocks=True):
-            return Status.STALE
+            return Status.STALE  # the connection's next transaction has already asked for the lock
         else:
             self._release(connection, query.serial)
         return Status.DONE
 
     def _cancel_speculations(self, connection: bytes, serial: int) -> None:
         """Interrupt the statements before `serial`, including one that has yet to arrive."""
-        self.lock.is_overtaken(connection, serial, unlocks=True)
+        self.lock.is_overtaken(connection, serial, unlocks=True)  # records the serial for `is_current`
         for (owner, earlier), job in self._jobs.by_query.items():
             if owner == connection and earlier < serial:
                 job.cancellation = job.cancellation or "interrupted"
 
     def _release(self, connection: bytes, serial: int) -> None:
+        """End the connection's transaction, and everything that it still has running."""
         if self.lock.is_held_by(connection):
             self._speculator.end(connection)
         self.lock.give_up(connection)
