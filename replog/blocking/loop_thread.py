@@ -27,7 +27,7 @@ from typing import Any, Final, TypeVar
 from replog.blocking import greenlets
 from replog.blocking.calls import AwaitedCall, LoopCall, ResultQueue, SubmittedCall, WaitedCall, wait_in_slices
 from replog.net.scheduling import loop_factory
-from replog.node.deadlines import too_late
+from replog.service.deadlines import too_late
 from replog.validation.arguments import check_seconds
 
 _R = TypeVar("_R")

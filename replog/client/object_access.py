@@ -1,7 +1,8 @@
 """`ObjectAccess`: the methods for replicated objects that nodes and clients share.
 
-This is the bridge from the core to `replog.objects`. Each method imports what it needs when it is
-first called, so a program with its own `StateMachine` never loads that package.
+`replog.objects` lies below the clients and the node, and knows them only as `Requests` and
+`ObjectCalls`. Each method imports what it needs when it is first called, so a program with its own
+`StateMachine` never loads that package.
 """
 
 from __future__ import annotations

@@ -24,6 +24,7 @@ MARKER: Final = "# The project of the checkout "
 _WITH_REGISTRY: Final = re.compile(r"(localhost|[^/]*[.:][^/]*)/")
 """Docker takes the first part of an image's name for a host if it has one of these forms."""
 _ALL_FIVE: Final = ("--profile", "five")
+"""Includes node4 and node5 where the compose file has them in that profile."""
 _ONCE: Final = ("run", "--rm", "--no-deps", "-T")
 """Runs one command in a temporary container, without starting other services or a terminal."""
 

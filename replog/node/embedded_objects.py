@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING
@@ -11,13 +11,13 @@ from replog.client.object_access import ObjectAccess
 from replog.cluster_version import VERSION_4
 from replog.service import Service
 from replog.service.check import wrong_service
+from replog.service.hosted_objects import HostedObjects
 from replog.statemachine import StateMachine
 from replog.statemachine.kinds import MachineKind
 
 if TYPE_CHECKING:
     from replog.objects.machine import Objects as Objects
     from replog.objects.replicated import Replicated as Replicated
-    from replog.objects.served import ServedObjects
 
 
 def as_state_machine(hosted: StateMachine | Objects) -> StateMachine:
@@ -26,20 +26,6 @@ def as_state_machine(hosted: StateMachine | Objects) -> StateMachine:
     from replog.objects.machine import ObjectMachine  # a plain state machine does not load them
 
     return ObjectMachine(hosted)
-
-
-class HostedObjects(ABC):
-    """What a node's own calls need of `replog.objects.service.ObjectService`."""
-
-    machine: ServedObjects
-
-    @abstractmethod
-    async def until_announced(self, timeout: float | None, *, waits: bool) -> bool:
-        """Return whether the cluster knows this node's commands, after waiting if `waits`."""
-
-    @abstractmethod
-    async def wait_for(self, seconds: float, request: bytes) -> object:
-        """Wait until a local query returns a true value, and return it; None after `seconds`."""
 
 
 class EmbeddedAccess(ObjectAccess):

@@ -13,12 +13,12 @@ from typing import Final
 from replog.errors import ConfigError, ReplogError, StorageFailed, TryLater, Unavailable
 from replog.filesystem import OS_FILE_SYSTEM, list_if_present
 from replog.node.backup.shipper import Shipper
-from replog.node.deadlines import within
 from replog.node.group import Group
 from replog.node.handlers.forwarding import MemberClient
 from replog.replica.snapshots.purge import Purge
 from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods
+from replog.service.deadlines import within
 from replog.statemachine.kinds import traits_of
 from replog.storage.data_directory import DiskStorage, data_directory_of
 from replog.types import Index, NodeId

@@ -23,7 +23,6 @@ from replog.errors import NodeStopped, Unavailable
 from replog.net.bursts import BurstGuard
 from replog.node.attachment.attached import AttachedServices
 from replog.node.change_feed import ChangeFeed
-from replog.node.deadlines import within
 from replog.node.driver.inbox import Inbox
 from replog.node.driver.owner import Observer, Owner
 from replog.node.driver.persist_thread import Persister
@@ -41,6 +40,7 @@ from replog.replica.application.failures import Failures, guarded
 from replog.replica.inputs import Inputs
 from replog.replica.replica import Replica
 from replog.service import ServiceContext
+from replog.service.deadlines import within
 from replog.statemachine import StateMachine
 from replog.transport.interface import PeerSender
 from replog.types import EntryId, Index, NodeId, SnapshotMeta, Time

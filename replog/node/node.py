@@ -30,7 +30,6 @@ from replog.node import on_sigterm, operations
 from replog.node.backup.exporter import Exporter
 from replog.node.backup.shipper import Shipper
 from replog.node.change_feed import ChangeFeed
-from replog.node.deadlines import within
 from replog.node.driver.owner import Observer
 from replog.node.embedded_objects import EmbeddedAccess, as_state_machine
 from replog.node.endpoints import Endpoints
@@ -53,6 +52,7 @@ from replog.raft.rules.membership import MembershipChange
 from replog.replica.application.queries import answers_of
 from replog.replica.effects import Result
 from replog.service import Service
+from replog.service.deadlines import within
 from replog.service.leases.stalls import Stalls
 from replog.service.query_deadline import run_query
 from replog.statemachine import StateMachine

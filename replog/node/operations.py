@@ -10,7 +10,6 @@ from typing import Final
 from replog.client.requests import CONSISTENCIES, Consistency
 from replog.config import check_choice
 from replog.errors import Busy, MembershipChangePending, MembershipRefused, ReplogError, Unavailable
-from replog.node.deadlines import within
 from replog.node.group import Group
 from replog.node.handlers.membership_plans import check_change
 from replog.node.joining.joiner import Joiner
@@ -19,6 +18,7 @@ from replog.node.staleness import bound_age
 from replog.raft.rules.membership import MembershipChange, RemoveNode
 from replog.replica.application.queries import start_answers
 from replog.replica.clock import grace_ms
+from replog.service.deadlines import within
 from replog.service.query_deadline import run_query
 from replog.text.loggers import named_logger
 from replog.types import EntryId, Membership, NodeId

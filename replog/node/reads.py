@@ -6,7 +6,6 @@ import asyncio
 
 from replog.client.futures import set_error
 from replog.errors import ReplogError
-from replog.node.deadlines import too_late, within
 from replog.node.driver.owner import Owner
 from replog.node.driver.read_batches import EmbeddedQueries
 from replog.node.forwarded_reads import ForwardedReads
@@ -14,6 +13,7 @@ from replog.node.group_context import GroupContext
 from replog.node.long_polls import LongPollConditions
 from replog.replica.application.queries import start_answers
 from replog.replica.effects import Waiter
+from replog.service.deadlines import too_late, within
 from replog.service.query_deadline import run_query
 from replog.types import Index
 

@@ -9,12 +9,12 @@ from typing import Final, Protocol, TypeVar
 
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import NodeStopped, ReplogError
-from replog.node.deadlines import within
 from replog.node.driver.commit_waiters import CommitWaiters
 from replog.node.gate import Gate
 from replog.node.group import Group
 from replog.replica.audit.trust import Use
 from replog.service.built_in import BuiltInContext
+from replog.service.deadlines import within
 from replog.service.requests import Requests
 from replog.types import Consistency, Index, NodeId, Term
 from replog.validation.arguments import check_timeout

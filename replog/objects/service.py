@@ -10,14 +10,14 @@ import asyncio
 from collections.abc import Callable
 
 from replog.errors import NodeStopped, QueryFailed
-from replog.node.deadlines import within
-from replog.node.embedded_objects import HostedObjects
 from replog.objects.constructors import local_values
 from replog.objects.routes import ObjectRoutes
 from replog.objects.served import ServedObjects
 from replog.objects.waiters import ObjectWaiters
 from replog.service import Request, Route, ServiceContext
 from replog.service.built_in import BuiltInService
+from replog.service.deadlines import within
+from replog.service.hosted_objects import HostedObjects
 from replog.service.query_deadline import QueryOverdue
 from replog.text.loggers import named_logger
 
@@ -25,6 +25,8 @@ logger = named_logger("replog")
 
 
 class ObjectService(BuiltInService, HostedObjects):
+    machine: ServedObjects
+
     def __init__(self, context: ServiceContext, machine: ServedObjects) -> None:
         super().__init__(context)
         self.machine = machine

@@ -12,10 +12,10 @@ from replog.net.scheduling import BackgroundBudget
 from replog.objects.recipes.queue import Queue
 from replog.objects.recipes.wakeups import WaitKey, key_of
 from replog.objects.served import ServedObjects
-from replog.replica.application.queries import as_exception
 from replog.service.built_in import BuiltInContext, StateGate
 from replog.service.leases.idle_workers import OFFER_SECONDS, IdleWorkers
 from replog.service.query_deadline import run_query
+from replog.statemachine.exceptions import as_exception
 from replog.system.interrupts import reraise_if_interrupt
 
 _POLL_SECONDS: Final = 1.0

@@ -30,6 +30,7 @@ MOVED: dict[str, str] = {
     "replog.client_link": "replog.service.client_link",
     "replog.leases": "replog.service.leases",
     "replog.machine_kind": "replog.node.machine_kind",
+    "replog.node.deadlines": "replog.service.deadlines",
     "replog.node.services": "replog.node.handlers",
     "replog.service_check": "replog.service.check",
     "replog.statemachine import Digest": "replog.statemachine.digests import Digest",

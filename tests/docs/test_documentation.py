@@ -121,6 +121,15 @@ def test_every_method_that_the_architecture_names_is_there() -> None:
     assert named <= {name for path in (ROOT / "replog").rglob("*.py") for name in names_in(path)}
 
 
+def test_the_overview_of_the_architecture_lists_each_package_and_module_once() -> None:
+    table = ARCHITECTURE.partition("| Part | Packages and modules in `replog/` |")[2].partition("\n\n")[0]
+    listed = [name for row in table.splitlines()[2:] for name in re.findall(r"`(\w+)`", row.split("|")[2])]
+    packages = [path.parent.name for path in ROOT.glob("replog/*/__init__.py")]
+    modules = [path.stem for path in ROOT.glob("replog/[!_]*.py")]
+
+    assert sorted(listed) == sorted(packages + modules)
+
+
 def test_the_architecture_draws_the_layers_that_the_import_linter_checks() -> None:
     linter = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["tool"]["importlinter"]
     (layers,) = [contract["layers"] for contract in linter["contracts"] if contract["type"] == "layers"]

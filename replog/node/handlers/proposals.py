@@ -29,7 +29,6 @@ from replog.errors import (
 from replog.net.quotas import Quota
 from replog.net.scheduling import Tasks
 from replog.net.streams import Stream
-from replog.node.deadlines import too_late
 from replog.node.group import Group
 from replog.node.handlers.replies import ReplyWriter, Results
 from replog.node.handlers.roles import Roles
@@ -37,6 +36,7 @@ from replog.node.staleness import has_caught_up
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, KEYED_NUMBER_MIN
 from replog.rpc import client_pb2 as pb
 from replog.security.audit import GIVEN_UP
+from replog.service.deadlines import too_late
 from replog.text.loggers import named_logger
 from replog.types import INDEX_MAX, NO_NUMBERS, CommandError, Numbers, Refusal
 

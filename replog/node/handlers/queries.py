@@ -18,13 +18,13 @@ from replog.client.client import ReplogClient
 from replog.config import KIB, MIB
 from replog.errors import CallerError, DeadlineExceeded, QueryFailed, RepairPending, ReplogError, UnknownCall
 from replog.net.scheduling import TaskBudget
-from replog.node.deadlines import within
 from replog.node.group import Group
 from replog.node.handlers.replies import REPLIES_BYTES_TARGET
 from replog.node.staleness import bound_age
 from replog.replica.application.queries import Steps, first_answers_of
 from replog.rpc import client_pb2 as pb
 from replog.service.client_link import ClientLink, current_link
+from replog.service.deadlines import within
 from replog.service.query_deadline import QueryOverdue, run_query
 from replog.types import Index
 from replog.validation.arguments import SECONDS_MAX

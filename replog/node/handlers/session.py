@@ -20,7 +20,6 @@ from replog.net.frames import FrameStream
 from replog.net.quotas import Quota, bytes_for
 from replog.net.scheduling import TaskBudget, cancel_and_wait
 from replog.net.streams import DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, Refused, Stream
-from replog.node.deadlines import within
 from replog.node.group import Group
 from replog.node.handlers.chunked_parsing import PIECE_BYTES_TARGET, parse, pieces_of
 from replog.node.handlers.open_requests import OpenRequests
@@ -31,6 +30,7 @@ from replog.node.handlers.request_metrics import RequestCounts
 from replog.node.handlers.roles import Roles, in_session
 from replog.rpc import client_pb2 as pb
 from replog.rpc.methods import PROTOCOL_VERSION, describe_versions, is_understood
+from replog.service.deadlines import within
 from replog.statemachine.hooks import hooks_of
 from replog.text.loggers import named_logger
 from replog.tracing import spans

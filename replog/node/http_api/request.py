@@ -20,12 +20,12 @@ from replog.errors import (
     Unavailable,
 )
 from replog.net.http1 import ANSWER_SECONDS_MAX, HttpRequest
-from replog.node.deadlines import within
 from replog.node.handlers.proposals import audit_summary
 from replog.node.handlers.session import Shared
 from replog.node.http_api.idempotency import numbers_for, propose_once
 from replog.node.service_context import NodeCalls
 from replog.node.staleness import has_caught_up
+from replog.service.deadlines import within
 from replog.service.http import Request, Route, converted, seconds_in, wrong_argument
 from replog.types import Consistency
 from replog.validation.arguments import check_bytes

@@ -22,13 +22,13 @@ from replog import errors
 from replog.config import KIB
 from replog.net.http1 import Handle, HttpRequest, Response
 from replog.net.http1.messages import FROM_WEB_PAGE
-from replog.node.deadlines import too_late
 from replog.node.handlers.request_metrics import RequestCounts
 from replog.node.handlers.session import Shared
 from replog.node.http_api.event_source import EVENT_STREAM, error_event, for_event_source
 from replog.node.http_api.request import ServedRequest
 from replog.node.service_context import NodeCalls
 from replog.security.identity import ClientRole
+from replog.service.deadlines import too_late
 from replog.service.http import JSON, HttpError, Route
 from replog.text.escaping import readable
 

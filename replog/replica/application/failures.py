@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+from replog.statemachine.exceptions import shorten
 from replog.system.interrupts import reraise_if_interrupt
 from replog.text.escaping import readable
 from replog.text.loggers import named_logger
@@ -14,7 +15,6 @@ logger = named_logger("replog")
 
 _MINUTE: Final = 60.0
 _LINES_A_MINUTE: Final = 10
-_TRACEBACK_FRAMES_MAX: Final = 200
 
 
 class Failures:
@@ -68,15 +68,6 @@ class Failures:
             began, lines = now, 0
         self._minutes[what] = began, min(lines + 1, _LINES_A_MINUTE + 1)
         return lines < _LINES_A_MINUTE
-
-
-def shorten(error: BaseException) -> None:
-    """Drop a very long traceback. An exception that is re-raised repeatedly accumulates frames."""
-    frame, count = error.__traceback__, 0
-    while frame is not None and count < _TRACEBACK_FRAMES_MAX:
-        frame, count = frame.tb_next, count + 1
-    if frame is not None:
-        error.with_traceback(None)  # a frozen dataclass refuses an assignment
 
 
 def guarded(observer: Callable[[Any], None], failures: Failures) -> Callable[[Any], None]:

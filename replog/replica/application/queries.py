@@ -8,10 +8,10 @@ from types import GeneratorType
 from typing import Any, Final
 
 from replog.errors import QueryFailed
-from replog.replica.application.failures import shorten, wrong_type
+from replog.replica.application.failures import wrong_type
+from replog.statemachine.exceptions import as_exception
 from replog.statemachine.hooks import forwarded_hook
 from replog.system.interrupts import reraise_if_interrupt
-from replog.text.escaping import readable
 
 Answer = bytes | Exception
 Steps = Generator[object, None, bytes]
@@ -112,16 +112,3 @@ def _answer(answer: Any) -> Answer:
         return QueryFailed(
             "TypeError", f"query returned {type(answer).__name__}, which cannot be read: {type(error).__name__}"
         )
-
-
-def as_exception(error: BaseException) -> Exception:
-    """Convert `error` so that a future can carry it.
-
-    `StopIteration`, or a `BaseException` that is not an `Exception`, would kill the caller's task.
-    """
-    shorten(error)
-    if isinstance(error, Exception) and not isinstance(error, StopIteration):
-        return error
-    failed = QueryFailed(type(error).__name__, readable(error))
-    failed.__cause__ = error
-    return failed
