@@ -28,6 +28,7 @@ from replog.cli.output import print_warning
 from replog.config import MIB, NodeConfig
 from replog.errors import ApplicationOutdated, ConfigError, ReplogError, SnapshotCorrupt, StateMachineFailed
 from replog.filesystem import free_bytes
+from replog.node.driver.watchdog import OnlyLogged
 from replog.restore import RestorePlan, restore_node
 from replog.restore.sources import RestoreSource
 from replog.server.config_file import Configuration, load
@@ -237,7 +238,11 @@ async def _replay(directory: Path, config: str | None) -> None:
         return
     # The node's own watchdog is silent, because logging is disabled.
     Watchdog(
-        "the trial", lambda: node.applied_index, node.state_machine, lambda text, *values: print_warning(text % values)
+        "the trial",
+        lambda: node.applied_index,
+        OnlyLogged(),
+        node.state_machine,
+        lambda text, *values: print_warning(text % values),
     ).start()
     failure: BaseException | None
     try:

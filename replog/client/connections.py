@@ -247,6 +247,10 @@ class Connections:
                 if self._is_searching or self._tracker.current not in self._open:
                     self._move_to_leader(connection.welcome)
 
+    def belong_to(self, node: str, welcome: Callable[[], pb.Welcome]) -> None:
+        """This client forwards for `node`, and learns the leader from it."""
+        self.own_node, self.own_welcome = node, welcome
+
     def follow_own_node(self) -> None:
         """Take the leader and the membership from the node that forwards through this client."""
         assert self.own_welcome is not None

@@ -76,7 +76,7 @@ def _of_node(parts: dict[str, type], cls: _Class) -> _Class:
         return await self._replog_objects.wait_for(seconds, request)
 
     def commands_seen(self: Any, node: str, commands: bytes) -> None:
-        self._group.started().replica.peers.announcer.commands_seen(node, commands)
+        self._group.started().replica.announcer.commands_seen(node, commands)
 
     def of_part(name: str) -> Callable[..., Any]:
         part = _PART_OF[name]

@@ -37,6 +37,12 @@ class BurstGuard:
         self._recent_bytes = 0
         """Within `_BURST_SECONDS`. These messages may be on their way between two quotas."""
 
+    def begin_guarding(
+        self, *, can_grow: Callable[[int], bool], unsent: Callable[[], Iterable[int]], quotas: Iterable[Quota]
+    ) -> None:
+        self.can_grow, self.unsent = can_grow, unsent
+        self.quotas += quotas
+
     def check(self, added_bytes: int, encoded_bytes: int = 0) -> None:
         """Raise `Busy` if a buffer must not grow. It measures about once per MiB."""
         self._unmeasured_bytes += added_bytes

@@ -430,6 +430,9 @@ class FrameStream:
         self._is_over = False
         self._error: Exception | None = None
 
+    def open_fast_path(self, take: Callable[[bytes], bool]) -> None:
+        self.take_at_once = take
+
     async def read(self) -> bytes | None:
         while not self._queue:
             if self._is_over:

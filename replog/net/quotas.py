@@ -62,6 +62,12 @@ class Quota:
         self.requests_refused = 0
         """Requests that got `Busy`, from this quota or another. The quota's users count them."""
 
+    def count_refused(self) -> None:
+        self.requests_refused += 1
+
+    def set_limit(self, limit: int) -> None:
+        self.limit = limit
+
     def check(self, client: str, more: int = 0) -> None:
         """Raise `Busy` unless `client` may use `more` now."""
         of_one, share = self.by_client.get(client, 0), self.limit // 2

@@ -131,6 +131,9 @@ class ConnectionSlot:
         """Cancel a task whose client has gone. Mass cancellations span several loop iterations."""
         self._slots.cancellations.add(task)
 
+    def drain_with(self, drain: Callable[[], None]) -> None:
+        self.drain = drain
+
     def drained(self) -> None:
         """Drop the `drain` callback, so that it does not keep a finished protocol in memory."""
         self.drain = lambda: None
@@ -223,6 +226,9 @@ class ConnectionSlots:
         self.requests_refused = 0
         """Requests rejected as `Busy`."""
         self.deadlines_missed = 0
+
+    def guard_with(self, bursts: BurstGuard) -> None:
+        self.bursts = bursts
 
     def __len__(self) -> int:
         self._sweep()

@@ -167,7 +167,7 @@ class ChangeFeed:
         if self._changed is None:
             self._changed = asyncio.Event()
             self._seen = owner.replica.applied_index
-            owner.after_turn = self._poll
+            owner.watch_turns(self._poll)
         self._waiting += 1
         try:
             with owner.commit_waiters:
@@ -181,7 +181,7 @@ class ChangeFeed:
         ended = owner.gate.refusal() is not None
         if owner.replica.applied_index == self._seen and not ended:
             return
-        owner.after_turn = None
+        owner.unwatch_turns(self._poll)
         loop = asyncio.get_running_loop()
         due = self._woken + self._waiting * _READER_SECONDS
         if ended or loop.time() >= due:

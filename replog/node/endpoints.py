@@ -141,7 +141,7 @@ class Endpoints:
         )
         self._repair_log = repair_log
         self.certificates, self._audit = certificates, audit = host.certificates, host.audit
-        audit.cluster_version = lambda: replica.application.cluster_version
+        audit.follow_version(lambda: replica.application.cluster_version)
         self.transport, self.ticker = host.connect(self.identity)
         if services is not None:
             group.services.roles.add(services.for_admins)
@@ -221,12 +221,11 @@ class Endpoints:
     async def start(self, owner: Owner) -> None:
         """Bind the listeners, then start serving. Raises `PortTaken`."""
         self._owner = owner
-        owner.persister.on_duration = self.collector.observe_persist
         peer_address = await self._bind()
-        self.identity.address = self.identity.address or peer_address
+        self.identity.bound_to(peer_address)
         if listed := _member_address(self._group.cluster, self._replica, self._group.config.node_id):
             if self._group.config.advertise_address or may_have_moved(listed, self.identity.address):
-                self._replica.admission.routes.own_address = self.identity.address
+                self._replica.admission.routes.note_own_address(self.identity.address)
             self._address_check = check_member_address(self._group.config, listed, peer_address)
         self._fit_to(owner.replica.space.memory)
         await self._host.start(owner)
@@ -236,12 +235,14 @@ class Endpoints:
 
     def _fit_to(self, memory: Memory) -> None:
         shared, bursts, listeners = self._client_service.shared, self._group.bursts, self._host.listeners
-        bursts.can_grow = lambda size_bytes: memory.can_grow(size_bytes + memory.unit_bytes)
-        bursts.unsent = lambda: (size for listener in listeners for size in listener.slots.unsent())
-        bursts.quotas += shared.messages, shared.proposals, *(listener.slots.unfinished for listener in listeners)
+        bursts.begin_guarding(
+            can_grow=lambda size_bytes: memory.can_grow(size_bytes + memory.unit_bytes),
+            unsent=lambda: (size for listener in listeners for size in listener.slots.unsent()),
+            quotas=(shared.messages, shared.proposals, *(listener.slots.unfinished for listener in listeners)),
+        )
         for listener in listeners:
-            listener.slots.bursts = bursts
-        shared.proposals.limit = fitted_bytes("proposals", shared.proposals.limit, memory.limit_bytes)
+            listener.slots.guard_with(bursts)
+        shared.proposals.set_limit(fitted_bytes("proposals", shared.proposals.limit, memory.limit_bytes))
 
     async def _bind(self) -> str:
         """Returns the address for peers."""
@@ -315,7 +316,7 @@ class Endpoints:
         is_alike = not theirs or are_alike(ours, theirs)
         peers.fitness.connected(node, theirs, other_kind=other_kind(machine, theirs), is_alike=is_alike)
         peers.intents.forget(node)
-        peers.announcer.commands_seen(node, commands)
+        self._replica.announcer.commands_seen(node, commands)
         if not is_alike and theirs != self._state_machines.get(node):
             logger.warning(
                 "%s: different state machines: this node has %s, but %s has %s, so their results differ; unless an"

@@ -152,7 +152,7 @@ class Erasure:
 
     async def _until_unpinned(self) -> None:
         """A transfer or a backup may still have links to the files as they were."""
-        if (files := self._replica.application.files) is not None:
+        if (files := self._replica.application.checkpoints.files) is not None:
             pinned = set(list_if_present(OS_FILE_SYSTEM, files.pool.directory))
             while pinned := pinned.intersection(list_if_present(OS_FILE_SYSTEM, files.pool.directory)):
                 await self._pause("a backup or a follower is still reading its earlier files")

@@ -29,6 +29,12 @@ class ForwardedReads:
         self._connect = connect
         self._clients: dict[str, ReplogClient] = {}
 
+    def connect(self, replica: Replica) -> None:
+        self.replica = replica
+
+    def disconnect(self) -> None:
+        self.replica = None
+
     def client_of(self, address: str) -> ReplogClient:
         """A client that uses only the member at `address`. It stays open until `close`."""
         if self.replica is None:
@@ -42,7 +48,7 @@ class ForwardedReads:
         replica = self.replica
         if replica is None:
             return False
-        is_unmigrated = replica.application.is_unmigrated
+        is_unmigrated = replica.application.code.is_unmigrated
         if replica.state.auditor.barrier and not is_unmigrated:  # it is 0 unless the node decides
             return False
         trust, rollout = replica.state.trust, replica.rollout
@@ -78,7 +84,7 @@ class ForwardedReads:
                         return asking.result()
                 except QueryFailed as failure:
                     # The peer may lack this query, and a local one raises the original error.
-                    is_unfit = replica.state.trust.needs_snapshot or replica.application.is_unmigrated
+                    is_unfit = replica.state.trust.needs_snapshot or replica.application.code.is_unmigrated
                     if failure.kind in _LOCAL_ONLY or not is_unfit:
                         return None
                     raise

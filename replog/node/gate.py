@@ -46,10 +46,10 @@ class _Owner(Protocol):
 class Gate:
     """Decides whether the state may be read. A permission holds until the next `await`."""
 
-    def __init__(self, owner: _Owner) -> None:
+    def __init__(self, owner: _Owner, continues_read: Callable[[bytes], bool]) -> None:
         cluster = owner.replica.config.cluster
-        self.on_poll: Callable[[], None] = lambda: None
-        self.continues_read: Callable[[bytes], bool] = lambda _request: False
+        self._continues_read = continues_read
+        self._watchers: list[Callable[[], None]] = []
         self._owner = owner
         self._replica = owner.replica
         self.is_stopping = False
@@ -102,7 +102,7 @@ class Gate:
         """Whether a node that `is_stopping` may answer these queries, which continue reads."""
         if self._owner.has_ended or self._owner.failure is not None:
             return False
-        return bool(requests) and self._replica.read_refusal() is None and all(map(self.continues_read, requests))
+        return bool(requests) and self._replica.read_refusal() is None and all(map(self._continues_read, requests))
 
     def check(self) -> None:
         """Raise the `refusal`, if there is one."""
@@ -141,12 +141,12 @@ class Gate:
         replica, clock = self._replica, asyncio.get_running_loop().time
         ends = clock() + self._election_seconds
         while self._is_behind() and clock() < ends:
-            if replica.application.view is not None and replica.state.snapshots.restoring is None:
+            if replica.application.loader.view is not None and replica.state.restoring.snapshot is None:
                 if replica.state.trust.has_unreadable_view:
                     break
                 if replica.state.trust.allows(Use.READ):
                     return  # a suspended node comes no further than this
-            if replica.core.leader is not None or replica.has_work or replica.state.snapshots.restoring is not None:
+            if replica.core.leader is not None or replica.has_work or replica.state.restoring.snapshot is not None:
                 ends = clock() + self._election_seconds
             await self._polled.wait()
         self.check()
@@ -183,11 +183,16 @@ class Gate:
 
     # -- following the node -----------------------------------------------------------------------
 
+    def watch(self, watcher: Callable[[], None]) -> None:
+        """Call `watcher` at each `poll`."""
+        self._watchers.append(watcher)
+
     def poll(self) -> None:
         """Wake waiters, and end streams if the gate has closed. Called each tick and at the end."""
         self._polled.set()
         self._polled.clear()
-        self.on_poll()
+        for watcher in self._watchers:
+            watcher()
         if self.refusal() is None:
             self._grace_ends, self._is_closed = None, False
             return

@@ -12,7 +12,6 @@ import asyncio
 from collections.abc import Callable, Sequence
 from concurrent.futures import Executor, Future
 from contextlib import AsyncExitStack
-from contextvars import copy_context
 from functools import cached_property
 from threading import get_ident
 from typing import TypeVar
@@ -25,6 +24,7 @@ from replog.node.attachment.attached import AttachedServices
 from replog.node.change_feed import ChangeFeed
 from replog.node.driver.inbox import Inbox
 from replog.node.driver.owner import Observer, Owner
+from replog.node.driver.persist_listener import PersistListener
 from replog.node.driver.persist_thread import Persister
 from replog.node.driver.ticker import Ticker
 from replog.node.evicted_keys import EvictedKeys
@@ -79,7 +79,7 @@ class Group:
         self.loop_affinity = LoopAffinity(config.node_id)
         self.bursts = BurstGuard()
         self.evicted_keys = EvictedKeys(config.node_id, clock)
-        self.local_state = LocalState(self, self._failures)
+        self.local_state = LocalState(self, self._failures, self._check_snapshots)
         self.peers = PeerView(self)
         self.forwarded_reads = ForwardedReads(lambda address: self.peers.new_client([address], follow_leader=False))
         self.writes = Writes(self, self.peers)
@@ -96,11 +96,16 @@ class Group:
 
     # -- lifecycle --------------------------------------------------------------------------------
 
+    def anchor(self, config: NodeConfig) -> None:
+        """Adopt the settings with absolute paths, before anything is opened."""
+        self.config = config
+
     async def open(
         self, workers: Executor, open_storage: OpenStorage | None, draw_timeout: Callable[[], int] | None
     ) -> tuple[Replica, RepairLog]:
         """See `LocalState.open`."""
-        self.peers.context, self._threads = copy_context(), workers
+        self._threads = workers
+        self.peers.capture_context()
         return await self.local_state.open(workers, open_storage, draw_timeout, self.served_modules)
 
     def connect(
@@ -110,13 +115,15 @@ class Group:
         ticker: Ticker,
         writer: Executor,
         observe: Observer,
+        observe_persist: Callable[[float], None],
         observers: Sequence[Observer],
     ) -> Owner:
         """Create the owner. Errors in the application's `observers` are only logged."""
         self.inbox = inbox = Inbox(
             proposals_max=self.config.inbox_proposals_max, turn_bytes_max=self.config.turn_bytes_max
         )
-        persister = Persister(replica.storage, self.config.sync_mode, writer, self.clock)
+        listener = PersistListener(replica, inbox, observe_persist)
+        persister = Persister(replica.storage, self.config.sync_mode, writer, listener, self.clock)
         own = (self.observations.observe, log_events(self.config.node_id), observe)
         self.owner = Owner(
             replica,
@@ -126,9 +133,10 @@ class Group:
             inbox,
             (*own, self.writes.redirect_forwarder, *(guarded(each, self._failures) for each in observers)),
             self._threads,
+            propose_again=self.writes.own.take_back,
+            continues_read=self.services.continues_read,
         )
-        self.forwarded_reads.replica = replica
-        self.owner.propose_again = self.writes.own.take_back
+        self.forwarded_reads.connect(replica)
         self.reads.connect(self.owner)
         self.services.connect(self.owner)
         return self.owner
@@ -142,6 +150,10 @@ class Group:
         self.scrubber = Scrubber(self.owner, self._threads)
         self.scrubber.start()
 
+    def _check_snapshots(self) -> None:
+        if self.scrubber is not None:
+            self.scrubber.check_snapshots()
+
     async def until_replayed(self) -> None:
         """Wait until all that was known to be committed at startup is applied, or the node ends.
 
@@ -154,7 +166,7 @@ class Group:
     def mark_ended(self) -> None:
         """Wake callers that wait for the node's end or for a leader."""
         self.ended.set()
-        self.forwarded_reads.replica = None
+        self.forwarded_reads.disconnect()
         self.observations.close()
 
     @property
@@ -286,7 +298,7 @@ class Group:
 
     def apply_seconds(self) -> float:
         """The time since this node began to apply its latest batch, for traces."""
-        return self.started().replica.application.turn_seconds
+        return self.started().replica.application.commands.turn_seconds
 
     def cluster_time(self) -> Time:
         return self.started().replica.cluster_time
@@ -302,6 +314,7 @@ class LoopAffinity:
         self._loop: asyncio.AbstractEventLoop | None = None
         """None before the start."""
         self.is_running: Callable[[], bool] = bool
+        """The loop's own method, which saves a lookup for each command. False before the start."""
         self.thread = 0
         """The loop's thread id; 0 before the start, and -1 in a forked child."""
 

@@ -6,7 +6,6 @@ import asyncio
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
 from typing import Final
 
 from replog.client.futures import ignore_error
@@ -102,15 +101,17 @@ class Host:
             await listener.start()
         await transport.start(owner.receive, owner.peer_lost, owner.peer_down)
         ticker.start(owner.on_tick)
-        self._pulses = owner.pulses
-        self._pulses.start(transport)
         if self._clock is time.monotonic:  # a thread has no place in virtual time
-            machine = owner.replica.application.state_machine
-            self._watchdog = Watchdog(self._config.node_id, lambda: owner.replica.applied_index, machine)
-            self._watchdog.on_interrupt = partial(owner.replica.application.failures.record, "query")
-            self._watchdog.on_stuck_query = partial(_hand_over, owner)
-            self._watchdog.on_progress = partial(_count_progress, owner)
-            owner.pulses.describe = self._watchdog.activity
+            replica = owner.replica
+            self._watchdog = Watchdog(
+                self._config.node_id,
+                lambda: replica.applied_index,
+                _SlowQueries(owner),
+                replica.application.state_machine,
+            )
+        self._pulses = owner.pulses
+        self._pulses.start(transport, self._watchdog)
+        if self._watchdog is not None:
             self._watchdog.start()
 
     @property
@@ -137,15 +138,23 @@ class Host:
         await asyncio.to_thread(self.workers.shutdown)
 
 
-def _count_progress(owner: Owner) -> None:
-    owner.pulses.progress += 1
+class _SlowQueries:
+    """The node's `QueryListener`."""
 
+    def __init__(self, owner: Owner) -> None:
+        self._owner = owner
 
-def _hand_over(owner: Owner) -> None:
-    """Transfer leadership, if this node has it and another can take it."""
-    core = owner.replica.core
-    if core.is_leader and not owner.has_ended:
-        outcome: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        outcome.add_done_callback(ignore_error)
-        owner.inbox.inputs.requests.append((lambda: core.transfer_leadership(None), outcome))
-        owner.inbox.wake()
+    def on_progress(self) -> None:
+        self._owner.pulses.count_progress()
+
+    def on_interrupt(self, error: str) -> None:
+        self._owner.replica.application.failures.record("query", error)
+
+    def on_stuck_query(self) -> None:
+        """Transfer leadership, if this node has it and another can take it."""
+        owner, core = self._owner, self._owner.replica.core
+        if core.is_leader and not owner.has_ended:
+            outcome: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+            outcome.add_done_callback(ignore_error)
+            owner.inbox.inputs.requests.append((lambda: core.transfer_leadership(None), outcome))
+            owner.inbox.wake()

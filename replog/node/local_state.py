@@ -28,12 +28,14 @@ from replog.node.machine_kind.check import KindCheck
 from replog.node.machine_kind.peers import machine_name
 from replog.node.observations import RepairLog
 from replog.replica.application import Application
+from replog.replica.application.code_change import OwnCode
 from replog.replica.application.failures import Failures
 from replog.replica.application.snapshot_digest import SnapshotDigest
 from replog.replica.disk_state import invalidate_state
 from replog.replica.replica import Replica, ReplicaConfig
 from replog.replica.start import restore_state
 from replog.replica.unversioned_log import check_unversioned_log
+from replog.statemachine.hooks import hooks_of
 from replog.storage import old_interface
 from replog.storage.data_directory import DiskStorage, persist_change
 from replog.storage.interface import Storage
@@ -51,7 +53,8 @@ OpenStorage = Callable[[ClusterConfig, NodeConfig], Storage]
 class LocalState:
     """Opens the storage and the application before the owner runs, and closes them after it."""
 
-    def __init__(self, group: GroupContext, failures: Failures) -> None:
+    def __init__(self, group: GroupContext, failures: Failures, on_suspect_snapshot: Callable[[], None]) -> None:
+        self._on_suspect_snapshot = on_suspect_snapshot
         self._group = group
         self._failures = failures
         self._application: Application | None = None
@@ -72,18 +75,21 @@ class LocalState:
         self._threads = workers
         group = self._group
         cluster, config = group.cluster, group.config
-        application = self._new_application()
-        if application.versioned is not None:
-            application.versioned._replog_discard(config.discard)
-        application.code = identify_code(
-            group.state_machine, config.code_version, served_modules, config.cluster_version_max
+        objects = hooks_of(group.state_machine).objects
+        if objects is not None:
+            objects._replog_discard(config.discard)
+        own_code = OwnCode(
+            identity=identify_code(
+                group.state_machine, config.code_version, served_modules, config.cluster_version_max
+            ),
+            is_read_directly=objects is not None and not served_modules,
+            suspendable_as=config.node_id if cluster.state_digest_entries else "",
         )
-        application.is_read_directly = application.versioned is not None and not served_modules
-        application.suspendable_as = config.node_id if cluster.state_digest_entries else ""
+        application = self._new_application(own_code)
         meter = MemoryMeter(config.memory_limit_bytes, reads_cgroups=config.memory_limit_from_cgroup)
         if application.disk_machine is not None:  # it may be a frozen dataclass
             object.__setattr__(application.disk_machine, "_replog_meter", meter)
-        open_storage = open_storage or partial(DiskStorage.open_for, check_snapshot=application.check_snapshot)
+        open_storage = open_storage or partial(DiskStorage.open_for, check_snapshot=application.loader.check_snapshot)
         self._storage = storage = await self._opened_storage(open_storage)
         self._application = application
         repair_log = RepairLog(config.node_id, storage)
@@ -111,6 +117,7 @@ class LocalState:
             storage=storage,
             draw_timeout=draw_timeout or _random_timeouts(cluster),
             application=application,
+            on_suspect_snapshot=self._on_suspect_snapshot,
             random_bits=simulated_bits if draw_timeout else partial(secrets.randbits, 128),
             unix_ms=unix_ms,
             meter=meter,
@@ -124,8 +131,8 @@ class LocalState:
         restore_state(storage, application, self._group.config.node_id)
         self._kind.after_restore()
 
-    def _new_application(self) -> Application:
-        return Application(self._group.state_machine, self._failures, self._group.clock)
+    def _new_application(self, own_code: OwnCode) -> Application:
+        return Application(self._group.state_machine, self._failures, self._group.clock, own_code)
 
     def _unreadable_state(self) -> str:
         """The remedy for a snapshot that the state machine cannot read."""
@@ -147,7 +154,7 @@ class LocalState:
         is_bulk &= application.is_built_in
         if is_bulk:
             application.hooks.replay._begin_replay()
-            replica.state.snapshots.is_replaying = True
+            replica.state.snapshots.schedule.begin_bulk_replay()
         while replica.applied_index < committed_index and self._group.is_running:
             if replica.refusal() is not None or replica.state.trust.suspension:
                 break  # it may never apply the rest
@@ -155,7 +162,7 @@ class LocalState:
         if is_bulk:
             for _ in application.hooks.replay._end_replay():
                 await asyncio.sleep(0)
-            replica.state.snapshots.is_replaying = False
+            replica.state.snapshots.schedule.end_bulk_replay()
         while self._group.is_running and _may_refuse_replay(replica):  # noqa: ASYNC110
             await asyncio.sleep(_REPLAY_POLL_SECONDS)
         if isinstance(self._group.failure, ReplayDiverged):
@@ -215,7 +222,7 @@ class LocalState:
 
 def _written_by_other_code(application: Application) -> str:
     """The remedy for a failed `restore` if other code wrote the snapshot; otherwise empty."""
-    sessions, own = application.sessions, application.code_version
+    sessions, own = application.sessions, application.code.version
     writer = sessions.code.version
     if sessions.snapshot_digest:
         writer = SnapshotDigest.unpack(sessions.snapshot_digest).code_version

@@ -73,13 +73,13 @@ class LongPollConditions:
             self._end_checks_if_idle()
 
     async def _hold(self, future: asyncio.Future[None], seconds: float) -> None:
-        self._owner.check_long_polls = self._after_turn
+        self._owner.watch_turns(self._after_turn)
         with self._owner.commit_waiters:
             await asyncio.wait([future], timeout=seconds)
 
     def _end_checks_if_idle(self) -> None:
         if not (self._waiting or self._groups):
-            self._owner.check_long_polls = None
+            self._owner.unwatch_turns(self._after_turn)
 
     def _after_turn(self) -> None:
         if self._timer is None and (self._owner.replica.applied_index != self._checked_index or self._owner.has_ended):

@@ -38,7 +38,6 @@ from replog.node.handlers.interfaces import MoreServices
 from replog.node.handlers.membership_plans import MembershipPlan
 from replog.node.host import Host
 from replog.node.joining.joiner import Joiner
-from replog.node.joining.seeds import Seeds
 from replog.node.joining.service import JoinService
 from replog.node.machine_kind.held import hosted_kinds
 from replog.node.operations import first_query, query
@@ -182,8 +181,9 @@ class Node(EmbeddedAccess):
             raise NodeStopped(f"{self.config.node_id} was stopped during startup")
 
     async def _start(self) -> None:
-        self._group.config = config = with_absolute_paths(self.config, has_directory=self._open_storage is None)
-        self._joiner.seeds = Seeds(config)
+        config = with_absolute_paths(self.config, has_directory=self._open_storage is None)
+        self._group.anchor(config)
+        self._joiner.anchor(config)
         if self._shipper is not None:
             self._shipper.anchor()
         self._host = host = Host(self.cluster, config, self._group.clock)
@@ -209,9 +209,15 @@ class Node(EmbeddedAccess):
             joins.methods,
             self._shipper,
         )
-        self._joiner.open(replica.storage, lambda: endpoints.identity.address)
+        self._joiner.open(replica.storage, endpoints.identity)
         owner = self._group.connect(
-            replica, endpoints.transport, endpoints.ticker, host.writer, endpoints.observe, self._observers
+            replica,
+            endpoints.transport,
+            endpoints.ticker,
+            host.writer,
+            endpoints.observe,
+            endpoints.collector.observe_persist,
+            self._observers,
         )
         await endpoints.start(owner)
         self._group.start()

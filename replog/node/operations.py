@@ -26,7 +26,6 @@ from replog.validation.arguments import check_sequence, check_timeout, check_typ
 
 logger = named_logger("replog")
 
-_READS_BETWEEN_PAUSES: Final = 64
 _HANDOVER_TIMEOUTS: Final = 3
 """In maximum election timeouts. It allows for an election, and fits the 10 s that Docker grants."""
 _WRITES_SECONDS_MAX: Final = 1.0
@@ -114,7 +113,7 @@ async def _settle(group: Group) -> None:
     def is_needed_since(tick: int) -> bool:
         return rollout.is_needed and rollout.progress_tick == tick
 
-    rollout.is_stopping = True
+    rollout.begin_stop()
     if not _applies_changeable_code(group):
         return
     progress_tick = -1
@@ -134,7 +133,7 @@ async def _apply_rest(group: Group) -> None:
     replica, core = owner.replica, owner.replica.core
     # The leader may acknowledge whatever this follower has stored. So it stores no more, applies
     # the rest, and so leaves every acknowledged command in a snapshot of any majority.
-    replica.rollout.is_draining = not core.is_leader
+    replica.rollout.drain_unless_leading()
     with owner.commit_waiters:
         await _wait_while(
             group,
@@ -215,8 +214,7 @@ async def query(
     """Run a lease read or a stale read."""
     check_choice("consistency", consistency, CONSISTENCIES)
     check_timeout(timeout)
-    group.reads.reads_here += 1
-    if not group.reads.reads_here % _READS_BETWEEN_PAUSES:
+    if group.reads.is_pause_due():
         # Nothing below needs to wait, so a caller that reads in a loop would starve the node.
         await asyncio.sleep(0)
     owner, forwarded = group.running(), group.forwarded_reads
@@ -225,7 +223,7 @@ async def query(
             await group.reads.read_barrier(timeout=timeout, by_lease=True)
         if forwarded.are_needed():
             return await within(timeout, group.reads.query_anywhere(request, timeout), reads=True)
-    elif owner.replica.rollout.reader is not None or owner.replica.application.is_unmigrated:
+    elif owner.replica.rollout.reader is not None or owner.replica.application.code.is_unmigrated:
         read = forwarded.read(lambda peer: peer.query(request, consistency, max_age), may_be_stale=max_age is None)
         if (response := await within(timeout, read, reads=True)) is not None:
             return response

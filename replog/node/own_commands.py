@@ -202,7 +202,11 @@ class OwnCommands:
             raise
         finally:
             self._passing_on = None
-            self._group.started().inbox.is_fast_path_closed = self._is_forwarding
+            inbox = self._group.started().inbox
+            if self._is_forwarding:
+                inbox.close_fast_path()
+            else:
+                inbox.reopen_fast_path()
 
     def _fail(self, error: ReplogError | None, count: int) -> None:
         """Fail the returned requests and `count` waiting ones. None cancels them."""

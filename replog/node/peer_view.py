@@ -20,6 +20,10 @@ class PeerView:
         self.context = copy_context()
         """The context of the start, so that connections inherit no caller's variables."""
 
+    def capture_context(self) -> None:
+        """Its clients connect in the context of the node's start, and not in that of a caller."""
+        self.context = copy_context()
+
     def leader_hint(self) -> tuple[NodeId | None, str | None]:
         hint = self._group.started().disk.not_leader()
         return hint.leader, hint.address
@@ -39,7 +43,7 @@ class PeerView:
         replica = self._group.started().replica
         routes = replica.admission.routes
         if replica.core.membership.all_voters == {self._group.config.node_id}:  # its copy leads too
-            return [at for node, at in routes.others().items() if replica.peers.announcer.is_connected(node)]
+            return [at for node, at in routes.others().items() if replica.capabilities.is_connected(node)]
         return self.peer_addresses() if routes.is_admitted() else []
 
     def cluster_view(self) -> pb.Welcome:
@@ -68,7 +72,7 @@ class PeerView:
         )
         client.connect_in(self.context)
         client._forward_for(self.history_id, self._conflict_with)
-        client._connections.own_welcome, client._connections.own_node = self.cluster_view, self._group.config.node_id
+        client._connections.belong_to(self._group.config.node_id, self.cluster_view)
         return client
 
     def _conflict_with(self, node: str) -> str:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from typing import Final
 
 from replog.client.futures import set_error
 from replog.errors import ReplogError
 from replog.node.driver.owner import Owner
-from replog.node.driver.read_batches import EmbeddedQueries
+from replog.node.driver.read_batches import EmbeddedQueries, Forward
 from replog.node.forwarded_reads import ForwardedReads
 from replog.node.group_context import GroupContext
 from replog.node.long_polls import LongPollConditions
@@ -17,6 +18,8 @@ from replog.service.deadlines import too_late, within
 from replog.service.query_deadline import run_query
 from replog.types import Index
 
+_READS_BETWEEN_PAUSES: Final = 64
+
 
 class Reads:
     """The read path of one group. Use it only on the node's event loop."""
@@ -25,15 +28,21 @@ class Reads:
         self._group = group
         self._forwarded = forwarded
         self.queries: EmbeddedQueries | None = None
-        self.reads_here = 0
-        """Counts reads that need not wait, in order to yield to the loop now and then."""
+        self._reads_here = 0
 
     def connect(self, owner: Owner) -> None:
         """Attach the queries and long polls to the group's new owner."""
         machine = self._group.state_machine
         self.long_polls = LongPollConditions(machine, owner)
-        self.queries = EmbeddedQueries(machine, owner.inbox, owner.gate.wait)
-        self.queries.forward = lambda: self.query_anywhere if self._forwarded.are_needed() else None
+        self.queries = EmbeddedQueries(machine, owner.inbox, owner.gate.wait, self._forward)
+
+    def _forward(self) -> Forward | None:
+        return self.query_anywhere if self._forwarded.are_needed() else None
+
+    def is_pause_due(self) -> bool:
+        """Count a read that need not wait. A caller that reads in a loop must yield at times."""
+        self._reads_here += 1
+        return not self._reads_here % _READS_BETWEEN_PAUSES
 
     def staleness_seconds(self) -> float:
         """See `replog.node.node.Node.staleness_seconds`."""

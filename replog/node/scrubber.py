@@ -32,7 +32,6 @@ class Scrubber:
         self._repair = owner.replica.corruption
         self._config = owner.replica.config.node
         self._tasks: dict[str, asyncio.Task[None]] = {}
-        owner.replica.state.snapshots.streams.on_suspect = self._check_snapshots
 
     def start(self) -> None:
         if self._repair.repairer is not None and self._config.scrub_interval_seconds:
@@ -66,7 +65,7 @@ class Scrubber:
     def _is_repairing(self) -> bool:
         return self._repair.is_active or self._repair.is_repairing_files
 
-    def _check_snapshots(self) -> None:
+    def check_snapshots(self) -> None:
         """A transfer has failed in a way that a corrupt file would explain."""
         running = self._tasks.get("snapshots")
         if running is None or running.done():
@@ -103,7 +102,8 @@ class Scrubber:
                 self._owner.inbox.wake()
             if bytes_per_second:
                 await asyncio.sleep(size_bytes / bytes_per_second)
-        self._repair.scrubs += not snapshots_only
+        if not snapshots_only:
+            self._repair.count_scrub()
         return total_bytes
 
 

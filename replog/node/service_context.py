@@ -145,7 +145,7 @@ class NodeContext(BuiltInContext):
         return replica.rollout.reader is not None and not replica.state.trust.allows(Use.READ_LOCALLY)
 
     def call_after_restore(self, callback: Callable[[], None]) -> None:
-        self._group.started().after_restore = callback
+        self._group.started().watch_restores(callback)
 
     def call_on_tick(self, callback: Callable[[], None]) -> None:
-        self._group.gate.on_poll = callback
+        self._group.gate.watch(callback)

@@ -24,7 +24,7 @@ from replog.replica.sessions.code import CODE_SWITCH, CodeSwitch
 from replog.replica.sessions.format import VERSIONS, decode_changes
 from replog.replica.sessions.session import size_of
 from replog.replica.sessions.table import KEYED_NUMBER_MIN, uses_up_key
-from replog.replica.sessions.tally import PERIOD_BITS, Tally, outcomes
+from replog.replica.sessions.tally import PERIOD_BITS, outcomes
 from replog.storage.codec import (
     END_SESSIONS,
     decode_cluster_version,
@@ -81,6 +81,7 @@ class Audit:
         """The application's code has converted the state to the schema in the entry `index`."""
 
 
+NO_AUDIT: Final = Audit()
 _COMMAND: Final = int(EntryKind.COMMAND)
 _FORMAT_1_COMMAND: Final = int(EntryKind.FORMAT_1_COMMAND)
 COMMAND_KINDS: Final = frozenset((_COMMAND, _FORMAT_1_COMMAND))
@@ -106,7 +107,8 @@ class Applier:
         """The last entry for which this process has run the application's code."""
         self.restored_at: Index = 0
         """The last applied entry that marks the end of a restored backup."""
-        self.audit = Audit()
+        self.audit = NO_AUDIT
+        """The argument of the latest `apply_some`."""
         self.membership = membership
         """The newest membership among the applied entries."""
         self.bytes_since_snapshot = 0
@@ -115,11 +117,11 @@ class Applier:
         self.pending = PendingProposals()
         self.sessions = application.sessions
         self.application = application
+        self._commands = application.commands
         self._entries = entries
         self.unapplied_entries = 0
         """The number of committed entries that wait."""
-        self.replies: list[Reply | Resolve] = []
-        """Those that `apply_some` has completed, also if it raises. Its caller takes them."""
+        self._replies: list[Reply | Resolve] = []
         self._committed_index = applied_index
         self._begun: EntryFrames | None = None
         """A batch that the previous turn applied only in part."""
@@ -146,19 +148,34 @@ class Applier:
         self.applied_index = meta.index
         self.membership = meta.membership
         self.bytes_since_snapshot = 0
-        self.application.replay_seconds = self.application.paused_seconds = 0.0
+        self._commands.state_replaced()
         self._begun, self._begun_bytes = None, 0
         self.applied_time, self.last_command = self.sessions.time, 0
 
-    def replay(self, last: Index) -> None:
+    def replay(self, last: Index, audit: Audit) -> None:
         """Apply all entries up to `last` now, outside of any turn."""
         self.add(self.applied_index + 1, last)
         while self.unapplied_entries:
-            self.apply_some()
+            self.apply_some(audit, [])
 
-    def apply_some(self) -> None:
-        """Apply one turn's share of the committed entries, of which there must be some."""
-        self.application.begin_turn()
+    def begin_interval(self) -> None:
+        """A snapshot has begun, so `bytes_since_snapshot` counts from here."""
+        self.bytes_since_snapshot = 0
+
+    def stall(self) -> None:
+        """No turn is due for the waiting entries until an input arrives."""
+        self.is_stalled = True
+
+    def unstall(self) -> None:
+        self.is_stalled = False
+
+    def apply_some(self, audit: Audit, replies: list[Reply | Resolve]) -> None:
+        """Apply one turn's share of the committed entries, of which there must be some.
+
+        The replies for the callers are added to `replies`, so that they survive an exception.
+        """
+        self.audit, self._replies = audit, replies
+        self._commands.begin_turn()
         self.is_stalled = False
         end = min(self._committed_index, self.applied_index + _TURN_ENTRIES_MAX)
         end_bytes = self.bytes_since_snapshot + _TURN_BYTES_MAX
@@ -180,7 +197,7 @@ class Applier:
                     self._begun_bytes = done_bytes
                 if self.applied_index >= end or self.is_stalled:
                     return
-                if self.bytes_since_snapshot >= end_bytes or self.application.is_turn_over:
+                if self.bytes_since_snapshot >= end_bytes or self._commands.is_turn_over:
                     return
         except EntriesUnreadable:
             self.is_stalled = True
@@ -195,7 +212,7 @@ class Applier:
             return
         for last, term, origins in _spans(frames, self.applied_index + 1):
             self._apply_span(frames, last, term, origins)
-            if self.applied_index < last or self.application.is_turn_over:
+            if self.applied_index < last or self._commands.is_turn_over:
                 return
 
     def _apply_span(self, frames: EntryFrames, last: Index, term: Term, origins: Sequence[Origin]) -> None:
@@ -226,10 +243,10 @@ class Applier:
 
     def _apply_commands(self, frames: EntryFrames, upto: Index, term: Term, origins: Sequence[Origin]) -> None:
         """Apply the commands up to the index `upto`, or the first ones of them."""
-        application, sessions, audit = self.application, self.sessions, self.audit
+        commands, sessions, audit = self._commands, self.sessions, self.audit
         while self.applied_index < upto:
             first = self.applied_index + 1
-            last = min(upto, self.applied_index + application.batch_size, audit.stop)
+            last = min(upto, self.applied_index + commands.batch_size, audit.stop)
             if last > audit.barrier and not audit.may_apply(first, last):
                 self.is_stalled = True
                 return
@@ -238,12 +255,12 @@ class Applier:
                 results, are_bytes = self._apply_once(first, term, origins, frames.payloads[at]), False
             else:
                 # One leader wrote the whole span, so its commands are all of one format.
-                apply = application.apply if frames.kinds[at] == _COMMAND else application.apply_format_1
+                apply = commands.apply if frames.kinds[at] == _COMMAND else commands.apply_format_1
                 results, are_bytes = apply(first, term, sessions.time, frames.payloads[at : at + count])
                 if results and are_bytes:
                     joined = b"".join(results)  # type: ignore[arg-type]  # they are all bytes
                     sessions.applied(origins, first, results, len(joined))
-                    if application.compares_results:
+                    if self.application.compares_results:
                         sessions.tally.add(joined)
                 elif results:
                     sessions.applied(origins, first, results, size_of(results))
@@ -253,8 +270,8 @@ class Applier:
             self.last_command = last = self.applied_index + len(results)
             self._advance(last)
             if self.pending.runs:
-                self.replies += self.pending.applied(first, results, are_bytes=are_bytes)
-            if last == upto or application.is_turn_over:
+                self._replies += self.pending.applied(first, results, are_bytes=are_bytes)
+            if last == upto or commands.is_turn_over:
                 return
 
     def _apply_once(self, index: Index, term: Term, origins: Sequence[Origin], payload: bytes) -> list[Result]:
@@ -268,7 +285,7 @@ class Applier:
         if known is not None:
             self.sessions.without_effect.add(index)
             return [known]
-        results, _ = self.application.apply(index, term, self.sessions.time, [payload])
+        results, _ = self._commands.apply(index, term, self.sessions.time, [payload])
         if results:
             if not is_keyed or uses_up_key(results[0]):
                 self.sessions.late(origin.session, number, results[0])
@@ -283,7 +300,8 @@ class Applier:
             if isinstance(result, CommandError):
                 sessions.without_effect.add(index)
                 if has_skipped and result.kind == UnknownCall.__name__:  # its outcome is not known here
-                    sessions.tally, start = Tally.after(index), index + 1
+                    sessions.restart_tally(index)
+                    start = index + 1
         sessions.tally.add(outcomes(start, results[start - first :], with_results=application.compares_results))
 
     def _apply_internal(self, index: Index, term: Term, kind: int, payload: bytes) -> None:
@@ -294,7 +312,7 @@ class Applier:
             version = decode_cluster_version(payload, f"log entry {index}")
             if version is not None:
                 if self.application.cluster_version < VERSION_6 <= version:
-                    self.sessions.tally = Tally.after(index)  # until now each began at its own snapshot
+                    self.sessions.restart_tally(index)  # until now each began at its own snapshot
                 if version > self.application.cluster_version:
                     self.application.set_cluster_version(version, index)
                     if not self.sessions.code.version and (code_version := decode_code_version(payload)):
@@ -328,11 +346,10 @@ class Applier:
         if code.version != switch.version:
             if self.application.versioned is not None:
                 self.application.versioned._replog_code_changed()
-            self.application.review_schema()
+            self.application.code.review()
         if switch.drops_results:
             self.sessions.forget_results()
-        code.version, code.hosts, code.since = switch.version, switch.hosts, index
-        code.unverified_from = switch.unverified_from or code.unverified_from
+        code.put_in_force(switch, index)
         self.audit.after_switch()
 
     def _advance(self, index: Index) -> None:

@@ -65,6 +65,9 @@ class Clock:
             self._now_ms += counted
             self._counted_until_ms = now_ms - elapsed + counted
 
+    def set_stopped(self, *, is_stopped: bool) -> None:
+        self.is_stopped = is_stopped
+
     @property
     def stands_since_ms(self) -> int:
         """The monotonic time from which the clock stands still; in the future if it is running.

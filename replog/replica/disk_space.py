@@ -28,7 +28,7 @@ is retried (`replog.node.driver.disk_monitor`).
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -60,15 +60,14 @@ class SpaceGuard:
     def __init__(self, context: ReplicaContext, memory: Memory, state: ReplicatedState) -> None:
         config = context.config
         files = data_directory_of(context.storage)
-        self.understands: Callable[[NodeId], bool] = lambda _node: False
-        """Whether a peer knows `LowSpace`."""
+        self._capabilities = context.capabilities
         self.measured: Space | None = None
         self.memory = memory
         self.is_disk_low = False
         self.is_tight = False
         self.budget_bytes = math.inf
         """What the leader may append until the next tick without calling `refusal`."""
-        self.unlogged_bytes: dict[Index, int] = {}
+        self._unlogged_bytes: dict[Index, int] = {}
         """What entries cost beyond their size. No measurement shows that until they are applied."""
         self.refused = 0
         """The number of commands refused for lack of space."""
@@ -92,7 +91,6 @@ class SpaceGuard:
         """What the state machine needs for its own files."""
         self._spared_bytes = 0
         """What it would need in addition for a snapshot that contains them."""
-        state.snapshots.has_room_for_copy = self._has_room_for_copy
         self._shed_refused = 0
         """`refused` when the state machine last had nothing to shed."""
         self._collected_index: Index = 0
@@ -143,9 +141,6 @@ class SpaceGuard:
             f"{self.measured.free_bytes:,} that are free{kept}; add disk space, or delete data"
         )
 
-    def _has_room_for_copy(self) -> bool:
-        return not self._spared_bytes or self._spared_bytes <= self._surplus_bytes - self._unit_bytes
-
     def can_spare(self, size_bytes: int) -> bool:
         """Whether a file of about this size would leave at least half of the surplus."""
         own_bytes = self.measured.snapshot_bytes if self.measured is not None else 0
@@ -153,6 +148,19 @@ class SpaceGuard:
         return 2 * max(size_bytes, own_bytes, whole_bytes) <= self._surplus_bytes
 
     # -- the leader -------------------------------------------------------------------------------
+
+    def spend(self, size_bytes: int) -> bool:
+        """Take `size_bytes` from the budget if it has that much. Otherwise ask `refusal`."""
+        if size_bytes > self.budget_bytes:
+            return False
+        self.budget_bytes -= size_bytes
+        return True
+
+    def note_unlogged(self, index: Index, size_bytes: int) -> None:
+        self._unlogged_bytes[index] = size_bytes
+
+    def count_refused(self, commands: int) -> None:
+        self.refused += commands
 
     def refusal(self, payloads: Sequence[bytes], size_bytes: int) -> ReplogError | None:
         """Why these commands, which exceed `budget_bytes`, must not be appended; or None."""
@@ -212,7 +220,7 @@ class SpaceGuard:
     def _set_budget(self) -> None:
         is_refusing = self.is_low or (bool(self._low_peers) and self._core.is_leader and not self._has_quorum())
         self.budget_bytes = 0 if is_refusing else min(self._disk_budget, self._memory_budget)
-        self.budget_bytes -= sum(self.unlogged_bytes.values())
+        self.budget_bytes -= sum(self._unlogged_bytes.values())
 
     @property
     def _disk_budget(self) -> float:
@@ -253,7 +261,7 @@ class SpaceGuard:
                 ):
                     continue
                 self._headroom_bytes -= size_bytes
-                memory.headroom_bytes -= size_bytes
+                memory.spend(size_bytes)
             elif (
                 type(message) is SnapshotChunk
                 and self._is_in_memory
@@ -295,7 +303,7 @@ class SpaceGuard:
             node: tick for node, tick in self._low_peers.items() if now_ticks - tick <= self._patience_ticks
         }
         unapplied = range(applied_index + 1, self._core.last_index + 1)
-        self.unlogged_bytes = {index: size for index, size in self.unlogged_bytes.items() if index in unapplied}
+        self._unlogged_bytes = {index: size for index, size in self._unlogged_bytes.items() if index in unapplied}
         self._set_budget()
         self._hand_over()
         if self.is_disk_low and not was_disk_low and self.measured is not None:
@@ -308,7 +316,12 @@ class SpaceGuard:
             self._heartbeat_tick = now_ticks + self._heartbeat_ticks
             self._release_memory(applied_index)
         leader, term = self._core.leader, self._core.term
-        if self.is_low and (is_due or not was_low) and leader is not None and self.understands(leader):
+        if (
+            self.is_low
+            and (is_due or not was_low)
+            and leader is not None
+            and self._capabilities.knows_version_4(leader)
+        ):
             yield Send([LowSpace(source=self._node_id, target=leader, term=term)])
         if self._directory is not None and self.measured is not None:
             yield from self._reclaim(self._directory, self.measured, applied_index)
@@ -338,7 +351,7 @@ class SpaceGuard:
             return 0
         encoded_bytes = space.snapshot_bytes + self._snapshots.uncovered_bytes
         # While the snapshot is written, the measurement includes its copies.
-        return encoded_bytes if self._snapshots.is_writing else self._snapshot_memory(encoded_bytes)
+        return encoded_bytes if self._snapshots.stored.is_writing else self._snapshot_memory(encoded_bytes)
 
     def _snapshot_memory(self, encoded_bytes: int) -> int:
         decodes = self._application.hooks.traits.decodes_snapshots
@@ -362,8 +375,8 @@ class SpaceGuard:
 
     def _measure(self) -> None:
         if self._reserves_for_state and self._snapshots.has_state:
-            needed_bytes = self._application.checkpoint_space_needed()
-            self._spared_bytes = min(needed_bytes, self._application.spared_bytes)
+            needed_bytes = self._application.checkpoints.checkpoint_space_needed()
+            self._spared_bytes = min(needed_bytes, self._application.checkpoints.spared_bytes)
             self._files_bytes = needed_bytes - self._spared_bytes
         space = self.measured = self._directory.measure() if self._directory is not None else None
         if space is None:
@@ -373,13 +386,15 @@ class SpaceGuard:
             needed_bytes = space.reserve_bytes + self._snapshot_bytes_max(space) + 2 * self._unit_bytes
             self._surplus_bytes = usable_bytes - needed_bytes + (space.passing_bytes if self._takes_snapshots else 0)
             self._headroom_bytes = usable_bytes + space.preallocated_bytes - space.reserve_bytes // 4
-        if not (self.is_disk_low and self._snapshots.is_writing):
+        has_room = not self._spared_bytes or self._spared_bytes <= self._surplus_bytes - self._unit_bytes
+        self._snapshots.note_space(has_room_for_copy=has_room)
+        if not (self.is_disk_low and self._snapshots.stored.is_writing):
             self.is_disk_low = self._surplus_bytes < (self._unit_bytes if self.is_disk_low else 0)
 
     def _reclaim(self, directory: DirectorySpace, space: Space, applied_index: Index) -> Iterator[Effect]:
         """Free what the node can do without, and restore the reserve."""
         snapshots = self._snapshots
-        if snapshots.is_writing:
+        if snapshots.stored.is_writing:
             return
         if self._reclaiming_since is not None:
             rest_ticks = max(self._patience_ticks, _REST_FACTOR * (self._now_ticks - self._reclaiming_since))
@@ -395,7 +410,7 @@ class SpaceGuard:
         is_in_the_way = space.snapshot_bytes > 0 and self._files_bytes > space.free_bytes
         if self._takes_snapshots and (is_disk_short or self._files_bytes > space.free_bytes):
             yield DiskWork(directory.drop_fallbacks)
-            if (yield from snapshots.compact_fully()):
+            if (yield from snapshots.compaction.compact_fully()):
                 return  # the next measurement shows whether that was enough
         if self.is_low or self.refused != self._shed_refused:  # a large command is refused before a node is low
             if snapshots.has_state and self._application.hooks.space._shed():
@@ -410,7 +425,7 @@ class SpaceGuard:
         is_allowed = self._now_ticks >= self._reclaim_tick + pause_ticks and (
             self.is_low or is_in_the_way or not snapshots.last_error
         )
-        if is_worthwhile and is_allowed and applied_index > snapshots.index:
+        if is_worthwhile and is_allowed and applied_index > snapshots.stored.index:
             if space.free_bytes < snapshot_bytes and space.held_bytes > space.reserve_bytes // 2:
                 yield DiskWork(partial(directory.hold, space.reserve_bytes // 2))
             self._reclaiming_since, self._reclaimed_index = self._now_ticks, applied_index

@@ -30,6 +30,7 @@ from replog.replica.application.file_list import read_file_list
 from replog.replica.apply import Applier, Audit
 from replog.replica.log.entries import EntrySource
 from replog.replica.sessions.format import read_table
+from replog.statemachine.hooks import remove_discarded
 from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import Recovered, Storage
 from replog.storage.state_directory import StateDirectory
@@ -56,10 +57,10 @@ def load_disk_state(storage: Storage, application: Application) -> None:
     if stored is not None and (is_current or has_checkpoint):
         problem = _mismatch(found, stored, files)
         if not problem:
-            application.resume(stored)
+            application.checkpoints.resume(stored)
             _replay(storage, application, stored.last_index)
             assert files is not None
-            application.remove_discarded(files.path)
+            remove_discarded(files.path)
             return
     cause = problem
     if not cause and has_checkpoint:
@@ -72,20 +73,20 @@ def load_disk_state(storage: Storage, application: Application) -> None:
         raise CommittedEntriesLost(_without_peers(cause, found, files))
     is_expected = files is not None and files.is_invalid and _is_just_restored(found)
     if problem and files is not None:
-        application.discard(files.path)
+        application.checkpoints.discard(files.path)
         files.emptied()
-        application.open(files.path)
+        application.checkpoints.open(files.path)
     if not can_rebuild:
         assert newest is not None
-        application.cluster_version, application.is_state_missing = newest.cluster_version, True
-        application.start_problem = f"{cause}; fetching a snapshot from another member"
+        application.assume_cluster_version(newest.cluster_version)
+        application.start.become_missing(cause)
         return
     if cause and not is_expected:
-        application.start_problem = f"{cause}; rebuilding the state from this node's snapshot and log"
+        application.start.become_rebuilt(cause)
     if base is not None:
         with storage.open_snapshot(base) as body:
-            application.restore(base.index, body, cluster_version=base.cluster_version)
-        application.checkpoint_now(base.index, base.term)
+            application.loader.restore(base.index, body, cluster_version=base.cluster_version)
+        application.checkpoints.checkpoint_now(base.index, base.term)
     _replay(storage, application, base.index if base is not None else 0)
 
 
@@ -106,11 +107,11 @@ def _open(storage: Storage, application: Application) -> tuple[StateDirectory | 
         )
     files = directory.state_directory
     files.create()
-    application.locate_files(files.path)
+    application.checkpoints.locate_files(files.path)
     if files.is_invalid:
         return files, None, f"{files.path} was found corrupt, or is from before a restore"
     try:
-        return files, application.open(files.path), ""
+        return files, application.checkpoints.open(files.path), ""
     except StateCorrupt as error:
         return files, None, f"the state machine's files are corrupt: {error}"
 
@@ -157,7 +158,7 @@ def _is_alone(found: Recovered) -> bool:
 
 def _is_restorable(storage: Storage, application: Application, meta: SnapshotMeta, problem: str) -> bool:
     """Whether this node has the state of `meta`. Any files that it lists are then in the pool."""
-    if not meta.needs_files or (files := application.files) is None:
+    if not meta.needs_files or (files := application.checkpoints.files) is None:
         return not (meta.is_checkpoint or meta.needs_files)
     try:
         with storage.open_snapshot(meta) as body:
@@ -195,7 +196,7 @@ class _Rebuild(Audit):
 
     def may_apply(self, first: Index, last: Index) -> bool:  # noqa: ARG002 - the interface
         code = self._application.sessions.code
-        if self._application.has_other_code:
+        if self._application.code.has_other_code:
             code.set_provisional_from(code.provisional_from or first)
         return True
 
@@ -209,13 +210,13 @@ def _replay(storage: Storage, application: Application, index: Index) -> None:
     if found.snapshot is None or index >= found.snapshot.index:
         return
     applier = Applier(application, StoredLog(storage), index, Membership())
-    applier.audit = _Rebuild(application)
+    audit = _Rebuild(application)
     applier.add(index + 1, found.snapshot.index)
     while applier.unapplied_entries:
-        applier.apply_some()
-        is_due = not applier.unapplied_entries or application.needs_checkpoint()
+        applier.apply_some(audit, [])
+        is_due = not applier.unapplied_entries or application.checkpoints.needs_checkpoint()
         if is_due and (term := _term_at(found, applier.applied_index)) is not None:
-            application.checkpoint_now(applier.applied_index, term)
+            application.checkpoints.checkpoint_now(applier.applied_index, term)
 
 
 def _without_peers(cause: str, found: Recovered, files: StateDirectory | None) -> str:

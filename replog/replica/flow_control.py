@@ -26,6 +26,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
+from replog.config import ClusterConfig
 from replog.raft.messages import AppendEntries, AppendEntriesReply
 from replog.replica.messages import Message
 from replog.types import Index, NodeId, Term
@@ -193,6 +194,11 @@ class SendWindows:
             return None
         changed, self.changed = self.changed, {}
         return changed
+
+
+def target_seconds(cluster: ClusterConfig) -> float:
+    """The latency that writes and send windows aim for: half a heartbeat interval."""
+    return cluster.heartbeat_ticks * cluster.tick_ms / 1000 / 2
 
 
 class TurnSize:

@@ -67,6 +67,10 @@ class Memory:
         self.headroom_bytes = free_bytes - 2 * unit_bytes
         self.is_low = self.surplus_bytes < (unit_bytes if self.is_low else 0)
 
+    def spend(self, size_bytes: int) -> None:
+        """Account for data that the next measurement will show."""
+        self.headroom_bytes -= size_bytes
+
     def can_grow(self, size_bytes: int) -> bool:
         """Whether this much more would leave a quarter of the margin, by a new measurement."""
         found = self._meter.measure() if self._meter is not None and self.limit_bytes else None

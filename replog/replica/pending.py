@@ -233,6 +233,9 @@ class PendingReads:
                 Unavailable(f"entry {index} has not arrived, and no leader is reachable; try again"),
             )
 
+    def forget_freshness(self) -> None:
+        self.fresh_tick = None
+
     def fail_reads(self, error: ReplogError) -> Iterator[Fail]:
         """Fail all reads with `error`. Membership changes stay pending."""
         for waiters in [

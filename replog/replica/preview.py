@@ -34,8 +34,8 @@ def check_start(application: Application, node: NodeId, log: EntrySource, first:
     machine = application.versioned
     assert machine is not None
     try:
-        if application.view is not None:
-            raise application.view.refusal
+        if application.loader.view is not None:
+            raise application.loader.view.refusal
         preview_log(machine, log, first, last)
     except IncompatibleSchema:
         in_force = {application.sessions.code.version}
@@ -44,7 +44,7 @@ def check_start(application: Application, node: NodeId, log: EntrySource, first:
                 in_force.add(CodeSwitch.decode(payload).version)
             elif decode_cluster_version(payload, f"log entry {index}"):
                 in_force.add(decode_code_version(payload))
-        has_other_code = not all(map(application.code.matches, in_force - {""}))
+        has_other_code = not all(map(application.code.identity.matches, in_force - {""}))
         if not machine._replog_may_suspend(node, _announcements(log, first, last), has_other_code=has_other_code):
             raise
 

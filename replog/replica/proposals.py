@@ -15,6 +15,8 @@ from typing import Final
 
 from replog.cluster_version import VERSION_16
 from replog.errors import Busy, DiskFull, MalformedMessage, NotLeader, ProposalTooLarge, ReplogError
+from replog.raft.ready import EntriesToWrite
+from replog.replica.admission.admission import Admission
 from replog.replica.audit.trust import Use
 from replog.replica.context import ReplicaContext
 from replog.replica.disk_space import SpaceGuard
@@ -25,7 +27,8 @@ from replog.replica.sessions.format import VERSIONS, SessionChange, SessionOpera
 from replog.replica.sessions.order import LoggedNumbers
 from replog.replica.state import ReplicatedState
 from replog.statemachine import ScreensCommands
-from replog.types import MISSING_PREDECESSOR, NO_NUMBERS, EntryId, EntryKind, Index, NodeId, Numbers
+from replog.storage.codec import encode_membership
+from replog.types import MISSING_PREDECESSOR, NO_NUMBERS, EntryFrames, EntryId, EntryKind, Index, Numbers
 
 _PAUSE_MS: Final = 1_000
 _FRAME_BYTES_MAX: Final = 64
@@ -35,7 +38,15 @@ _HELD_COMMAND_BYTES: Final = 256
 
 
 class Proposals:
-    def __init__(self, context: ReplicaContext, state: ReplicatedState, space: SpaceGuard) -> None:
+    def __init__(
+        self,
+        context: ReplicaContext,
+        state: ReplicatedState,
+        space: SpaceGuard,
+        admission: Admission,
+        clock_records: ClockRecords | None,
+    ) -> None:
+        """`clock_records` is None unless the state machine needs the wall clock."""
         config = context.config
         self._unapplied_entries_max = config.unapplied_entries_max
         self._group_bytes_max = config.uncommitted_bytes_max
@@ -56,17 +67,13 @@ class Proposals:
         self.held: list[Sequence[CommandGroup]] = []
         """The batches that wait for the end of that pause, or for a leader that decides."""
         self._held_bytes = 0
-        # No timer may fire between a digest and its entry, or under code that is not in force.
-        context.log.holds_time = lambda: self._is_waiting
-        self.screen: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None
+        self._screen: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None
         """`ScreensCommands.screen`. replog's own implementations need cluster version 3."""
         self._entry_bytes_max = context.cluster.entry_bytes_max
         if state.application.may_change and not _has_built_in_screen(state.application.state_machine):
             self.begin_screening()
-        self.address_of: Callable[[NodeId], str | None] = lambda _node: None
-        """Where clients reach a member."""
-        self.clock_records: ClockRecords | None = None
-        """None unless the state machine needs them."""
+        self._admission = admission
+        self._clock_records = clock_records
         self._own = Numbers()
         """The next sequence numbers for local proposals in the current term."""
         self._logged = LoggedNumbers(state.applier.sessions)
@@ -83,7 +90,7 @@ class Proposals:
 
     def propose(self, groups: Sequence[CommandGroup]) -> list[Fail]:
         """Append groups whose numbers follow each other, as one batch."""
-        may_wait = self.is_paused or not self._auditor.barrier or self._application.is_switch_due
+        may_wait = self.is_paused or not self._auditor.barrier or self._application.code.is_switch_due
         if self.held or (may_wait and self.must_hold):
             return self._hold(groups)
         payloads, _, numbers = groups[0]
@@ -98,11 +105,21 @@ class Proposals:
         if isinstance(taken, DiskFull):
             if len(requests := _separate(groups)) > 1:  # some may free space
                 return [fail for each in requests for fail in self.propose([each])]
-            self._space.refused += len(payloads)
+            self._space.count_refused(len(payloads))
         return _failures(groups, taken)
+
+    def pause(self) -> None:
+        self.is_paused = True
+
+    def resume(self) -> None:
+        self.is_paused = False
 
     @property
     def _is_waiting(self) -> bool:
+        """Whether commands wait, and other entries keep the last time.
+
+        No timer may fire between a digest and its entry, or under code that is not in force.
+        """
         return self.is_paused or not self._trust.allows(Use.PROPOSE)
 
     @property
@@ -212,31 +229,40 @@ class Proposals:
         doubt = self._quarantine.reason()
         if doubt is not None:
             return doubt
-        if self.clock_records is not None and (refusal := self._record_clock(self.clock_records, kind, payloads)):
+        if self._clock_records is not None and (refusal := self._record_clock(self._clock_records, kind, payloads)):
             return refusal
         unlogged_bytes = 0
-        if self.screen is not None and kind is EntryKind.COMMAND:
-            payloads = self.screen(payloads)
+        if self._screen is not None and kind is EntryKind.COMMAND:
+            payloads = self._screen(payloads)
             # A copy costs half as much as data in a command, since it is not in the log too.
             unlogged_bytes = self._applier.application.hooks.space._replog_copied_bytes // 2
-        frames = self._entries.encode(core.last_index + 1, core.term, kind, payloads, numbers)
+        keeps_time = kind is not EntryKind.COMMAND and self._is_waiting
+        frames = self._entries.encode(core.last_index + 1, core.term, kind, payloads, numbers, keeps_time=keeps_time)
         size_bytes, space = frames.size_bytes + unlogged_bytes, self._space
-        if size_bytes <= space.budget_bytes:
-            space.budget_bytes -= size_bytes
-        elif kind is EntryKind.COMMAND and (no_space := space.refusal(payloads, size_bytes)) is not None:
+        if (
+            not space.spend(size_bytes)
+            and kind is EntryKind.COMMAND
+            and (no_space := space.refusal(payloads, size_bytes)) is not None
+        ):
             return no_space
         try:
             core.propose(count=frames.count, size_bytes=frames.size_bytes, frames=frames)
         except ReplogError as error:
             return error
         if unlogged_bytes:
-            space.unlogged_bytes[core.last_index] = unlogged_bytes
+            space.note_unlogged(core.last_index, unlogged_bytes)
         self._unrecorded_batches += kind is EntryKind.COMMAND
         return None
 
+    def encode_own(self, entry: EntriesToWrite) -> EntryFrames:
+        """Encode an entry that the core has created: a membership, or the first of a term."""
+        term, membership = entry.terms[0][1], entry.membership
+        payload = encode_membership(membership) if membership is not None else self._admission.begin_term(term)
+        return self._entries.encode(entry.first_index, term, entry.kind, [payload], keeps_time=self._is_waiting)
+
     def begin_screening(self) -> None:
         if isinstance(machine := self._application.state_machine, ScreensCommands):
-            self.screen = machine.screen if _has_built_in_screen(machine) else self._screen_within_limit
+            self._screen = machine.screen if _has_built_in_screen(machine) else self._screen_within_limit
 
     def _screen_within_limit(self, payloads: Sequence[bytes]) -> Sequence[bytes]:
         """Followers would refuse a replacement that exceeds the limit on entries."""
@@ -315,7 +341,7 @@ class Proposals:
         leader = self._core.leader
         if leader is None:
             return NotLeader()
-        return NotLeader(leader, self.address_of(leader))
+        return NotLeader(leader, self._admission.routes.address_of(leader))
 
 
 def _failures(groups: Sequence[CommandGroup], error: ReplogError) -> list[Fail]:

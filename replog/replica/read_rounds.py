@@ -26,6 +26,9 @@ class ReadRounds:
         self._admission = admission
         self._quarantine = state.quarantine
 
+    def observe_time(self, now_ticks: int) -> None:
+        self.now_ticks = now_ticks
+
     def begin(self, waiter: Waiter) -> Iterable[Effect] | None:
         """Start a read, like an item of `Inputs.reads`."""
         if self._needs_turn() or self._quarantine.reason() is not None:

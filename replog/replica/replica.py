@@ -32,6 +32,7 @@ from replog.raft.messages import AppendEntries, CoreMessage
 from replog.replica.agenda import Job
 from replog.replica.application import Application
 from replog.replica.audit.trust import Use
+from replog.replica.capabilities import Capabilities
 from replog.replica.clock import grace_ms
 from replog.replica.context import ReplicaContext
 from replog.replica.disk_space import SpaceGuard
@@ -70,6 +71,7 @@ from replog.replica.messages import (
     SnapshotRequest,
     StandbyAccepted,
 )
+from replog.replica.peers.announcer import Announcer
 from replog.replica.peers.peers import Peers
 from replog.replica.peers.preferred_leader import PreferredLeader
 from replog.replica.peers.stragglers import Stragglers
@@ -104,11 +106,15 @@ class Replica:
         storage: Storage,
         application: Application,
         draw_timeout: Callable[[], int],
+        on_suspect_snapshot: Callable[[], None],
         random_bits: Callable[[], int] = int,
         unix_ms: Callable[[], int] | None = None,
         meter: Meter | None = None,
     ) -> None:
         """`application` must be at `initial_applied_index(storage, application)`.
+
+        `on_suspect_snapshot` is called when a transfer has failed in a way that a corrupt snapshot
+        file on this node would explain.
 
         `random_bits` adds random bits to history ids and nonces, which otherwise follow from the
         directory and the timeouts. `unix_ms` is the wall clock that replicated objects get.
@@ -132,25 +138,32 @@ class Replica:
 
         applied_index, memory = initial_applied_index(storage, application), Memory(meter)
         self.core = core = start_core(cluster, node, found, applied_index, draw_timeout)
-        self.log = log = Entries(cluster, memory.fitted(node), storage, application.sessions.time)
-        context = ReplicaContext(cluster, node, core, log)
+        self.log = log = Entries(cluster, memory.fitted(node), storage, application.sessions.time, self._is_corrupt)
+        self.capabilities = Capabilities(node, storage, application)
+        context = ReplicaContext(cluster, node, core, log, self.capabilities)
         self.repairs, self._agenda = context.journal, context.agenda
-        self.state = state = ReplicatedState(context, application, applied_index)
+        self.state = state = ReplicatedState(context, application, applied_index, on_suspect_snapshot)
         self.space = space = SpaceGuard(context, memory, state)
         self._stragglers = Stragglers(context.core, context.cluster.election_timeout_ticks_max)
-        self._proposals = Proposals(context, state, space)
-        self.peers = peers = Peers(context, state, self._proposals, random_bits)
+        self.peers = peers = Peers(context, state, random_bits)
+        self.admission = peers.admission
+        clock_records = None
         if unix_ms is not None and application.needs_wall_clock:
-            self._proposals.clock_records = records = ClockRecords(unix_ms, random_bits)
-            records.cluster_version = peers.announcer.required_version
-        self.admission, space.understands = peers.admission, peers.knows_version_4
+            clock_records = ClockRecords(self.capabilities, unix_ms, random_bits)
+        self._proposals = Proposals(context, state, space, peers.admission, clock_records)
+        self._encode_own = self._proposals.encode_own
+        self.announcer = Announcer(context, state, self._proposals, peers.admission.identity)
         self.corruption = CorruptionRepair(context, state, peers)
         self.receiver = IncomingSnapshots(context, state, space, self.corruption, self._deliver)
         self.rollout = Rollout(context, state, self._proposals)
         self.read_rounds = ReadRounds(core, state, peers.admission)
         self._preferred_leader = PreferredLeader(context, peers.newcomer, may_request=self._may_lead)
-        if application.start_problem:
-            self.repairs.report(RepairKind.STATE_REBUILT, f"{application.start_problem}.")
+        if application.start.problem:
+            self.repairs.report(RepairKind.STATE_REBUILT, f"{application.start.problem}.")
+
+    def _is_corrupt(self, index: Index) -> bool:
+        """The log asks the repair, which is built after it because it reads the log itself."""
+        return self.corruption.is_corrupt(index)
 
     def reconfigure(self, config: NodeConfig) -> None:
         """Adopt the settings that can change while the node runs."""
@@ -218,13 +231,13 @@ class Replica:
             if unsynced and (core.needs_barrier or identity.has_notes):
                 yield from self._await_appends()
             ready = core.ready()
-            write, write_end = log.prepare_write(ready), core.last_index
+            write, write_end = log.prepare_write(ready, self._encode_own), core.last_index
             if claims.recipients and ready.hard_state is None:
                 yield claims.send_claims()  # a new leader's must precede its appends
             if ready.messages_before_sync:
                 yield Send(log.attach(ready.messages_before_sync))
             if ready.snapshots_to_send:
-                yield from state.snapshots.start(ready.snapshots_to_send)
+                yield from state.snapshots.supplier.start(ready.snapshots_to_send)
             if write is None:
                 pass
             elif write.hard_state or write.install or write.discard_from is not None or identity.has_notes:
@@ -244,7 +257,7 @@ class Replica:
                 yield Send(log.attach(messages))
             if ready.committed is not None:
                 state.applier.add(*ready.committed)
-                log.timeline.committed_index = ready.committed[1]
+                log.timeline.commit(ready.committed[1])
                 if self._is_new_leader:
                     self._note_leadership()
             if ready.reads:
@@ -269,7 +282,7 @@ class Replica:
     def _on_events(self, events: Sequence[Event]) -> Iterator[Effect]:
         yield Observe(events, self.applied_index)
         yield from self.peers.members.on_events(events)
-        self.peers.announcer.on_events()
+        self.announcer.on_events()
         self._note_leadership()
         if not self.core.is_leader:  # every change of role is an event
             yield from self.state.applier.pending.interrupt("leadership was lost before the command was committed here")
@@ -288,7 +301,7 @@ class Replica:
             self._wants_commits = inputs.wants_commits
             self.core.want_commits(wanted=inputs.wants_commits)
         if inputs.now_ticks != self.read_rounds.now_ticks:
-            self.read_rounds.now_ticks = inputs.now_ticks
+            self.read_rounds.observe_time(inputs.now_ticks)
             self.core.observe_time(inputs.now_ticks)
             self.state.snapshots.observe_time(inputs.now_ticks)
         if inputs.windows is not None:
@@ -336,7 +349,7 @@ class Replica:
             case SnapshotChunkReply():
                 yield from self.state.snapshots.streams.on_reply(message)
             case SnapshotRequest():
-                yield from self.state.snapshots.on_request(message)
+                yield from self.state.snapshots.supplier.on_request(message)
             case RepairRequest() | RepairReply():
                 self.corruption.receive(message)
             case FileRequest() | FileReply():
@@ -381,14 +394,15 @@ class Replica:
             self._apply_goal = self._commit_progress[0], inputs.now_ticks
         # No lease can be renewed while commands are held back, uncommitted or unapplied, so none
         # may expire. The clock runs anew for each goal, so a lasting backlog only slows it down.
-        self.log.clock.is_stopped = core.is_leader and (
+        is_stalled = core.is_leader and (
             self._proposals.must_hold
             or not core.hears_quorum(self._grace_ticks)
             or inputs.now_ticks - self._commit_progress[1] > self._grace_ticks
             or inputs.now_ticks - self._apply_goal[1] > 3 * self._grace_ticks
         )
+        self.log.clock.set_stopped(is_stopped=is_stalled)
         yield from self.peers.tick(inputs.now_ticks)
-        yield from state.tick(inputs.now_ticks)
+        yield from state.tick(inputs.now_ticks, self.rollout)
         self.corruption.tick()
         self._stragglers.tick()
         if self.corruption.files is not None:
@@ -398,6 +412,7 @@ class Replica:
         if not self._wants_commits:
             self.log.release(min(self.applied_index, core.replicated_index))
         if core.is_leader:
+            self.announcer.tick()
             self.peers.log_changes()
             self._proposals.tick()
             self._proposals.extend_to(state.auditor.wanted_index)
@@ -486,7 +501,7 @@ class Replica:
         if self.admission.identity.fence is not None:
             return False
         applier = self.state.applier
-        if applier.unapplied_entries and not applier.is_stalled and self.state.quarantine.restore_error is None:
+        if applier.unapplied_entries and not applier.is_stalled and self.state.restoring.error is None:
             return True
         if (unsynced := self.log.unsynced) and unsynced[0].is_durable:
             return True
@@ -525,7 +540,7 @@ class Replica:
     def _may_lead(self, leader: NodeId) -> bool:
         """Whether this follower is fit to request leadership from `leader`."""
         return (
-            self.peers.knows_version_4(leader)
+            self.capabilities.knows_version_4(leader)
             and self.core.membership.is_voter(self.config.node.node_id)
             and self.read_refusal() is None
             and self.state.trust.allows(Use.PROPOSE)
@@ -557,7 +572,7 @@ class Replica:
     def final_snapshot(self) -> Callable[[], object] | None:
         """See `Snapshots.final`. A full disk has no space for one, but may for a checkpoint."""
         has_space = self.application.disk_machine is not None or not self.space.is_disk_low
-        return self.state.snapshots.final() if has_space and self.state.snapshots.restoring is None else None
+        return self.state.snapshots.final() if has_space and self.state.restoring.snapshot is None else None
 
     def close(self, error: ReplogError) -> Iterator[Fail]:
         """Fail all waiters when the node stops. Pending proposals have an unknown outcome."""

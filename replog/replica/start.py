@@ -12,11 +12,11 @@ from replog.errors import CommittedEntriesLost, StorageError
 from replog.raft.config import CoreConfig
 from replog.raft.core import RaftCore
 from replog.replica.application import Application
-from replog.replica.apply import Applier
+from replog.replica.application.start_progress import PreviousRun
+from replog.replica.apply import NO_AUDIT, Applier
 from replog.replica.disk_state import StoredLog, load_disk_state
 from replog.replica.log.entries import EntrySource
 from replog.replica.preview import check_start
-from replog.replica.sessions.tally import Tally
 from replog.statemachine.hooks import NullMachine
 from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import Recovered, Storage
@@ -47,14 +47,23 @@ def restore_state(storage: Storage, application: Application, node: NodeId = "")
     Raises `StorageError`, `StateMachineFailed`, `ApplicationOutdated`, `OSError` or
     `CommittedEntriesLost`.
     """
-    application.backup_index = _unserved_backup_index(storage)
-    if (directory := data_directory_of(storage)) is not None:
-        application.accepts_mismatch = directory._replog_acceptance.exists
-    if (mark := storage.recovered.applied) is not None and mark.is_final:
-        application.in_flight_at_stop = range(mark.entry.index + 1, storage.recovered.last_index + 1)
+    application.start.become_loading(previous_run := _previous_run(storage))
     _load_state(storage, application, node)
-    if application.snapshot_mismatch and not application.backup_index:
-        application.snapshot_mismatch += _keep_snapshot(storage)
+    application.start.finish()
+    if application.loader.mismatch and not previous_run.backup_index:
+        application.loader.add_to_mismatch(_keep_snapshot(storage))
+
+
+def _previous_run(storage: Storage) -> PreviousRun:
+    directory, mark = data_directory_of(storage), storage.recovered.applied
+    in_flight = range(0)
+    if mark is not None and mark.is_final:
+        in_flight = range(mark.entry.index + 1, storage.recovered.last_index + 1)
+    return PreviousRun(
+        in_flight=in_flight,
+        backup_index=_unserved_backup_index(storage),
+        acceptance=directory._replog_acceptance if directory is not None else None,
+    )
 
 
 def _unserved_backup_index(storage: Storage) -> Index:
@@ -109,7 +118,7 @@ def _load_state(storage: Storage, application: Application, node: NodeId) -> Non
         with storage.open_snapshot(found.snapshot) as body:
             version = found.snapshot.cluster_version
             held = application.durable_index()
-            application.restore(index, body, cluster_version=version, sessions_only=held >= index)
+            application.loader.restore(index, body, cluster_version=version, sessions_only=held >= index)
         if held == index:
             application.set_cluster_version(version, index)
     if applied > index:
@@ -123,11 +132,11 @@ def recall_sessions(log: EntrySource, application: Application, index: Index, ap
 
     Their results are lost. The state machine is then given the cluster version at that index.
     """
-    nothing = Application.quiet(NullMachine())
-    nothing.sessions, nothing.cluster_version = application.sessions, application.cluster_version
-    Applier(nothing, log, index, Membership()).replay(applied)
+    nothing = Application.quiet(NullMachine(), sessions=application.sessions)
+    nothing.assume_cluster_version(application.cluster_version)
+    Applier(nothing, log, index, Membership()).replay(applied, NO_AUDIT)
     application.sessions.forget_results()
-    application.sessions.tally = Tally.after(applied)
+    application.sessions.restart_tally(applied)
     application.set_cluster_version(nothing.cluster_version, applied)
 
 

@@ -13,8 +13,10 @@ from tempfile import TemporaryDirectory, TemporaryFile
 
 from replog.errors import LocalFailure, ReplayDiverged, StateMachineFailed
 from replog.replica.application import Application
+from replog.replica.application.code_change import OwnCode
+from replog.replica.application.commands import Commands
 from replog.replica.application.failures import Failures
-from replog.replica.apply import Applier
+from replog.replica.apply import NO_AUDIT, Applier
 from replog.replica.effects import Result
 from replog.replica.log.entries import EntrySource
 from replog.restore.sources import RestoreSource
@@ -47,21 +49,21 @@ def check_other_sqlite(source: RestoreSource) -> tuple[str, ...]:
 def _first_lost_write(source: RestoreSource) -> Index:
     meta = source.snapshot
     with TemporaryDirectory(prefix="replog-restore-") as directory, closing(_Trial()) as trial:
-        trial.open(directory)
+        trial.checkpoints.open(directory)
         with TemporaryFile() as body:
             source.write(body)
             body.seek(0)
-            trial.restore(meta.index, body, cluster_version=meta.cluster_version)
+            trial.loader.restore(meta.index, body, cluster_version=meta.cluster_version)
         log = _CurrentFrames()
         applier = Applier(trial, log, meta.index, meta.membership)
         for frames in source.entries():
             log.frames = frames
-            applier.replay(frames.last_index)
-            if trial.lost:
+            applier.replay(frames.last_index, NO_AUDIT)
+            if trial.watched.lost:
                 break
-            if trial.needs_checkpoint():
-                trial.checkpoint_now(frames.last_index, frames.terms[-1][1])
-        return trial.lost
+            if trial.checkpoints.needs_checkpoint():
+                trial.checkpoints.checkpoint_now(frames.last_index, frames.terms[-1][1])
+        return trial.watched.lost
 
 
 class _CurrentFrames(EntrySource):
@@ -73,7 +75,13 @@ class _CurrentFrames(EntrySource):
 
 class _Trial(Application):
     def __init__(self) -> None:
-        super().__init__(SQLService(), Failures("", lambda: 0.0, logs=False), lambda: 0.0)
+        super().__init__(SQLService(), Failures("", lambda: 0.0, logs=False), lambda: 0.0, OwnCode())
+        self.commands = self.watched = _WatchedCommands(self)
+
+
+class _WatchedCommands(Commands):
+    def __init__(self, application: Application) -> None:
+        super().__init__(application, application.code)
         self.lost: Index = 0
         """A write that has failed here, although a later commit has seen it."""
         self._failed_writes: dict[str, Index] = {}

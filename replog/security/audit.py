@@ -102,6 +102,9 @@ class AuditLog:
         self._node_id = node_id
         self._quota = LineQuota(clock)
 
+    def follow_version(self, cluster_version: Callable[[], int]) -> None:
+        self.cluster_version = cluster_version
+
     def session(self, address: str, caller: Principal) -> None:
         """Record an authenticated connection."""
         self._write("session", address, caller, "connect", "accepted")

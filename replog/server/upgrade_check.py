@@ -41,6 +41,7 @@ from replog.objects.machine import ObjectMachine, Objects
 from replog.objects.replicated import Replicated
 from replog.objects.snapshot import Snapshot, decode_snapshot, discarded
 from replog.replica.application import Application
+from replog.replica.application.code_change import OwnCode
 from replog.replica.apply import Applier
 from replog.replica.audit.replay import Replay
 from replog.replica.log.entries import EntrySource
@@ -219,24 +220,24 @@ def check_directory(machine: TrialMachine, directory: str) -> list[UpgradeFindin
 
 
 def _replay(machine: TrialMachine, directory: str) -> None:
-    application, index = Application.quiet(machine), 0
-    application.code = identify_code(machine, machine.code_label, machine.served_modules)
+    own_code = OwnCode(identity=identify_code(machine, machine.code_label, machine.served_modules))
+    application, index = Application.quiet(machine, own_code), 0
     snapshots = join(directory, SNAPSHOT_DIRECTORY)
     meta = newest_usable(_FS, snapshots) if _FS.exists(snapshots) else None
     if meta is not None:
         index = meta.index
         with closing(_FS.open(join(snapshots, snapshot_name(meta.index, meta.term)))) as file:
             body = files.reader(file, files.read_header(file))
-            application.restore(index, body, cluster_version=meta.cluster_version)
+            application.loader.restore(index, body, cluster_version=meta.cluster_version)
     marks = OutcomesFile(_FS, directory).load()  # before the log, which a running node extends
     log = _LogTail(join(directory, WAL_DIRECTORY), index + 1)
     if log.last_index > index:
         preview_log(machine, log, index + 1, log.last_index)
         applier = Applier(application, log, index, Membership())
-        applier.audit = replay = _TrialReplay(application, marks, index, machine, directory)
+        replay = _TrialReplay(application, marks, index, machine, directory)
         machine.recorded_index = replay.last_index
         with shifted_clocks(lambda: DISTANT_SECONDS * (moments.current.source is not None)):
-            applier.replay(log.last_index)
+            applier.replay(log.last_index, replay)
 
 
 class _TrialReplay(Replay):
@@ -256,7 +257,7 @@ class _TrialReplay(Replay):
         try:
             super().at_stop(index, time)
         except ReplayDiverged as error:
-            if not (self._application.has_other_code and is_running(self._directory)):
+            if not (self._application.code.has_other_code and is_running(self._directory)):
                 raise
             self._machine.notes.append(f"behaviour changes: {str(error).removesuffix(self.remedy)}{_DEPLOYABLE}")
             self._machine.recorded_index = INDEX_MAX  # later commands may fail as a consequence

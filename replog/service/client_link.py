@@ -14,6 +14,9 @@ class ClientLink:
     is_closed: bool = False
     """Stays false after a keepalive timeout, since that client may only be stalled."""
 
+    def close(self) -> None:
+        self.is_closed = True
+
 
 current_link: Final[ContextVar[ClientLink | None]] = ContextVar("replog_client_link", default=None)
 """The connection of the query that is being started; None for a query of the node's own process."""

@@ -12,7 +12,7 @@ from collections.abc import Callable, Generator, Iterator
 from dataclasses import dataclass
 from typing import Any, BinaryIO, Literal
 
-from replog.statemachine import StateMachine
+from replog.statemachine import AppliesInSteps, StateMachine
 from replog.statemachine.digests import Digest
 from replog.statemachine.kinds import HasTraits, Traits, traits_of
 from replog.statemachine.object_hooks import ObjectHooks
@@ -77,6 +77,9 @@ class BuiltInStateMachine(StateMachine, HasTraits, FormatHooks):
 
     _step_clock: Callable[[], float] = float
     """The node's clock, for timing steps. Without a node it stands still."""
+
+    def _replog_use_clock(self, seconds: Callable[[], float]) -> None:
+        self._step_clock = seconds
 
     def _replog_digest(self, sweep: int) -> Generator[None, None, Digest]:  # noqa: ARG002 - for subclasses
         """Digest the state in short steps, the first of which captures it.
@@ -161,6 +164,11 @@ def forwarded_hook(machine: object, name: Literal["_apply_format_1", "_start_que
     A default in `StateMachine` would hide the wrapped hook, and so change such a wrapper's results.
     """
     return getattr(machine, name, None)
+
+
+def abandon_steps(machine: AppliesInSteps) -> None:
+    """Drop a paused command, which was prepared on a state that is being replaced."""
+    machine._replog_unfinished = None
 
 
 def remove_discarded(directory: str) -> None:

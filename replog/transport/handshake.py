@@ -77,6 +77,10 @@ class ReplicaHandshake:
         self._not_shown: set[NodeId] = set()
         """Members to which the last hello omitted it."""
 
+    def bound_to(self, address: str) -> None:
+        """The listener has this address, which is advertised unless another one is known."""
+        self.address = self.address or address
+
     @property
     def generation(self) -> int:
         return self._admission.generation
@@ -85,7 +89,7 @@ class ReplicaHandshake:
         return self._admission.directories.expected(node)
 
     def on_disconnected(self, node: NodeId, /) -> None:
-        self._replica.peers.announcer.disconnected(node)
+        self._replica.announcer.disconnected(node)
 
     def reach(self) -> tuple[Term, Index]:
         core, found = self._replica.core, self._replica.storage.recovered
@@ -180,7 +184,7 @@ class ReplicaHandshake:
             return refused
         if hello.address and peer.has_data and not (peer.addresses or admission.processes.has_answered(peer)):
             admission.routes.offer(source, hello.address, Standing.LEADER if peer.is_leader else Standing.UNSTATED)
-        self._replica.peers.announcer.version_seen(source, peer.version_max)
+        self._replica.announcer.version_seen(source, peer.version_max)
         name = hello.state_machine[:NAME_CHARACTERS_MAX]
         self._on_peer(source, ClusterConfig.from_fingerprint(fingerprint), name, hello.commands)
         return None
@@ -193,7 +197,7 @@ class ReplicaHandshake:
     def _settings_conflict(self, hello: pb.Hello, fingerprint: str, own: Claim, peer: Claim) -> FieldMismatch | None:
         # An older hard state does not record lease promises. A node without a log has made none.
         may_differ = min(peer.version_max, own.version_max) >= VERSION_4 and (
-            self._replica.peers.announcer.required_version() >= VERSION_4 or peer.is_blank or own.is_blank
+            self._replica.capabilities.required_version() >= VERSION_4 or peer.is_blank or own.is_blank
         )
         if (conflict := settings_conflict(fingerprint, self._cluster.fingerprint(), may_differ=may_differ)) is not None:
             return conflict

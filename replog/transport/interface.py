@@ -130,7 +130,8 @@ class PeerSender(Protocol):
 class PulseSender(Protocol):
     """Carries pulses, which never wait behind messages."""
 
-    on_pulse: Callable[[NodeId, Pulse], None]
+    def receive_pulses(self, receive: Callable[[NodeId, Pulse], None]) -> None: ...
+
     """Called on the loop with each pulse that arrives, and its sender."""
 
     def send_pulse(self, pulse: Pulse, target: NodeId | None = None) -> None:

@@ -75,6 +75,9 @@ class PeerTransport:
         self._peer_lost: PeerLost | None = None
         self._peer_down: PeerDown | None = None
 
+    def receive_pulses(self, receive: Callable[[NodeId, Pulse], None]) -> None:
+        self.on_pulse = receive
+
     # -- Transport --------------------------------------------------------------------------------
 
     async def start(self, receive: Receive, peer_lost: PeerLost, peer_down: PeerDown | None = None) -> None:

@@ -73,7 +73,7 @@ def test_a_snapshot_has_its_code_version_and_the_digest_of_its_state():
     application, index = Application.quiet(ObjectMachine(objects(), announced=True)), point.snapshot.index
 
     with point.open_snapshot() as body:
-        application.restore(index, BytesIO(body.read()), cluster_version=point.snapshot.cluster_version)
+        application.loader.restore(index, BytesIO(body.read()), cluster_version=point.snapshot.cluster_version)
 
     stored = SnapshotDigest.unpack(application.sessions.snapshot_digest)
     assert stored.code_version == application.sessions.code.version == point.source.code_version == "v2 python-3.11"

@@ -28,13 +28,13 @@ def test_the_fixture_opens_whole(source, tmp_path):
     directory.mkdir() if source == "exported.snap" else shutil.copytree(TARGET / "files", directory)
     with closing(EventLogService()) as service:
         application = Application.quiet(service)
-        application.open(str(directory))
+        application.checkpoints.open(str(directory))
         if source != "files":
             file = OS_FILE_SYSTEM.open(str(TARGET / source))
             header = files.verify(file)
             assert (header.meta.needs_files, header.meta.cluster_version) == (source == "listing.snap", 14)
             with files.reader(file, header) as body:
-                application.restore(header.meta.index, body, cluster_version=14)
+                application.loader.restore(header.meta.index, body, cluster_version=14)
 
         page = service.query(protocol.pack(protocol.Read(None, None, None, False, 99, None)))
         assert [(each.stream, each.data) for each in protocol.result_of(page, _PAGE)[0]] == RECORDS

@@ -20,7 +20,7 @@ from replog.kv import commands
 from replog.kv.store import KeyValueStore
 from replog.net import scheduling
 from replog.node.node import Node
-from replog.replica.application import Application, hooks
+from replog.replica.application import Application
 from replog.replica.effects import Append, Persist, Send
 from replog.replica.inputs import Inputs
 from replog.replica.messages import Message
@@ -56,6 +56,7 @@ class _Member:
             ReplicaConfig(cluster=cluster, node=config),
             storage=self.storage,
             application=Application.quiet(make()),
+            on_suspect_snapshot=lambda: None,
             draw_timeout=lambda: timeout_ticks,
         )
 
@@ -163,7 +164,7 @@ async def _single_node() -> AsyncIterator[Node]:
         cluster, config, KeyValueStore(), open_storage=lambda of, at: DiskStorage.open_for(of, at, filesystem=files)
     )
     # On a busy machine, turns would end early and make more calls.
-    with patch.multiple(hooks, _TURN_SECONDS=3600.0, _CALL_SECONDS=3600.0):
+    with patch.multiple("replog.replica.application.commands", _TURN_SECONDS=3600.0, _CALL_SECONDS=3600.0):
         async with node:
             # The start rewrites the hard state in its first ticks, which must not be counted.
             await until(lambda: node.status().cluster_version == NEWEST_VERSION)

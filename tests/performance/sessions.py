@@ -19,7 +19,6 @@ from unittest.mock import patch
 
 from cluster.bench.counter import CommandCounter
 from cluster.bench.run import WITHOUT_SESSIONS
-from replog.replica.application import hooks
 from replog.replica.inputs import Inputs
 from replog.testing.mutants.planting import planted
 from tests.performance import paths
@@ -32,7 +31,7 @@ def main(rounds: int, *, sessions: bool) -> None:
     batches = [paths.puts(BATCH) for _ in range(BATCHES)]
     with (
         nullcontext() if sessions else planted(WITHOUT_SESSIONS),
-        patch.multiple(hooks, _TURN_SECONDS=3600.0, _CALL_SECONDS=3600.0),
+        patch.multiple("replog.replica.application.commands", _TURN_SECONDS=3600.0, _CALL_SECONDS=3600.0),
     ):
         group = paths.Group(CommandCounter)
         for _ in range(rounds):

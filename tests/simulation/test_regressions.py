@@ -76,7 +76,7 @@ def snapshot_in_the_turn_that_commits_a_membership() -> None:
         node.change(partial(node.replica.core.change_membership, [AddLearner(node="n2", address="n2:7000")]))
         simulator.seconds(0.2)
 
-        assert "n2" in node.replica.state.snapshots.meta.membership.nodes
+        assert "n2" in node.replica.state.snapshots.stored.meta.membership.nodes
 
 
 def one_node_is_lost_and_another_has_a_torn_write() -> None:
@@ -125,7 +125,7 @@ REGRESSIONS = {
         torn_writes_with_a_length_across_sectors,
     ),
     "a joining node takes a snapshot without a membership": (
-        Edit("replog.replica.snapshots.policy", "Snapshots.take", " or not self._applier.membership.voters", ""),
+        Edit("replog.replica.snapshots.coordinator", "Snapshots.take", " or not self._applier.membership.voters", ""),
         joining.test_no_snapshot_is_taken_before_a_membership_is_known,
     ),
     "a session that is dated ahead opens again after it has expired": (

@@ -37,7 +37,7 @@ def joined_before_its_first_membership(simulator: Simulator) -> bool:
 
 def newest_snapshot(node: SimulatedNode) -> SnapshotMeta | None:
     assert node.replica is not None
-    return node.replica.state.snapshots.meta
+    return node.replica.state.snapshots.stored.meta
 
 
 def test_no_snapshot_is_taken_before_a_membership_is_known() -> None:

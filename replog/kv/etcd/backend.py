@@ -292,7 +292,7 @@ class Backend:
             try:
                 self._replog_context.bursts.check(min(response_bytes, MIB))
             except Busy as busy:
-                self.answers.requests_refused += 1
+                self.answers.count_refused()
                 raise Refused(streams.UNAVAILABLE, f"the response was dropped: {busy}") from None
 
     async def check_memory(self, held_bytes: int, added_bytes: int) -> None:
@@ -483,7 +483,8 @@ class Backend:
             raise Refused(*(errors.STOPPED if self.gate.is_stopping else errors.NO_LEADER))
 
     def refused(self, error: Exception) -> Refused:
-        self.answers.requests_refused += isinstance(error, Busy)
+        if isinstance(error, Busy):
+            self.answers.count_refused()
         if isinstance(error, Unavailable) and self.has_leader and self.gate.refusal() is not None:
             return Refused(streams.UNAVAILABLE, f"etcdserver: {error}")  # more informative than "timed out"
         found = errors.refused(error, has_leader=self.has_leader)

@@ -92,6 +92,12 @@ class NodeChannel:
         self._verified_with: tuple[ssl.SSLContext, TrustStore] | None = None
         """The certificates of the last connection. New ones, or new revocations, replace it."""
 
+    def limit_connecting(self, seconds: float) -> None:
+        self.connect_seconds_max = seconds
+
+    def use_certificates(self, certificates: Certificates | None) -> None:
+        self.certificates = certificates
+
     async def call(self, path: str, request: bytes, seconds: float, metadata: Metadata = ()) -> bytes:
         async with aclosing(self.stream(path, [request], seconds, metadata)) as replies:
             reply = await anext(replies, None)

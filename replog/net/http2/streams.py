@@ -361,6 +361,9 @@ class SmallRequest(Struct, eq=False):
     on_cancelled: Callable[[], object] | None = None
     """Called if the client cancels the request."""
 
+    def when_cancelled(self, callback: Callable[[], object]) -> None:
+        self.on_cancelled = callback
+
     @property
     def peer(self) -> str:
         """The remote address, for messages."""

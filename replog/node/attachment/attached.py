@@ -59,7 +59,6 @@ class AttachedServices:
 
     def connect(self, owner: Owner) -> None:
         self._owner, self._thread = owner, get_ident()
-        owner.gate.continues_read = self._continues_read
         self.built_in.connect()
 
     def start(self) -> None:
@@ -107,7 +106,7 @@ class AttachedServices:
                 self.failures.add("metrics", None, error)
         return found
 
-    def _continues_read(self, request: bytes) -> bool:
+    def continues_read(self, request: bytes) -> bool:
         with suppress(Exception):  # the client repeats the query at a node that can report the error
             return any(each.continues_read(request) for each in self._all)
         return False

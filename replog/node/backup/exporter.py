@@ -27,7 +27,7 @@ from replog.node.backup.wall_clock import WallClock
 from replog.node.group import Group
 from replog.node.machine_kind.peers import machine_name
 from replog.replica.application import Application
-from replog.replica.apply import Applier
+from replog.replica.apply import NO_AUDIT, Applier
 from replog.replica.disk_state import StoredLog
 from replog.replica.effects import TakeSnapshot
 from replog.replica.replica import Replica
@@ -94,7 +94,7 @@ class Exporter:
         await self._group.reads.read_barrier()
         await gate.enter()
         self._check_exact()
-        if shares_files and self._replica.application.listed_files() is not None:
+        if shares_files and self._replica.application.checkpoints.listed_files() is not None:
             latest = self._usable_snapshot()
             fresh |= latest is not None and not latest.needs_files  # a whole one would share nothing
         first = await self._in_turn(self._open_first) if self._blank_type and with_log and not fresh else None
@@ -123,7 +123,7 @@ class Exporter:
 
         The checksum precedes the body in a backup, so files that it contains are read twice.
         """
-        files, pins = self._replica.application.files, self._replica.state.snapshots.pins
+        files, pins = self._replica.application.checkpoints.files, self._replica.state.snapshots.pins
         assert files is not None
         assert pins is not None
         pinned.enter_context(pins.reading(meta))
@@ -156,7 +156,7 @@ class Exporter:
 
     def _awaiting_repair(self, file: StateFile | None, error: SnapshotCorrupt) -> Unavailable:
         """Have the corrupt `file` repaired, and return the error for the backup."""
-        files, exchange = self._replica.application.files, self._replica.corruption.files
+        files, exchange = self._replica.application.checkpoints.files, self._replica.corruption.files
         if files is not None and exchange is not None and file is not None:
             exchange.repair.suspect(each for each in files.listed() if each.name == file.name)
         return Unavailable(f"{self._group.config.node_id}: {error}; try again once it is repaired")
@@ -243,7 +243,11 @@ class Exporter:
 
         def check() -> bool:
             replica, last = self._replica, self._replica.applied_index
-            if timer is None or timer <= replica.application.sessions.time or replica.state.snapshots.index > base:
+            if (
+                timer is None
+                or timer <= replica.application.sessions.time
+                or replica.state.snapshots.stored.index > base
+            ):
                 return False
             if not 0 < last - base < self._group.config.trailing_entries // 2:
                 return False
@@ -278,7 +282,7 @@ class Exporter:
         return EntryMark(term, digest, self._replica.nonce_of(term))
 
     def _newest_snapshot(self) -> SnapshotMeta | None:
-        return self._replica.state.snapshots.meta
+        return self._replica.state.snapshots.stored.meta
 
     def _usable_snapshot(self) -> SnapshotMeta | None:
         meta = self._newest_snapshot()
@@ -303,7 +307,7 @@ class Exporter:
         # The log after an older snapshot could need two versions of the code for its replay.
         if meta is None or meta.index < self.code_since:
             # One or two small files may be mostly expired data, and a copy of the rest is cheap.
-            sizes = [each.size_bytes for each in self._replica.application.listed_files() or ()]
+            sizes = [each.size_bytes for each in self._replica.application.checkpoints.listed_files() or ()]
             is_large = len(sizes) > 2 or sum(sizes) > 32 * MIB
             meta = await self._group.take_snapshot(may_list_files=shares_files or is_large)
         assert meta is not None, "a read barrier has passed, so an entry is applied"
@@ -489,9 +493,9 @@ def first_snapshot(replica: Replica, blank: StateMachine) -> tuple[SnapshotMeta,
     application, body = Application.quiet(blank), BytesIO()
     members = core.membership_at(index)  # a node that joined later may not know them
     applier = Applier(application, StoredLog(storage), 0, members if members.voters else core.membership)
-    applier.replay(index)
-    application.snapshot(index).write(body)
-    meta, version = replica.state.snapshots.describe(index), application.cluster_version
+    applier.replay(index, NO_AUDIT)
+    application.saver.snapshot(index).write(body)
+    meta, version = replica.state.snapshots.writers.describe(index), application.cluster_version
     timeline = meta.timeline if version >= VERSION_5 else None
     meta = replace(
         meta, membership=applier.membership, cluster_version=version, timeline=timeline, size_bytes=body.tell()

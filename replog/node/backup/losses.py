@@ -32,6 +32,9 @@ class Losses:
         self._log_ends: dict[tuple[BackupPart, BackupPart], Index] = {}
         """Where the log between two adjacent snapshots ended when it was last checked."""
 
+    def read_from(self, store: BackupStore) -> None:
+        self.store = store
+
     async def watch(self, worker: Worker, folder: str, first_index: Index) -> None:
         """Check the former folder, and turn to one that has a snapshot at `first_index`."""
         if folder != self.folder:

@@ -296,7 +296,8 @@ class _Target:
 
     def watch(self) -> WatchedStore:
         """Time all further calls to the store."""
-        self.store = self.losses.store = store = WatchedStore(self.store, is_bucket=bool(self._location.bucket))
+        self.store = store = WatchedStore(self.store, is_bucket=bool(self._location.bucket))
+        self.losses.read_from(store)
         return store
 
     def note_versioning(self) -> None:
@@ -588,7 +589,7 @@ class _Tenure:
 
     async def _begun_folder(self) -> str:
         """The folder in which an upload of this cluster's first snapshot has left files, if any."""
-        if self._group.started().replica.application.files is not None:
+        if self._group.started().replica.application.checkpoints.files is not None:
             _, folders = await self._worker.run(self._store.children)
             for folder in layout.folders_of(folders, self._group.cluster.cluster_id)[:1]:
                 if await self._worker.run(self._files.is_begun, folder, self._exporter.history_id):
@@ -660,7 +661,7 @@ class _Tenure:
             self._shared_sizes = snapshot, await self._worker.run(self._sizes_of_shared_files, snapshot)
         due = renewal(snapshot, log, time.time(), self._config.backup_retention_seconds, self._shared_sizes[1])
         is_overdue = self._needs_snapshot or due is Renewal.OVERDUE
-        has_newer = self._group.started().replica.state.snapshots.index > snapshot.last_index
+        has_newer = self._group.started().replica.state.snapshots.stored.index > snapshot.last_index
         if not is_overdue and not (has_newer and due is Renewal.IF_AVAILABLE):
             return
         is_fresh = is_overdue or self._needs_fresh
@@ -685,7 +686,7 @@ class _Tenure:
             self._snapshot = max(self._snapshot, name)
 
     def _sizes_of_shared_files(self, snapshot: BackupPart) -> list[int]:
-        if self._group.started().replica.application.files is not None:
+        if self._group.started().replica.application.checkpoints.files is not None:
             with suppress(BackupCorrupt, FormatUnknown):  # verification reports it
                 keys, copies = claims.keys_of(self._store, snapshot), list_copies(self._store, snapshot.folder)
                 return [copies[key].size_bytes for key in keys if key in copies]
@@ -702,7 +703,7 @@ class _Tenure:
         except BackupCorrupt as error:
             self._report_corrupt(str(error))
             if isinstance(error, CopiesCorrupt):
-                self._files.corrupt |= error.names
+                self._files.corrupt.update(error.names)
             self._needs_snapshot = True
             await self._renew_snapshot()
             await self._read_newest()

@@ -93,6 +93,9 @@ class DiskMonitor:
         self._newest_term = 0
         """The term of the newest leader whose heartbeats have arrived during a write."""
 
+    def begin_stop(self) -> None:
+        self.is_stopping = True
+
     @property
     def must_block(self) -> bool:
         """Whether the owner must wait in `run` before it takes another turn.

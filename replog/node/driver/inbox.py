@@ -78,6 +78,23 @@ class Inbox:
         """The future that the idle owner awaits. None once it is woken."""
         self._blocked: deque[asyncio.Future[None]] = deque()
 
+    # -- for the owner's parts --------------------------------------------------------------------
+
+    def hold_proposals(self) -> None:
+        self.holds_proposals = True
+
+    def release_proposals(self) -> None:
+        self.holds_proposals = False
+
+    def limit_turns(self, size_bytes: int) -> None:
+        self.turn_bytes_max = size_bytes
+
+    def count_refused(self, requests: int) -> None:
+        self.refused += requests
+
+    def discard_inputs(self) -> None:
+        self.inputs = Inputs()
+
     # -- for callers ------------------------------------------------------------------------------
 
     @property
@@ -98,6 +115,10 @@ class Inbox:
 
     def close_fast_path(self) -> None:
         self.is_fast_path_closed, self.command_bytes_max = True, -1
+
+    def reopen_fast_path(self) -> None:
+        """The next turn may admit commands again."""
+        self.is_fast_path_closed = False
 
     def add(self, command: bytes) -> asyncio.Future[bytes]:
         """Add a single command, and return a future for its result."""

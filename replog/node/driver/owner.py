@@ -49,7 +49,7 @@ from replog.replica.effects import (
     Waiter,
     WriteRecords,
 )
-from replog.replica.flow_control import SendWindows, TurnSize
+from replog.replica.flow_control import SendWindows, target_seconds
 from replog.replica.inputs import Inputs
 from replog.replica.messages import Message
 from replog.replica.pending import Interrupted
@@ -84,8 +84,15 @@ class Owner:
         inbox: Inbox,
         observers: Sequence[Observer],
         threads: Executor,
+        *,
+        propose_again: ProposeAgain,
+        continues_read: Callable[[bytes], bool],
     ) -> None:
-        """`threads`: where snapshots are written and restored."""
+        """Snapshots are written and restored in `threads`.
+
+        `propose_again` takes the single commands that a leader change has interrupted.
+        `continues_read` tells which queries a stopping node still answers.
+        """
         self.replica = replica
         self.inbox = inbox
         self.commit_waiters = CommitWaiters(replica.core, inbox)
@@ -94,18 +101,13 @@ class Owner:
         self.ticker = ticker
         self._transport = transport
         self.persister = persister
-        if replica.application.disk_machine is not None:
-            persister.is_flushing = lambda: replica.state.snapshots.is_writing
-        cluster = replica.config.cluster
-        node = replica.config.node
-        target_seconds = cluster.heartbeat_ticks * cluster.tick_ms / 1000 / 2
-        self._turn_size = TurnSize(node.turn_bytes_max, target_seconds)
-        persister.on_large_write = self._limit_turns
-        self.windows = SendWindows(node.in_flight_bytes_max, target_seconds, messages_max=node.in_flight_messages_max)
+        cluster, node = replica.config.cluster, replica.config.node
+        self.windows = SendWindows(
+            node.in_flight_bytes_max, target_seconds(cluster), messages_max=node.in_flight_messages_max
+        )
         self._observers = observers
         self.snapshots = SnapshotThreads(replica, inbox, threads)
-        self.propose_again: ProposeAgain = lambda waiters, _, error: fail(waiters, error)
-        """Handles single commands that were interrupted by a leader change."""
+        self._propose_again = propose_again
         self._stopping = False
         self._name = replica.config.node.node_id
         self.writer = LogWriter(persister, self._on_write_ended)
@@ -115,13 +117,9 @@ class Owner:
         """The inbox is no longer drained. Set before callers are failed, so that an immediate retry
         is refused.
         """
-        self.after_turn: Callable[[], None] | None = None
-        """Called after each turn and at the end, while the change feed has waiting readers."""
-        self.check_long_polls: Callable[[], None] | None = None
-        """Called after each turn and at the end, while queries wait for their conditions."""
-        self.after_restore: Callable[[], None] = lambda: None
-        """Called when a snapshot has replaced the state."""
-        self.gate = Gate(self)
+        self._turn_watchers: tuple[Callable[[], None], ...] = ()
+        self._restore_watchers: list[Callable[[], None]] = []
+        self.gate = Gate(self, continues_read)
         self._taken = Inputs()
         """The inputs of the current turn."""
         self._effects: Iterator[Effect] = iter(())
@@ -134,6 +132,20 @@ class Owner:
         """`run` is waiting for the inbox, and no turn is in progress."""
         self._queued_records = replica.state.records.queued
         self._entry_bytes_max = cluster.entry_bytes_max
+
+    # -- watchers ---------------------------------------------------------------------------------
+
+    def watch_turns(self, watcher: Callable[[], None]) -> None:
+        """Call `watcher` after each turn and at the end, until `unwatch_turns`."""
+        if watcher not in self._turn_watchers:
+            self._turn_watchers += (watcher,)
+
+    def unwatch_turns(self, watcher: Callable[[], None]) -> None:
+        self._turn_watchers = tuple([each for each in self._turn_watchers if each != watcher])
+
+    def watch_restores(self, watcher: Callable[[], None]) -> None:
+        """Call `watcher` whenever a snapshot has replaced the state, or has failed to."""
+        self._restore_watchers.append(watcher)
 
     # -- filling the inbox ------------------------------------------------------------------------
 
@@ -186,7 +198,7 @@ class Owner:
     def on_tick(self, due: int) -> None:
         """`due` ticks have passed since the last call."""
         if self.has_ended:
-            self.inbox.inputs = Inputs()  # peers keep sending until the node is stopped
+            self.inbox.discard_inputs()  # peers keep sending until the node is stopped
             return
         cluster = self.replica.config.cluster
         if due >= cluster.election_timeout_ticks_min:
@@ -209,7 +221,7 @@ class Owner:
             return
         self.disk.on_write_ended()
         inbox = self.inbox
-        inbox.holds_proposals = False
+        inbox.release_proposals()
         if not (inbox.inputs.payloads or inbox.inputs.groups):  # otherwise the next turn adds them first
             self.writer.start()
         if self._is_idle and inbox.waiter is not None and not self.disk.must_block:
@@ -220,10 +232,6 @@ class Owner:
     def _latency_of(self, follower: NodeId) -> float:
         window = self.windows.by_node.get(follower)
         return window.latency.seconds(self.ticker.clock()) if window is not None else 0.0
-
-    def _limit_turns(self, size_bytes: int, seconds: float) -> None:
-        self._turn_size.measured(size_bytes, seconds)
-        self.inbox.turn_bytes_max = self._turn_size.bytes
 
     def staleness_seconds(self) -> float:
         """An upper bound on the age of the local state; see `ReplicatedState.fresh_tick`."""
@@ -315,7 +323,7 @@ class Owner:
         inputs.wants_commits = self.commit_waiters.is_there
         self.turns += 1
         if inputs.ticks:
-            self.pulses.ticks += 1
+            self.pulses.count_tick()
         self._taken = inputs
         self._effects = self.replica.turn(inputs)
         return self._run_effects()
@@ -350,12 +358,10 @@ class Owner:
             self.replica.state.records.write()
         if writer.is_busy:
             writer.start()
-            self.inbox.holds_proposals = True
+            self.inbox.hold_proposals()
         self.inbox.admit(self._entry_bytes_max if self.replica.core.is_leader else -1)
-        if self.after_turn is not None:
-            self.after_turn()
-        if self.check_long_polls is not None:
-            self.check_long_polls()
+        for watcher in self._turn_watchers:
+            watcher()
         return None
 
     def _carry_out_inline(self, effect: SlowEffect) -> bool:
@@ -389,11 +395,13 @@ class Owner:
             await self.snapshots.keep(effect)
         elif isinstance(effect, RestoreState):
             await self.snapshots.restore(effect.meta)
-            self.after_restore()
+            for watcher in self._restore_watchers:
+                watcher()
 
     def stop(self) -> None:
         """Make `run` end after the current turn and its writes."""
-        self._stopping = self.disk.is_stopping = True
+        self._stopping = True
+        self.disk.begin_stop()
         self.inbox.wake()
 
     def _carry_out(self, effect: Effect) -> None:
@@ -420,9 +428,9 @@ class Owner:
 
     def _fail(self, effect: Fail) -> None:
         if isinstance(effect.error, Busy):
-            self.inbox.refused += len(effect.waiters)
+            self.inbox.count_refused(len(effect.waiters))
         if effect.commands and isinstance(effect.error, (NotLeader, Interrupted)):
-            self.propose_again(effect.waiters, effect.commands, effect.error)
+            self._propose_again(effect.waiters, effect.commands, effect.error)
         else:
             fail(effect.waiters, effect.error)
 
@@ -454,7 +462,5 @@ class Owner:
         fail(taken.all_waiters(), error)
         fail(self.inbox.take_requests().all_waiters(), error)
         self.gate.poll()
-        if self.after_turn is not None:
-            self.after_turn()
-        if self.check_long_polls is not None:
-            self.check_long_polls()
+        for watcher in self._turn_watchers:
+            watcher()

@@ -20,7 +20,7 @@ import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import Executor
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from replog.client.futures import set_error, set_result
 from replog.config import KIB
@@ -50,11 +50,31 @@ _SYNC_BYTES = 128 * KIB
 """Writing this much takes about as long as a sync. It discounts the latency of large writes."""
 
 
+class WriteListener(Protocol):
+    """What a `Persister` tells its node, and asks of it."""
+
+    shares_disk: bool
+    """Whether the state machine has files of its own."""
+    on_duration: Callable[[float], None]
+    """It gets the seconds that each synced write has taken."""
+
+    def is_flushing(self) -> bool:
+        """Whether the state machine is writing those files now."""
+        ...
+
+    def on_large_write(self, size_bytes: int, seconds: float) -> None: ...
+
+
 class Persister:
     """Runs `storage.persist`, one at a time, in `thread` or inline."""
 
     def __init__(
-        self, storage: Storage, mode: str, thread: Executor, clock: Callable[[], float] = time.monotonic
+        self,
+        storage: Storage,
+        mode: str,
+        thread: Executor,
+        listener: WriteListener,
+        clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._storage = storage
         self._directory = data_directory_of(storage)
@@ -70,10 +90,7 @@ class Persister:
         self.persists = 0
         self.persisted_bytes = 0
         self.inline_persists = 0
-        self.on_duration: Callable[[float], None] = lambda _seconds: None
-        self.on_large_write: Callable[[int, float], None] = lambda _size_bytes, _seconds: None
-        self.is_flushing: Callable[[], bool] | None = None
-        """Whether the state machine is writing its files. None if it has none."""
+        self._listener = listener
         self._contended_until = -math.inf
         self._inline_span = (0.0, 0.0)
         """When the latest inline write began and ended. It has no end while it runs."""
@@ -166,7 +183,7 @@ class Persister:
     def is_inline(self, size_bytes: int = 0) -> bool:
         if self._mode != "adaptive":
             return self._mode == "inline"
-        if self.is_flushing is not None and (self.is_flushing() or self._clock() < self._contended_until):
+        if self._listener.shares_disk and (self._listener.is_flushing() or self._clock() < self._contended_until):
             return False
         return self.typical_seconds < _INLINE_SECONDS_MAX and size_bytes <= _INLINE_BYTES_MAX
 
@@ -177,7 +194,7 @@ class Persister:
         """Update the estimate with a write of `size_bytes` that took `seconds`."""
         self.persisted_bytes += size_bytes
         if size_bytes >= TURN_BYTES_MIN:
-            self.on_large_write(size_bytes, seconds)
+            self._listener.on_large_write(size_bytes, seconds)
         before, self.last_seconds = self.last_seconds, seconds
         if seconds >= _STALL_SECONDS:
             if before >= _STALL_SECONDS:
@@ -188,7 +205,7 @@ class Persister:
             self.typical_seconds *= _TYPICAL_STEP
         else:
             self.typical_seconds = max(_TYPICAL_SECONDS_MIN, self.typical_seconds / _QUICK_STEP)
-        self.on_duration(seconds)
+        self._listener.on_duration(seconds)
 
 
 class OneThread(Executor):

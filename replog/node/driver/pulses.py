@@ -22,7 +22,7 @@ follow each other are left to `replog.node.driver.starvation`.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Final, Protocol
 
 from replog.node.driver.disk_monitor import DiskMonitor
 from replog.node.driver.inbox import Inbox
@@ -46,6 +46,12 @@ _SAMPLES_TO_RECOVER: Final = 3
 """A leader that gave up for its host program is excused again after so many polls in other work."""
 
 
+class Activity(Protocol):
+    """What pulses need of `replog.node.driver.watchdog.Watchdog`. Their thread calls it."""
+
+    def activity(self) -> str: ...
+
+
 class Pulses:
     """Sends and receives the pulses of one node. Its thread changes no state of the replica."""
 
@@ -54,8 +60,6 @@ class Pulses:
         """The number of ticks that the core has been given."""
         self.progress = 0
         """The number of calls that have ended. Many slow ones may run between two ticks."""
-        self.describe: Callable[[], str] = str
-        """Returns what keeps this node busy. It is called in the thread."""
         self._replica = replica
         self._inbox = inbox
         self._disk = disk
@@ -63,6 +67,7 @@ class Pulses:
         self._cluster = cluster = replica.config.cluster
         self._interval_seconds = cluster.heartbeat_ticks * cluster.tick_ms / 1000
         self._transport: PulseSender | None = None
+        self._watchdog: Activity | None = None
         self._thread: PulseThread | None = None
         self._view: tuple[Term, NodeId] = (0, "")
         """The term and its leader, in one value so that the thread never mixes two terms."""
@@ -82,8 +87,10 @@ class Pulses:
         self._partial_bytes: dict[NodeId, int] = {}
         self._ticks_to_check = 0
 
-    def start(self, transport: PulseSender) -> None:
-        self._transport, transport.on_pulse = transport, self._receive
+    def start(self, transport: PulseSender, activity: Activity | None) -> None:
+        """`activity` names what keeps this node busy. It is None in virtual time."""
+        self._transport, self._watchdog = transport, activity
+        transport.receive_pulses(self._receive)
         self._progressed_at = self._clock()
         self._thread = PulseThread(self._interval_seconds, self._poll, self._announce_pause)
 
@@ -93,6 +100,13 @@ class Pulses:
             thread.stop()
 
     # -- on the event loop ------------------------------------------------------------------------
+
+    def count_tick(self) -> None:
+        self.ticks += 1
+
+    def count_progress(self) -> None:
+        """The watchdog's thread calls this, and is the only one that does."""
+        self.progress += 1
 
     def note_role(self) -> None:
         """Publish the core's term and leader to the thread. A voter names its candidate."""
@@ -162,7 +176,7 @@ class Pulses:
         if now > self._progressed_at and not self._disk.is_blocking:
             # Long-running code tends to call C functions that keep this thread from running.
             hold_ms = self._cluster.election_timeout_ticks_max * self._cluster.tick_ms
-            self._activity = host_activity or self.describe()
+            self._activity = host_activity or (self._watchdog.activity() if self._watchdog is not None else "")
             self._send(self._own(hold_ms=hold_ms))
         elif self._was_busy or was_busy:  # the first pulse that is not busy cancels the previous one
             self._activity = ""

@@ -29,6 +29,7 @@ from replog.types import Index
 UNSPLIT_BATCH_MAX: Final = 512
 """Batches up to this size are resolved together: a second round would cost more than it saves."""
 _PORTION_MAX: Final = 128
+Forward = Callable[[bytes], Coroutine[None, None, bytes]]
 
 
 class EmbeddedQueries:
@@ -37,12 +38,20 @@ class EmbeddedQueries:
     Invariant: the open batch, if any, is in the inbox's current list of reads.
     """
 
-    def __init__(self, state_machine: StateMachine, inbox: Inbox, pass_gate: Callable[[], Awaitable[None]]) -> None:
-        """`pass_gate` returns when the state may be read, or raises."""
+    def __init__(
+        self,
+        state_machine: StateMachine,
+        inbox: Inbox,
+        pass_gate: Callable[[], Awaitable[None]],
+        forward: Callable[[], Forward | None],
+    ) -> None:
+        """`pass_gate` returns when the state may be read, or raises.
+
+        `forward` returns how to run a query while the node's code is not in force, or else None.
+        """
         self._state_machine = state_machine
         self._pass_gate = pass_gate
-        self.forward: Callable[[], Callable[[bytes], Coroutine[None, None, bytes]] | None] = lambda: None
-        """Returns how to run a query if the node's code is no longer in force."""
+        self._forward = forward
         self._inbox = inbox
         self._loop, self._thread = asyncio.get_running_loop(), get_ident()
         self._create_future = self._loop.create_future
@@ -67,7 +76,7 @@ class EmbeddedQueries:
         if self._loop.time() >= deadline:
             fail(futures, DeadlineExceeded("the timeout ended before the query could start"))
             return
-        if (forward := self.forward()) is not None:
+        if (forward := self._forward()) is not None:
             for request, future in zip(requests, futures, strict=True):
                 pass_on(self._tasks.start(forward(request)), future)
             return

@@ -96,7 +96,7 @@ class SnapshotThreads:
                 meta.index,
                 error,
             )
-            self._replica.state.quarantine.restore_error = error
+            self._replica.state.restoring.become_failed(error)
             if isinstance(error, SnapshotCorrupt):
                 self._replica.state.snapshots.streams.on_suspect()
 
@@ -142,8 +142,8 @@ class SnapshotThreads:
             if isinstance(step, CorruptSnapshot):
                 raise SnapshotCorrupt(step.reason)
         with self._replica.storage.open_snapshot(meta) as body:
-            self._replica.application.restore(meta.index, body, cluster_version=meta.cluster_version)
-        self._replica.application.checkpoint_now(meta.index, meta.term)
+            self._replica.application.loader.restore(meta.index, body, cluster_version=meta.cluster_version)
+        self._replica.application.checkpoints.checkpoint_now(meta.index, meta.term)
 
 
 def _drop_tracebacks(error: BaseException | None) -> None:

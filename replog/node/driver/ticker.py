@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 # uvloop's timers have millisecond resolution and may fire that much early. A shorter delay would
@@ -22,7 +23,6 @@ class Ticker:
 
     def __init__(self, tick_ms: int, clock: Callable[[], float] = time.monotonic) -> None:
         self._seconds = tick_ms / 1000
-        self._on_tick: Callable[[int], None] = lambda _: None
         self.clock = clock
         self._start = clock()
         self._reported = 0
@@ -39,22 +39,23 @@ class Ticker:
 
     def start(self, on_tick: Callable[[int], None]) -> None:
         """`on_tick` gets how many ticks are due, at least 1."""
-        self._on_tick = on_tick
-        self._arm()
+        self._arm(on_tick)
 
     def stop(self) -> None:
         if self._handle is not None:
             self._handle.cancel()
             self._handle = None
 
-    def _arm(self) -> None:
+    def _arm(self, on_tick: Callable[[int], None]) -> None:
         now = self.clock() - self._start
         due = (int(now / self._seconds) + 1) * self._seconds
-        self._handle = asyncio.get_running_loop().call_later(max(due - now, _TIMER_SECONDS_MIN), self._fire)
+        self._handle = asyncio.get_running_loop().call_later(
+            max(due - now, _TIMER_SECONDS_MIN), partial(self._fire, on_tick)
+        )
 
-    def _fire(self) -> None:
+    def _fire(self, on_tick: Callable[[int], None]) -> None:
         now = self.now_ticks()
         if now > self._reported:
             due, self._reported = now - self._reported, now
-            self._on_tick(due)
-        self._arm()
+            on_tick(due)
+        self._arm(on_tick)

@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from types import FrameType
-from typing import Final
+from typing import Final, Protocol
 
 from replog.replica.application.queries import answers_of, start_answers
 from replog.replica.apply import Applier
@@ -45,6 +45,29 @@ _QUERY_CALLERS: Final = (query_deadline.run_query.__code__, start_answers.__code
 _COMMAND_CALLERS: Final = (Applier.apply_some.__code__,)
 
 
+class QueryListener(Protocol):
+    """What a node does about the watchdog's findings."""
+
+    def on_progress(self) -> None:
+        """Called in the thread when the loop has gone from one slow query to the next."""
+
+    def on_interrupt(self, error: str) -> None:
+        """Called on the loop after a query was interrupted."""
+
+    def on_stuck_query(self) -> None:
+        """Called on the loop at each poll, while a query keeps the state machine's thread stuck."""
+
+
+class OnlyLogged:
+    """The `QueryListener` of a watchdog that only warns."""
+
+    def on_progress(self) -> None: ...
+
+    def on_interrupt(self, error: str) -> None: ...
+
+    def on_stuck_query(self) -> None: ...
+
+
 class Watchdog:
     """Watches the loop on which it was created, from `start` to `stop`."""
 
@@ -52,6 +75,7 @@ class Watchdog:
         self,
         node_id: NodeId,
         applied_index: Callable[[], Index],
+        listener: QueryListener,
         machine: StateMachine | None = None,
         warn: Callable[..., object] | None = None,
     ) -> None:
@@ -65,12 +89,7 @@ class Watchdog:
         self._call_polls = 0
         self.slow_call = ""
         """Names that call once it has run for long enough to be logged; otherwise empty."""
-        self.on_progress: Callable[[], None] = lambda: None
-        """Called in the thread when the loop has gone from one slow query to the next."""
-        self.on_interrupt: Callable[[str], None] = lambda _error: None
-        """Called on the loop after a query was interrupted."""
-        self.on_stuck_query: Callable[[], None] = lambda: None
-        """Called on the loop at each poll, while a query keeps the state machine's thread stuck."""
+        self._listener = listener
         self._queries: dict[query_deadline.RunningQuery, int] = {}
         """The queries of the latest poll, each with the number of polls that have seen it."""
         self._query_frame: FrameType | None = None
@@ -125,7 +144,7 @@ class Watchdog:
         own = of_application(called_by(_QUERY_CALLERS, stack_of(self._loop_thread)))
         before, self._query_frame = self._query_frame, own[-1][0] if own else None
         if before is not None and before is not self._query_frame:
-            self.on_progress()
+            self._listener.on_progress()
 
     def _poll_queries(self) -> None:
         threads = (self._loop_thread, *(self._call[:1] if self._call is not None else ()))
@@ -138,7 +157,7 @@ class Watchdog:
             if polls > _POLLS_BEFORE_INTERRUPT and seconds < _POLL_SECONDS and not self._stopping.wait(seconds):
                 self._interrupt(query)
             if polls > _POLLS_BEFORE_HANDOVER and query.thread != self._loop_thread:
-                self._call_on_loop(self.on_stuck_query)
+                self._call_on_loop(self._listener.on_stuck_query)
 
     def _interrupt(self, query: query_deadline.RunningQuery) -> None:
         is_first, was_spared = not query.error, bool(query.unfinished_write)
@@ -147,7 +166,7 @@ class Watchdog:
                 break
         if is_first and query.error:
             self._log("%s: %s", self._node_id, query.error)
-            self._call_on_loop(self.on_interrupt, query.error)
+            self._call_on_loop(self._listener.on_interrupt, query.error)
         elif query.unfinished_write and not was_spared:
             self._log(
                 "%s: a query has timed out, but is not interrupted, because it may be half way through changing data"

@@ -33,7 +33,8 @@ class MemberClient(AdminClient):
     """Passes a call on to another member, in the name of its caller."""
 
     async def call(self, method: str, request: Message) -> pb.AdminReply:
-        reply, self._channel.connect_seconds_max = pb.AdminReply(), _CONNECT_SECONDS_MAX
+        reply = pb.AdminReply()
+        self._channel.limit_connecting(_CONNECT_SECONDS_MAX)
         self._replog_metadata = ((CALLER_HEADER, claim),) if (claim := on_behalf_of.get()) else ()
         await self._ask(method, request, reply, harmless=False)
         return reply

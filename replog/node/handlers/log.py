@@ -128,7 +128,7 @@ class ClientService:
         session = ServedStream(self.shared, stream)
         self._sessions[session] = None
         if slot is not None:
-            slot.drain = session.stop_reading
+            slot.drain_with(session.stop_reading)
         try:
             await session.run()
         except Refused as refused:

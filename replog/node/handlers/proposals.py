@@ -70,6 +70,9 @@ class SessionProposals:
         self.has_redirected = False
         """A proposal has failed with `NotLeader`, so the client may be looking for the leader."""
 
+    def leader_announced(self) -> None:
+        self.has_redirected = False
+
     def begin(self, request_id: int, propose: pb.Propose) -> None:
         """Pass the commands to the node without waiting. Raises `MalformedMessage`."""
         commands = list(propose.commands)

@@ -112,7 +112,7 @@ class ReplyWriter:
     def fail(self, request_id: int, error: BaseException, request_bytes: int) -> None:
         """Queue `error` as the reply."""
         if isinstance(error, Busy):
-            self._answers.requests_refused += 1
+            self._answers.count_refused()
         elif not isinstance(error, ReplogError):
             logger.error("%s: request %d: %r", self._node_id, request_id, error)
         failure = failure_of(error)

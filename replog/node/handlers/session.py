@@ -158,7 +158,8 @@ class ServedStream:
             if broken is not None:
                 raise broken
         finally:
-            self._queries.link.is_closed = isinstance(self._stream, FrameStream) and not self._stream.has_timed_out
+            if isinstance(self._stream, FrameStream) and not self._stream.has_timed_out:
+                self._queries.link.close()
             self._replies.close()
             leftover = [task for task in (reading, writing, *self._tasks, *self._proposals.tasks) if not task.done()]
             await cancel_and_wait(*leftover)
@@ -186,7 +187,7 @@ class ServedStream:
         except TimeoutError:
             raise Refused(DEADLINE_EXCEEDED, f"no hello within {HELLO_SECONDS_MAX} s") from None
         if isinstance(self._stream, FrameStream):
-            self._stream.take_at_once = self._take_at_once
+            self._stream.open_fast_path(self._take_at_once)
         while data is not None:
             await (self._begin_all(data) if len(data) <= PIECE_BYTES_TARGET else self._begin_in_pieces(data))
             del data  # an idle session keeps no message
@@ -197,7 +198,7 @@ class ServedStream:
         try:
             shared.messages.grow(self._client, 0, len(data))
         except Busy as busy:
-            shared.answers.requests_refused += 1
+            shared.answers.count_refused()
             raise Refused(RESOURCE_EXHAUSTED, str(busy)) from None
         try:
             for piece in pieces_of(data, REQUEST_ITEMS_MAX):
@@ -276,7 +277,7 @@ class ServedStream:
         if self._announces_to is None or self._replies.ended or self._replies.requests_open > SESSION_REQUESTS_MAX:
             return
         if self._wants_changes or (self._proposals.has_redirected and self._group.peers.leader_hint()[0] is not None):
-            self._proposals.has_redirected = False
+            self._proposals.leader_announced()
             self._welcome(self._announces_to)
 
     def _welcome(self, request_id: int) -> None:

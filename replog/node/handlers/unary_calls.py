@@ -56,7 +56,7 @@ class UnaryCalls:
                 raise Refused(streams.RESOURCE_EXHAUSTED, f"too many admin calls: {CALLS_MAX} are in flight")
             task = self._tasks.start(work(call, request), name=f"replog-admin-{request_type.__name__}")
             task.add_done_callback(partial(self._worked, call))
-            call.on_cancelled = task.cancel
+            call.when_cancelled(task.cancel)
 
         return serve
 

@@ -83,7 +83,8 @@ class HttpApi:
             self._authorize(http, route.role)
             body, code = await self._run(request, route), ""
         except Exception as error:  # noqa: BLE001 - a route may raise anything
-            self._shared.answers.requests_refused += isinstance(error, errors.Busy)
+            if isinstance(error, errors.Busy):
+                self._shared.answers.count_refused()
             failure = self._translated(error)
             code = str(failure.status)
             return for_event_source(http, _failure(failure))

@@ -12,10 +12,9 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Callable
 from typing import Final
 
-from replog.config import VOTERS_MAX
+from replog.config import VOTERS_MAX, NodeConfig
 from replog.errors import ConfigError, ReplogError
 from replog.net.scheduling import cancel_and_wait
 from replog.node.group import Group
@@ -35,6 +34,7 @@ from replog.storage.interface import Storage
 from replog.storage.join_record import NO_RECORD, JoinRecord, JoinRecordFile, Pledge
 from replog.system import random
 from replog.text.loggers import named_logger
+from replog.transport.handshake import ReplicaHandshake
 from replog.types import EntryKind, Membership
 
 logger = named_logger("replog")
@@ -66,7 +66,7 @@ class Joiner:
         self._group = group
         self._config = group.config
         self.seeds = Seeds(group.config)
-        self._address: Callable[[], str] = str
+        self._handshake: ReplicaHandshake | None = None
         self._file: JoinRecordFile | None = None
         self._record = NO_RECORD
         """What the file holds."""
@@ -81,9 +81,17 @@ class Joiner:
         self._task: asyncio.Task[None] | None = None
         self._search: asyncio.Task[None] | None = None
 
-    def open(self, storage: Storage, address: Callable[[], str]) -> None:
-        """`address` returns the advertised address. Raises `StorageError` or `ConfigError`."""
-        self._address = address
+    def anchor(self, config: NodeConfig) -> None:
+        """Adopt the settings with absolute paths, for the certificates."""
+        self.seeds = Seeds(config)
+
+    def _address(self) -> str:
+        """The advertised address; empty before `open`."""
+        return self._handshake.address if self._handshake is not None else ""
+
+    def open(self, storage: Storage, handshake: ReplicaHandshake) -> None:
+        """Raises `StorageError` or `ConfigError`."""
+        self._handshake = handshake
         if directory := data_directory_of(storage):
             self._file = directory.join_record
             self._record = self._file.load()
@@ -154,7 +162,7 @@ class Joiner:
             address=self._address(),
             settings=cluster.fingerprint(),
             state_machine=machine_name(self._group.state_machine),
-            cluster_version_max=replica.peers.announcer.supported_version(),
+            cluster_version_max=replica.capabilities.supported_version(),
             knows_cluster=knows_cluster,
             term=replica.core.term,
             leader_address=self._address() if replica.core.is_leader else replica.not_leader().address or "",

@@ -58,7 +58,7 @@ async def search_members(group: Group, profile: Callable[[], Profile]) -> None:
     while group.is_running and not routes.stays_apart:
         await asyncio.sleep(pause * random.uniform(0.5, 1.5))
         if routes.has_stray_seeds:  # they may only have resolved late, and the flag vouches for others
-            routes.has_stray_seeds = (await _check(replica, profile, discover)).leads_nowhere
+            routes.note_seeds(lead_nowhere=(await _check(replica, profile, discover)).leads_nowhere)
         if _may_return(replica):
             pause = min(2 * pause, _PAUSE_SECONDS_MAX)
             view = await discover(*(member.address for member in replica.core.peers.values()))
@@ -74,11 +74,11 @@ async def search_members(group: Group, profile: Callable[[], Profile]) -> None:
             # `Routes` decides whether to use these addresses.
             view = await discover(*routes.others().values())
             routes.vouch_for(_vouched(view, replica))
-            routes.is_among_copies = _has_rival(view) and not _names_member(view, replica)
+            routes.note_copies(are_at_seeds=_has_rival(view) and not _names_member(view, replica))
             for found in view.profiles.values():
                 if found.leader_address:
                     seeds.add(found.leader_address)
-                if not replica.peers.announcer.is_connected(found.node_id):
+                if not replica.capabilities.is_connected(found.node_id):
                     routes.offer(found.node_id, found.address, Standing.UNKNOWN)
             if not routes.is_duplicate and identity.fence is None:
                 # Without a leader, a voter that joined in this node's absence may need its vote.
@@ -104,7 +104,7 @@ async def _check_seeds(group: Group, profile: Callable[[], Profile], discover: C
     contradicted_at = clock()
     while group.is_running and routes.stays_apart:
         check = await _check(replica, profile, discover)
-        routes.has_stray_seeds = check.leads_nowhere
+        routes.note_seeds(lead_nowhere=check.leads_nowhere)
         if not check.is_uncontradicted():
             contradicted_at = clock()
         has_lasted = clock() - contradicted_at >= _UNCONTRADICTED_SECONDS

@@ -28,7 +28,7 @@ REQUEST_SECONDS: Final = 10.0
 class _Client(AdminClient):
     def __init__(self, address: str, seconds: float, config: NodeConfig, certificates: Certificates | None) -> None:
         super().__init__(address, timeout=seconds, tls=config.certificate_files or "")
-        self._channel.certificates = certificates
+        self._channel.use_certificates(certificates)
 
     async def call(self, method: str, own: Profile) -> pb.JoinReply:
         reply = pb.JoinReply()

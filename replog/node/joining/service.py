@@ -80,7 +80,7 @@ class JoinService:
     def _profile(self) -> Profile:
         """This node's profile for a reply. By its history, a caller can tell a copy of a member."""
         own, replica = self._joiner.profile(), self._group.started().replica
-        states_history = replica.peers.announcer.required_version() >= VERSION_14
+        states_history = replica.capabilities.required_version() >= VERSION_14
         return with_history(own, replica.admission.identity) if states_history else own
 
     async def _discover(self, sender: Profile, _audit: Callable[[str], None]) -> None:
@@ -96,7 +96,7 @@ class JoinService:
         if recorded is None or identity.history is None or identity.history.id != history_id:
             return
         is_former = member.incarnation != recorded.incarnation and member.incarnation in admission.directories.known
-        if not (is_former or replica.peers.announcer.is_connected(member.node_id)) and identity.holds(committed):
+        if not (is_former or replica.capabilities.is_connected(member.node_id)) and identity.holds(committed):
             admission.routes.offer(member.node_id, member.address, Standing.BEHIND)
 
     async def _pledge(self, proposer: Profile, audit: Callable[[str], None]) -> None:
@@ -148,7 +148,7 @@ class JoinService:
             joiner,
             self._joiner.profile(),
             replica.core.membership,
-            required_version=replica.peers.announcer.required_version(),
+            required_version=replica.capabilities.required_version(),
             is_open=self.accepts_joins or bool(joiner.member_of),
             replaceable=self._replaceable(joiner),
         )

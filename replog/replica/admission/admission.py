@@ -14,7 +14,6 @@ from replog import history
 from replog.cluster_version import VERSION_5, VERSION_14
 from replog.history import NO_RECORD, TermStart
 from replog.replica.admission.acknowledged import Acknowledged
-from replog.replica.admission.announcer import Announcer
 from replog.replica.admission.directories import Directories
 from replog.replica.admission.identity import Identity
 from replog.replica.admission.judge import ClaimJudge
@@ -22,6 +21,7 @@ from replog.replica.admission.leaders import LeaderVerifier
 from replog.replica.admission.own_claims import OwnClaims
 from replog.replica.admission.processes import Processes
 from replog.replica.admission.readmission import Readmission
+from replog.replica.admission.relocation import Relocation
 from replog.replica.admission.routes import Routes
 from replog.replica.admission.status import AdmissionStatus
 from replog.replica.context import ReplicaContext
@@ -38,7 +38,7 @@ class Admission:
     def __init__(
         self,
         context: ReplicaContext,
-        announcer: Announcer,
+        relocation: Relocation,
         memberships: Iterable[Membership],
         random_bits: Callable[[], int],
     ) -> None:
@@ -47,7 +47,7 @@ class Admission:
         record = found.history if found.history.epoch >= core.membership.epoch else NO_RECORD
         self._node_id = context.node_id
         self._core = core
-        self._announcer = announcer
+        self._capabilities = capabilities = context.capabilities
         self._random_bits = random_bits
         self._founding_tick = BOOTSTRAP_TIMEOUTS * context.cluster.election_timeout_ticks_max
         self.generation = 0
@@ -57,18 +57,16 @@ class Admission:
         self.directories = directories = Directories(
             core, context.node_id, found, memberships, lambda: self.routes.is_catching_up
         )
-        self.processes = Processes(announcer.is_connected)
-        self.readmission = readmission = Readmission(context, directories, self.processes, announcer.is_connected)
-        routes = Routes(context, record, announcer.is_connected, lambda: self.identity.lacks_commit)
+        self.processes = Processes(capabilities.is_connected)
+        self.readmission = readmission = Readmission(context, directories, self.processes, capabilities.is_connected)
+        routes = Routes(context, record, relocation, lambda: self.identity.lacks_commit)
         self.routes: Routes = routes
         self._stored = Acknowledged(context, directories, routes.patience_ticks)
         self.identity: Identity = Identity(
-            context, record, announcer=announcer, directories=directories, readmission=readmission, routes=routes
+            context, record, directories=directories, readmission=readmission, routes=routes
         )
-        self.claims = OwnClaims(
-            context, self.identity, announcer=announcer, directories=directories, readmission=readmission, routes=routes
-        )
-        self.leaders = LeaderVerifier(context, self.identity, self.claims, announcer, routes)
+        self.claims = OwnClaims(context, self.identity, directories=directories, readmission=readmission, routes=routes)
+        self.leaders = LeaderVerifier(context, self.identity, self.claims, routes)
         self.status = AdmissionStatus(context, self.identity, readmission)
         self.judge = ClaimJudge(
             context,
@@ -76,7 +74,6 @@ class Admission:
             claims=self.claims,
             leaders=self.leaders,
             status=self.status,
-            announcer=announcer,
             directories=directories,
             processes=self.processes,
             readmission=readmission,
@@ -89,7 +86,7 @@ class Admission:
         identity = self.identity
         self.claims.sample_for_followers()
         self.leaders.lead(term)
-        if self._announcer.supported_version() < VERSION_5:
+        if self._capabilities.supported_version() < VERSION_5:
             return b""
         seed = (self._node_id, identity.incarnation, identity.run, self._core.process_run, term, self._random_bits())
         random = blake2b(repr(seed).encode(), digest_size=24).digest()
@@ -104,12 +101,17 @@ class Admission:
         the applied state.
         """
         core, identity = self._core, self.identity
-        self.leaders.now_ticks = now_ticks
+        self.leaders.observe_time(now_ticks)
         self.status.tick(now_ticks)
         self.routes.tick(now_ticks)
         self._stored.tick(now_ticks)
-        if cluster_version >= VERSION_14 and core.leader is not None and not self.routes.stays_apart:
-            identity.has_notes |= self.routes.confirm_seeds()
+        if (
+            cluster_version >= VERSION_14
+            and core.leader is not None
+            and not self.routes.stays_apart
+            and self.routes.confirm_seeds()
+        ):
+            identity.require_notes()
         if core.waits_for_initial_members and now_ticks >= self._founding_tick and not identity.knows_cluster:
             core.bootstrap()
         if self.leaders.refused:
@@ -120,13 +122,19 @@ class Admission:
             self.claims.withdraw_claimed_loss()
         return identity.tick(now_ticks, cluster_version, cluster_time)
 
+    def take_reconnection(self) -> bool:
+        """Whether all connections to peers must be closed now. It is true once for each reason."""
+        is_due = self.identity.take_reconnection()
+        self.generation += is_due
+        return is_due
+
     def settle(self) -> Iterator[Effect]:
         """Tell the core and the disk what the peers' claims have shown since the last turn.
 
         If the node was fenced, the fence is durable once the effects have been carried out.
         """
         identity = self.identity
-        identity.is_due = False
+        identity.begin_settling()
         witness = identity.learn_from_claims()
         if witness is not None and not self.leaders.is_verified(witness):
             self.leaders.verify_again()

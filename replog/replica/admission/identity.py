@@ -24,7 +24,6 @@ from msgspec import UNSET
 from replog.cluster_version import VERSION_5
 from replog.history import NO_RECORD, NO_STAMP, Fence, History, HistoryRecord, Presence, Stamp
 from replog.replica.admission import table
-from replog.replica.admission.announcer import Announcer
 from replog.replica.admission.directories import Directories
 from replog.replica.admission.readmission import Readmission
 from replog.replica.admission.routes import Routes
@@ -52,7 +51,6 @@ class Identity:
         context: ReplicaContext,
         record: HistoryRecord,
         *,
-        announcer: Announcer,
         directories: Directories,
         readmission: Readmission,
         routes: Routes,
@@ -65,7 +63,7 @@ class Identity:
         self._core = context.core
         self._storage = log.storage
         self._timeline = log.timeline
-        self._announcer = announcer
+        self._capabilities = context.capabilities
         self._directories = directories
         self._readmission = readmission
         self._routes = routes
@@ -195,7 +193,7 @@ class Identity:
         """Take the history of a verified leader, unless this node's own is final."""
         if self.bound is None:
             self._followed = leader.history
-            if leader.is_bound and self._announcer.supported_version() >= VERSION_5:
+            if leader.is_bound and self._capabilities.supported_version() >= VERSION_5:
                 if not self.has_data:
                     self._directories.forget_proofs(leader)
                 self.bound, self._leader_term = leader.history, leader.term
@@ -214,6 +212,30 @@ class Identity:
         if self.fence is None:
             self.fence = fence
             self.is_due = self.must_reconnect = True
+
+    def refuse_connections(self) -> None:
+        """An open connection has shown another history, so all peers must shake hands again."""
+        self.is_due = self.must_reconnect = True
+
+    def take_reconnection(self) -> bool:
+        is_due, self.must_reconnect = self.must_reconnect, False
+        return is_due
+
+    def note_listing(self, node: NodeId) -> None:
+        """`node` lists an earlier directory of this empty node as a member."""
+        self.listed_by, self.is_due = node, True
+
+    def note_witness(self, peer: Claim) -> None:
+        self.witness, self.is_due = peer, True
+
+    def require_settling(self) -> None:
+        self.is_due = True
+
+    def begin_settling(self) -> None:
+        self.is_due = False
+
+    def require_notes(self) -> None:
+        self.has_notes = True
 
     def note_routes(self) -> None:
         """Have the next turn record what a restart must not forget."""
@@ -337,7 +359,8 @@ class Identity:
 
         The caller must write them before this node sends further votes or acknowledgements.
         """
-        met, self._directories.unsaved_runs = tuple(self._directories.unsaved_runs.values()), {}
+        met = tuple(self._directories.unsaved_runs.values())
+        self._directories.unsaved_runs.clear()
         is_end_due, self._is_end_due, self.has_notes = self._is_end_due, False, False
         self._saved = record = self._record()
         return Notes(
@@ -351,7 +374,7 @@ class Identity:
         """Take a new incarnation, because this directory was rolled back."""
         yield Persist(Renumber())
         self.is_rolled_back, self._is_renumbered = False, True
-        self._readmission.resumed_with = ()
+        self._readmission.forget_resumption()
         self._core.step_down()
         self._changed_incarnation()
 
@@ -362,7 +385,7 @@ class Identity:
     def resume(self, reclaimed: Reclaimed) -> Iterator[Effect]:
         """Take the recorded incarnation again, with the result of `resumption`."""
         latest, members = self._readmission.latest_claim(), self._readmission.agreed_members()
-        if latest is not None and not self.has_data and self._announcer.supported_version() >= VERSION_5:
+        if latest is not None and not self.has_data and self._capabilities.supported_version() >= VERSION_5:
             self.bound = self._followed = latest.history
             self.known_commit, self.is_due = latest.committed, True
         self._saved = record = self._record()

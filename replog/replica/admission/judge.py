@@ -12,7 +12,6 @@ from replog.cluster_version import VERSION_5
 from replog.history import Presence
 from replog.replica.admission import table
 from replog.replica.admission.acknowledged import Acknowledged
-from replog.replica.admission.announcer import Announcer
 from replog.replica.admission.directories import Directories
 from replog.replica.admission.identity import Identity
 from replog.replica.admission.leaders import LeaderVerifier
@@ -39,7 +38,6 @@ class ClaimJudge:
         claims: OwnClaims,
         leaders: LeaderVerifier,
         status: AdmissionStatus,
-        announcer: Announcer,
         directories: Directories,
         processes: Processes,
         readmission: Readmission,
@@ -52,7 +50,7 @@ class ClaimJudge:
         self._claims = claims
         self._leaders = leaders
         self._status = status
-        self._announcer = announcer
+        self._capabilities = context.capabilities
         self._directories = directories
         self._processes = processes
         self._readmission = readmission
@@ -89,7 +87,8 @@ class ClaimJudge:
                 # A process can vote and acknowledge only if it is dialled. To record the run of a
                 # mere caller would make a clone the successor of its original.
                 self._directories.accepted(peer)
-                self._identity.has_notes |= bool(self._directories.unsaved_runs)
+                if self._directories.unsaved_runs:
+                    self._identity.require_notes()
             if not is_dialled:
                 self._processes.called(peer)
             self._accept(peer)
@@ -114,7 +113,8 @@ class ClaimJudge:
         expected = self._note_directory(contact, has_accepted=False).expected
         if field == table.DUPLICATE and expected in (0, peer.incarnation) and not self._routes.is_duplicate:
             # The original has voted and acknowledged since the copy was made.
-            self._routes.is_duplicate = identity.is_due = True
+            self._routes.note_duplicate()
+            identity.require_settling()
             if peer.records == identity.incarnation:
                 identity.note_rollback(peer)
         elif field in table.OF_ROLLBACK and expected == peer.incarnation:
@@ -130,7 +130,7 @@ class ClaimJudge:
             return  # the message has outlasted its connection
         if self._compare(contact := self._meet(message.claim, is_dialled=False)) is not None:
             self._leaders.refuse(source)
-            self._identity.must_reconnect = self._identity.is_due = True
+            self._identity.refuse_connections()
         else:
             self._accept(message.claim)
             self._readmission.heard(message.claim)
@@ -163,7 +163,7 @@ class ClaimJudge:
             address=self._claims.recorded_address(self._node_id),
             age_ms=self._identity.age_ms,
             expected=self._directories.expected(node),
-            required_version=self._announcer.required_version(),
+            required_version=self._capabilities.required_version(),
             last_run=self._directories.last_run(node, peer.incarnation),
             acknowledged=acknowledged,
             acknowledged_at_hello=min(acknowledged, at_hello) if is_dialled and term == core.term else 0,
@@ -211,7 +211,7 @@ class ClaimJudge:
             return rule
         is_listed = peer.is_bound and peer.records not in (0, own.incarnation) and own.version_max >= VERSION_5
         if is_listed and not (own.has_data or own.listed_by):
-            self._identity.listed_by, self._identity.is_due = peer.node, True
+            self._identity.note_listing(peer.node)
 
         rule = table.first_match(table.OF_HISTORY, contact)
         is_offered = self._routes.is_offered(peer.node)
@@ -220,7 +220,7 @@ class ClaimJudge:
         # If exactly half of the voters have been copied, there is no leader, and they must resume.
         # That is no reason to prefer the copy while the recorded directory is connected itself.
         is_even = len(self._core.membership.voters) % 2 == 0
-        may_resume = is_even and self._core.is_cut_off and not self._announcer.is_connected(peer.node)
+        may_resume = is_even and self._core.is_cut_off and not self._capabilities.is_connected(peer.node)
         is_awaited = own.is_leader or is_readmitted or may_resume
         is_other_directory = contact.expected not in (0, peer.incarnation) and not is_awaited
         is_related = rule is None and not (peer.is_duplicate or is_other_directory or self._is_old_copy(peer))
@@ -238,7 +238,7 @@ class ClaimJudge:
             known = max(own.committed, (self._identity.witness or own).committed)
             is_witness = contact.relation is HistoryRelation.SAME and not contact.is_unproven
             if is_news and is_witness and peer.committed > known:
-                self._identity.witness, self._identity.is_due = peer, True
+                self._identity.note_witness(peer)
             return None
         if contact.may_fence and (fence := rule.fence(contact)) is not None:
             self._identity.raise_fence(fence)
@@ -271,7 +271,8 @@ class ClaimJudge:
     def _note_directory(self, contact: Contact, *, has_accepted: bool) -> Contact:
         identity, peer, is_same = self._identity, contact.peer, contact.relation is HistoryRelation.SAME
         self._readmission.heard(peer)
-        identity.is_due |= peer.testimony is not None or not contact.own.has_data
+        if peer.testimony is not None or not contact.own.has_data:
+            identity.require_settling()
         if is_same and peer.records == identity.incarnation and peer.refused_run == identity.run.latest:
             identity.note_rollback(peer)
         # A node of an earlier restore of the same backup refuses this one. Until it has accepted

@@ -12,7 +12,6 @@ from contextlib import suppress
 from replog.cluster_version import VERSION_5, VERSION_7
 from replog.raft.messages import AppendEntries, Heartbeat, TimeoutNow
 from replog.replica.admission import table
-from replog.replica.admission.announcer import Announcer
 from replog.replica.admission.identity import NODES_MAX, Identity
 from replog.replica.admission.own_claims import OwnClaims
 from replog.replica.admission.routes import Routes
@@ -27,9 +26,7 @@ from replog.types import NodeId, Term
 class LeaderVerifier:
     """Decides which messages on open connections may reach the core."""
 
-    def __init__(
-        self, context: ReplicaContext, identity: Identity, claims: OwnClaims, announcer: Announcer, routes: Routes
-    ) -> None:
+    def __init__(self, context: ReplicaContext, identity: Identity, claims: OwnClaims, routes: Routes) -> None:
         self._cluster = context.cluster
         self._node_id = context.node_id
         self._core = context.core
@@ -37,9 +34,9 @@ class LeaderVerifier:
         self._timeline = context.log.timeline
         self._identity = identity
         self._claims = claims
-        self._announcer = announcer
+        self._capabilities = context.capabilities
         self._routes = routes
-        self.now_ticks = 0
+        self._now_ticks = 0
         self.verified_term: Term = -1
         """The latest term whose leader has passed the rules in `table`."""
         self._verified_leader = ""
@@ -50,6 +47,9 @@ class LeaderVerifier:
         """The leader whose claim was last requested, and the tick of that request."""
 
     # -- leaders ----------------------------------------------------------------------------------
+
+    def observe_time(self, now_ticks: int) -> None:
+        self._now_ticks = now_ticks
 
     def lead(self, term: Term) -> None:
         """Note that this node is the leader of `term`."""
@@ -111,23 +111,23 @@ class LeaderVerifier:
         if not is_from_leader or message.term < self._core.term:
             return True  # the core answers a deposed leader with its term
         # A message can outlast its connection, and with it what is known of the sender's version.
-        is_gone = not self._announcer.is_connected(source) and self._announcer.required_version() >= VERSION_5
+        is_gone = not self._capabilities.is_connected(source) and self._capabilities.required_version() >= VERSION_5
         if not (is_gone or self._claims.understands(source)):
             self.verified_term, self._verified_leader = message.term, source
             return True
-        if self._asked != (source, self.now_ticks):  # a leader answers a claim with its own
-            self._asked = source, self.now_ticks
+        if self._asked != (source, self._now_ticks):  # a leader answers a claim with its own
+            self._asked = source, self._now_ticks
             self._claims.recipients.add(source)
         return False
 
     def refuse(self, node: NodeId) -> None:
         """Drop the messages of `node`, whose connection is already open."""
         self.refused = {node, *(self.refused if len(self.refused) < NODES_MAX else ())}
-        self._refused_until = self.now_ticks + self._cluster.election_timeout_ticks_max
+        self._refused_until = self._now_ticks + self._cluster.election_timeout_ticks_max
 
     def expire_refusals(self) -> None:
         """Forget the `refused` peers once their time is up."""
-        if not self._identity.must_reconnect and self.now_ticks >= self._refused_until:
+        if not self._identity.must_reconnect and self._now_ticks >= self._refused_until:
             self.refused = set()  # their connections have ended, or they must pass the table again
             self.verify_again()
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from replog.cluster_version import VERSION_5, VERSION_6, VERSION_7, VERSION_10
-from replog.replica.admission.announcer import Announcer
 from replog.replica.admission.directories import Directories
 from replog.replica.admission.identity import NODES_MAX, Identity
 from replog.replica.admission.readmission import Readmission
@@ -25,7 +24,6 @@ class OwnClaims:
         context: ReplicaContext,
         identity: Identity,
         *,
-        announcer: Announcer,
         directories: Directories,
         readmission: Readmission,
         routes: Routes,
@@ -36,7 +34,7 @@ class OwnClaims:
         self._storage = context.log.storage
         self._timeline = context.log.timeline
         self._identity = identity
-        self._announcer = announcer
+        self._capabilities = context.capabilities
         self._directories = directories
         self._readmission = readmission
         self._routes = routes
@@ -56,7 +54,7 @@ class OwnClaims:
             node=self._node_id,
             incarnation=found.incarnation,
             run=self._identity.run,
-            version_max=self._announcer.supported_version(),
+            version_max=self._capabilities.supported_version(),
             term=core.term,
             is_leader=core.is_leader and self._timeline.last_term == core.term,
             has_leader=core.leader is not None,
@@ -80,7 +78,7 @@ class OwnClaims:
             records_address=self.recorded_address(target),
             refused_run=self.refused_runs.get(target),
             testimony=self._readmission.attest(target) if self._identity.fence is None else None,
-            addresses=self._routes.stated_to(target) if self._announcer.supported_version() >= VERSION_10 else (),
+            addresses=self._routes.stated_to(target) if self._capabilities.supported_version() >= VERSION_10 else (),
             is_duplicate=self._routes.is_duplicate,
         )
 
@@ -97,7 +95,7 @@ class OwnClaims:
         """Sample the end of a new leader's log, so that only a follower that lags must ask."""
         samples = self.sampler.latest()
         for peer in self._core.peers:
-            if self._announcer.knows_version(peer, VERSION_7):
+            if self._capabilities.knows_version(peer, VERSION_7):
                 self._sampled(peer, samples)
 
     def _sampled(self, node: NodeId, samples: tuple[Sample, ...]) -> None:
@@ -109,11 +107,11 @@ class OwnClaims:
 
     def shared_version(self, peer: Claim) -> int:
         """The newest cluster version that both this node and `peer` support."""
-        return min(peer.version_max, self._announcer.supported_version())
+        return min(peer.version_max, self._capabilities.supported_version())
 
     def understands(self, node: NodeId) -> bool:
         """Whether this node and `node` can exchange claims on an open connection."""
-        return self._announcer.knows_version(node, VERSION_5) and self._announcer.supported_version() >= VERSION_5
+        return self._capabilities.knows_version(node, VERSION_5) and self._capabilities.supported_version() >= VERSION_5
 
     def tell_all_peers(self) -> None:
         """Have the next turn send this node's claim to every peer that understands it."""

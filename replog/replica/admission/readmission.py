@@ -265,6 +265,10 @@ class Readmission:
         """Return the members that the witnesses name. `resumption` must have a result."""
         return (self._of_every_quorum() or self._of_this_log())[0].attestation.members
 
+    def forget_resumption(self) -> None:
+        """The node has taken a new incarnation, to which the members' consent does not apply."""
+        self.resumed_with = ()
+
     def resumed(self, members: tuple[NodeId, ...]) -> None:
         """Note that the hard state from `resumption` is durable, so the node is a member again."""
         self._former, self.resumed_with = 0, members

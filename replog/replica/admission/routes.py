@@ -17,7 +17,7 @@ is dialled anyway. So a node whose seeds were edited stays apart until they lead
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum
@@ -28,6 +28,7 @@ from replog.cluster_version import VERSION_14
 from replog.errors import MembershipRefused, NotLeader, TryLater
 from replog.history import HistoryRecord
 from replog.raft.rules.membership import UpdateMember
+from replog.replica.admission.relocation import Relocation
 from replog.replica.claims import ADDRESS_CHARACTERS_MAX, Claim
 from replog.replica.context import ReplicaContext
 from replog.text.escaping import quote
@@ -82,13 +83,11 @@ class Routes:
         self,
         context: ReplicaContext,
         record: HistoryRecord,
-        is_connected: Callable[[NodeId], bool],
+        relocation: Relocation,
         lacks_commit: Callable[[], bool],
     ) -> None:
         """`lacks_commit` tells whether a peer has reported a committed entry beyond this log."""
         cluster = context.cluster
-        self.moved: Callable[[], Mapping[NodeId, str]] = dict
-        """The addresses that an operator has set offline, until they are committed."""
         self.own_address = ""
         """Where this process runs, if that may not be its member address. Set before the start."""
         self.is_duplicate = record.is_duplicate is True
@@ -127,7 +126,8 @@ class Routes:
         self._core = context.core
         self._storage = context.storage
         self._is_enabled = context.config.auto_readmit
-        self._is_connected = is_connected
+        self._relocation = relocation
+        self._is_connected = context.capabilities.is_connected
         self._lacks_commit = lacks_commit
         self.patience_ticks = max(
             _PATIENCE_MS_MIN // cluster.tick_ms, _PATIENCE_TIMEOUTS * cluster.election_timeout_ticks_max
@@ -146,6 +146,20 @@ class Routes:
         self._called_at: dict[NodeId, str | None] = {}
         """The address that each peer had for this node when it last called."""
         self._now_ticks = 0
+
+    # -- what other parts have found --------------------------------------------------------------
+
+    def note_own_address(self, address: str) -> None:
+        self.own_address = address
+
+    def note_duplicate(self) -> None:
+        self.is_duplicate = True
+
+    def note_seeds(self, *, lead_nowhere: bool) -> None:
+        self.has_stray_seeds = lead_nowhere
+
+    def note_copies(self, *, are_at_seeds: bool) -> None:
+        self.is_among_copies = are_at_seeds
 
     # -- lookups ----------------------------------------------------------------------------------
 
@@ -288,7 +302,7 @@ class Routes:
 
     def _recorded(self, node: NodeId) -> str | None:
         member = self._core.membership.members.get(node) or self._core.peers.get(node)
-        return self.moved().get(node, member.address) if member is not None else None
+        return self._relocation.addresses.get(node, member.address) if member is not None else None
 
     def new_address(self) -> str:
         """Return the address to which this node has moved, or an empty string if it has not moved.
@@ -459,7 +473,7 @@ class Routes:
         Call it every tick. It does nothing while another membership change is in progress.
         """
         self.is_duplicate &= not self._core.is_leader
-        if not (self._routes or self.own_address) or self.moved():
+        if not (self._routes or self.own_address) or self._relocation.addresses:
             return
         members = self._core.membership.members
         moves = {

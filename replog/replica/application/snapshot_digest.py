@@ -94,6 +94,16 @@ class DigestBudget:
         """A caller, such as a backup, has asked for the next snapshot, and waits for a digest."""
         self._taken_at = -math.inf
 
+    def note_cost(self, seconds: float) -> None:
+        self.cost_seconds = seconds
+
+    def note_blocking(self, seconds: float) -> None:
+        self.blocking_seconds = seconds
+
+    def prepare(self, *, is_requested: bool) -> None:
+        """A snapshot is about to be taken."""
+        self.is_requested = is_requested
+
     def take(self, now: float) -> bool:
         is_requested, self.is_requested = self.is_requested and self.blocking_seconds <= _BLOCKING_SECONDS_MAX, False
         seconds_max = min(_NEVER_SECONDS, max(_ALWAYS_SECONDS, _SHARE * (now - self._taken_at)))

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from replog.cluster_version import VERSION_14
 from replog.errors import ApplicationOutdated, IncompatibleSchema, ReplayDiverged
 from replog.replica.apply import Applier, Audit
-from replog.replica.audit.digester import Digester, boundary
+from replog.replica.audit.digester import boundary
 from replog.replica.audit.points import OwnPoints
 from replog.replica.audit.records import AuditRecords
-from replog.replica.audit.reporter import Reporter
+from replog.replica.audit.reporter import Reporter, ReportsCode
 from replog.replica.audit.switches import SwitchAudit
 from replog.replica.audit.trust import StateTrust
 from replog.replica.audit.verdicts import Verdicts
@@ -26,7 +26,7 @@ logger = named_logger("replog")
 
 class Auditor(Audit):
     def __init__(self, context: ReplicaContext, records: AuditRecords, applier: Applier, trust: StateTrust) -> None:
-        self.digester = Digester(applier.application)
+        self.digester = trust.digester
         self.verdicts = Verdicts(context, records, trust, self.digester)
         self.points = OwnPoints(context, records, applier, trust, self.verdicts, self.digester)
         self.reporter = Reporter(context, applier, trust, self.points, self.verdicts)
@@ -65,13 +65,13 @@ class Auditor(Audit):
     def caught_up(self) -> None:
         """Note that the node has caught up, so the commands that it applies next are not late."""
         if self._repair.wrong_since is None:
-            self._verification.is_live = True
+            self._verification.become_live()
             self._review()
 
     def poll_acceptance(self) -> None:
         """Check whether an operator has chosen this node's state with `replog accept`."""
         if not self._records.is_accepted():
-            self._trust.is_accepted = False
+            self._trust.forget_acceptance()
         elif not self._trust.is_accepted:
             logger.warning("%s: an operator has accepted this node's state", self._node_id)
             self._trust.accept()
@@ -99,7 +99,7 @@ class Auditor(Audit):
 
     def _may_apply_provisionally(self, first: Index, last: Index) -> bool:
         if self._trust.awaits_restart:
-            self._trust.suspension = "awaits its restart with the code in force"
+            self._trust.begin_wait_for_restart()
             return False
         return self._provisional.may_apply(first, last)
 
@@ -110,10 +110,7 @@ class Auditor(Audit):
             try:
                 self._trust.replay.at_stop(index, time)
             except ReplayDiverged as error:
-                self._verification.refuted_index = (
-                    self._trust.replay.last_index
-                )  # a snapshot must cover the whole record
-                self._verification.refute(error, self._verification.refuted_index)
+                self._verification.refute_record(error, self._trust.replay.last_index)
         if index % self._cluster.state_digest_entries == 0:
             self.points.audit(index // self._cluster.state_digest_entries, with_digest=self.digester.is_spare())
         self._plan()
@@ -124,8 +121,11 @@ class Auditor(Audit):
     def after_switch(self) -> None:
         application, has_decided = self._application, self.barrier == INDEX_MAX
         is_on_disk = application.disk_machine is not None and application.cluster_version >= VERSION_14
-        self._trust.awaits_restart = (
-            is_on_disk and has_decided and application.has_other_code and not self._provisional.is_provisional
+        self._trust.expect_restart(
+            is_expected=is_on_disk
+            and has_decided
+            and application.code.has_other_code
+            and not self._provisional.is_provisional
         )
         self._plan()
 
@@ -156,7 +156,7 @@ class Auditor(Audit):
             return False
         index, has_peers = self._applier.applied_index + 1, len(self._core.membership.members) > 1
         if not (self._found.last_index or self._verification.is_live):
-            self._trust.is_blocked = True
+            self._trust.block()
             if self._repair.wrong_since is None:
                 self._verification.refute(error, index)
         elif (
@@ -178,7 +178,7 @@ class Auditor(Audit):
             return
         self._verification.receive(source, report)
         if report.needs_digest:
-            self.points.urgent_until = self._verification.now_ticks + 3 * self._cluster.heartbeat_ticks
+            self.points.hurry()
         if report.verified_index == 0 or (
             report.code is not None and (report.code.is_changing or report.code.is_switch_due)
         ):
@@ -203,12 +203,11 @@ class Auditor(Audit):
         self._plan()
 
     def events(self) -> Iterator[Effect]:
-        if self.verdicts.events:
-            events, self.verdicts.events = self.verdicts.events, []
-            yield Observe(events, self._applier.applied_index)
+        if self._repair.events:
+            yield Observe(self._repair.take_events(), self._applier.applied_index)
 
     def tick(
-        self, now_ticks: int, snapshot_index: Index, *, has_state: bool, fresh_tick: int | None
+        self, now_ticks: int, snapshot_index: Index, rollout: ReportsCode, *, has_state: bool, fresh_tick: int | None
     ) -> Iterator[Effect]:
         """Advance the digest, audit an idle state, act on timeouts, and send the due reports.
 
@@ -217,7 +216,7 @@ class Auditor(Audit):
         """
         if not self._trust.is_enabled:
             return
-        self._verification.now_ticks = now_ticks
+        self._verification.observe_time(now_ticks)
         if has_state:
             self.points.tick(now_ticks, fresh_tick)
         self._review()
@@ -225,4 +224,4 @@ class Auditor(Audit):
             self.points.record_outcomes()
         self.verdicts.tick(now_ticks)
         yield from self.events()
-        yield from self.reporter.send(now_ticks, snapshot_index, has_state=has_state)
+        yield from self.reporter.send(now_ticks, snapshot_index, rollout, has_state=has_state)

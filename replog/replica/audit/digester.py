@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from math import ceil, log2
-from typing import Final
+from typing import Final, NamedTuple
 
 from replog.replica.application import Application
 from replog.replica.sessions.tally import PERIOD_BITS
@@ -37,13 +37,17 @@ def interval_between(cost: float) -> float:
     return _PERIOD_SECONDS * 2.0 ** ceil(log2(max(1, cost / _SHARE / _PERIOD_SECONDS)))
 
 
+class _Running(NamedTuple):
+    steps: Generator[None, None, Digest]
+    done: Callable[[Digest], None]
+
+
 class Digester:
     """Decides when a digest is affordable, and runs it in steps. At most one is in flight."""
 
     def __init__(self, application: Application) -> None:
         self._application = application
-        self._steps: Generator[None, None, Digest] | None = None
-        self._done: Callable[[Digest], None] = lambda _: None
+        self._running: _Running | None = None
         self._spent = self._previous = 0.0
         self._cost = 0.0
         """The seconds that the faster of the last two digests took.
@@ -55,7 +59,7 @@ class Digester:
 
     @property
     def is_busy(self) -> bool:
-        return self._steps is not None
+        return self._running is not None
 
     def interval_seconds(self, *, is_urgent: bool = False) -> float:
         """Return the shortest time between digests that keeps them within the time budget."""
@@ -73,35 +77,35 @@ class Digester:
 
     def is_spare(self) -> bool:
         """Whether the share has enough left for a digest that finishes in its first step."""
-        return self._cost < _STEP_SECONDS and self._paid_at <= self._application.now() and self._steps is None
+        return self._cost < _STEP_SECONDS and self._paid_at <= self._application.now() and self._running is None
 
     def begin(self, index: Index, sweep: int, done: Callable[[Digest], None]) -> None:
         """Capture the state, which is at `index`. `done` is called now or from a later `step`."""
-        assert self._steps is None
-        self._steps, self._done, self._spent = self._application.digest(index, sweep), done, 0.0
+        assert self._running is None
+        self._running, self._spent = _Running(self._application.digest(index, sweep), done), 0.0
         self.step()
 
     def step(self, *, is_urgent: bool = False) -> None:
-        if self._steps is None:
+        if (running := self._running) is None:
             return
         now, budget = self._application.now, self._application.snapshot_digests
         began = now()
         try:
-            next(self._steps)
+            next(running.steps)
             while now() - began < (_URGENT_STEP_SECONDS if is_urgent else _STEP_SECONDS):
-                next(self._steps)
+                next(running.steps)
         except StopIteration as end:
             digest: Digest = end.value
             spent = max(self._spent + now() - began, digest.thread_seconds)
             self._cost, self._previous = min(spent, self._previous or spent), spent
-            budget.cost_seconds = spent
+            budget.note_cost(spent)
             owed = min(max(self._paid_at - began, -_SAVED_SECONDS), _SAVED_SECONDS + self.interval_seconds())
             self._paid_at = began + owed + self.interval_seconds()
-            self._steps = None
-            self._done(digest)
+            self._running = None
+            running.done(digest)
         else:
             self._spent += now() - began
-            budget.cost_seconds = max(budget.cost_seconds, self._spent)  # the state may have grown
+            budget.note_cost(max(budget.cost_seconds, self._spent))  # the state may have grown
 
     def cancel(self) -> None:
-        self._steps = None
+        self._running = None

@@ -83,6 +83,10 @@ class OwnPoints:
     def is_urgent(self) -> bool:
         return self.needs_digest or self._verification.now_ticks < self.urgent_until
 
+    def hurry(self) -> None:
+        """A peer waits for a digest."""
+        self.urgent_until = self._verification.now_ticks + 3 * self._cluster.heartbeat_ticks
+
     def forget(self) -> None:
         self.recent.clear()
         self.unsent.clear()
@@ -157,7 +161,7 @@ class OwnPoints:
         if (
             self._provisional.record.differs_at
             or self._provisional.whole_digest.is_busy
-            or self._trust.application.view
+            or self._trust.application.loader.view
         ):
             return
         decides = self._trust.decides
@@ -169,12 +173,12 @@ class OwnPoints:
         def publish(digest: Digest | None) -> None:
             parts = digest.parts if digest is not None else {}
             if digest is not None:
-                self._verification.all_parts = digest.all_parts
+                self._verification.digested(digest.all_parts)
                 if digest.is_corrupt and self._core.membership.all_voters == {self._node_id}:  # no peer can outvote it
                     raise LocalFailure("stored data has changed in memory; check the machine, and restart the node")
             # A digest still shows a difference after the window of results has moved on. A state
             # machine without digests reports the checksum of all results for that purpose.
-            self._trust.has_digest |= bool(parts)
+            self._trust.digested(parts)
             if mark is not None and self._may_record():
                 self._mark(mark, digest, sweep=sweep)
             own = {**results, **({} if self._trust.has_digest else all_results), **parts}

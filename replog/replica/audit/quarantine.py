@@ -17,14 +17,14 @@ from typing import Final
 
 from replog.errors import ReplogError, Unavailable
 from replog.raft.core import RaftCore
+from replog.replica.application.restore_progress import RestoreProgress
 from replog.replica.audit.records import AuditRecords
-from replog.replica.effects import Effect, Fail, Observe, StateRepaired
+from replog.replica.effects import Effect, Fail, Observe, StateDiverged, StateRepaired
 from replog.replica.pending import PendingReads
 from replog.types import Index, NodeId
 
 _RETRY_TICKS: Final = 50
-"""The initial delay of the exponential backoff after a failed restore, or a handover."""
-_RETRY_DOUBLINGS_MAX: Final = 6
+"""The initial delay of the exponential backoff after a handover."""
 _HAND_OVER_DOUBLINGS_MAX: Final = 3
 
 
@@ -36,6 +36,8 @@ class StateRepair:
         """The state is wrong only because other code has built it, which is routine."""
         self.divergences = 0
         """The number of divergences detected, on any node."""
+        self.events: list[StateDiverged] = []
+        """The divergences that observers have yet to hear of."""
         self.repaired = 0
         self._core = core
         self._records = records
@@ -53,6 +55,14 @@ class StateRepair:
     def diverged_since(self) -> Index | None:
         """The value of `wrong_since`, unless the state differs only because of a rollout."""
         return None if self.is_for_rollout else self.wrong_since
+
+    def report(self, event: StateDiverged, *, is_counted: bool = True) -> None:
+        self.divergences += is_counted
+        self.events.append(event)
+
+    def take_events(self) -> list[StateDiverged]:
+        events, self.events = self.events, []
+        return events
 
     def _store(self, index: Index) -> None:
         if index != self.outvoted_index:
@@ -107,9 +117,14 @@ class StateRepair:
 
 
 class Quarantine:
-    def __init__(self, node_id: NodeId, core: RaftCore, state_repair: StateRepair, reads: PendingReads) -> None:
-        self.restore_error: Exception | None = None
-        """Why the state machine could not restore the last snapshot that it was given."""
+    def __init__(
+        self,
+        node_id: NodeId,
+        core: RaftCore,
+        state_repair: StateRepair,
+        reads: PendingReads,
+        restoring: RestoreProgress,
+    ) -> None:
         self.state_ahead: Index = 0
         """The index of a durable state machine that waits for its log to be rebuilt, or 0."""
         self.blocked = ""
@@ -118,21 +133,21 @@ class Quarantine:
         self._core = core
         self._state_repair = state_repair
         self._reads = reads
-        self._failures = 0
-        """Consecutive failed restores."""
-        self._retry_tick: int | None = None
+        self._restoring = restoring
         self._hand_overs = 0
         """Leadership transfers started during this quarantine."""
         self._hand_over_tick = 0
 
     @property
     def has_usable_state(self) -> bool:
-        return self.restore_error is None and not self.state_ahead and self._state_repair.diverged_since is None
+        return self._restoring.error is None and not self.state_ahead and self._state_repair.diverged_since is None
 
     def reason(self) -> Unavailable | None:
         """Return the error for callers while this node's state must not be used, or else None."""
-        if self.restore_error is not None:
-            return Unavailable(f"{self._node_id}: {self.restore_error}; the restore will be retried, use another node")
+        if self._restoring.error is not None:
+            return Unavailable(
+                f"{self._node_id}: {self._restoring.error}; the restore will be retried, use another node"
+            )
         if self.state_ahead:
             return Unavailable(f"{self._node_id} is repairing its log up to index {self.state_ahead}; use another node")
         wrong_since = self._state_repair.wrong_since
@@ -143,9 +158,20 @@ class Quarantine:
             )
         return Unavailable(self.blocked) if self.blocked else None
 
+    def block(self, reason: str) -> None:
+        """Set `blocked`. An empty `reason` ends that."""
+        self.blocked = reason
+
+    def await_log(self, index: Index) -> None:
+        """The state machine holds the entries up to `index`, which the log lacks for now."""
+        self.state_ahead = index
+
+    def log_arrived(self) -> None:
+        self.state_ahead = 0
+
     def await_snapshot(self, problem: str) -> None:
         """The node has started without its state."""
-        self.restore_error, self._failures = Unavailable(problem), 1
+        self._restoring.become_failed(Unavailable(problem))
         self._bar_while_time_is_unknown()
 
     def stop_reads(self) -> Iterator[Fail]:
@@ -155,9 +181,8 @@ class Quarantine:
             yield from self._reads.fail_reads(reason)
 
     def restore_ended(self) -> Iterator[Fail]:
-        """The state machine has restored a snapshot, or `restore_error` says why not."""
-        self._failures = self._failures + 1 if self.restore_error is not None else 0
-        self._retry_tick, self.state_ahead = None, 0
+        """The state machine has restored a snapshot, or has failed to."""
+        self.state_ahead = 0
         self._bar_while_time_is_unknown()
         yield from self.stop_reads()
 
@@ -168,7 +193,7 @@ class Quarantine:
         only the restored state has that entry's time.
         """
         core = self._core
-        is_unknown = self.restore_error is not None and core.last_index < core.first_index and not core.is_leader
+        is_unknown = self._restoring.error is not None and core.last_index < core.first_index and not core.is_leader
         core.bar_from_leading("unknown cluster time", is_barred=is_unknown)
 
     def hand_over(self, now_ticks: int) -> None:
@@ -180,7 +205,7 @@ class Quarantine:
         """
         core, repair = self._core, self._state_repair
         donors = repair.donors if repair.diverged_since is not None else ()
-        if self.restore_error is None and not donors:
+        if self._restoring.error is None and not donors:
             self._hand_overs = self._hand_over_tick = 0
             return
         if not core.is_leader or now_ticks < self._hand_over_tick:
@@ -197,9 +222,7 @@ class Quarantine:
 
     def is_restore_due(self, now_ticks: int) -> bool:
         """Whether to try the newest snapshot again now."""
-        if self.restore_error is None:
+        if self._restoring.error is None:
             return False
         self._bar_while_time_is_unknown()
-        if self._retry_tick is None:
-            self._retry_tick = now_ticks + (_RETRY_TICKS << min(self._failures - 1, _RETRY_DOUBLINGS_MAX))
-        return now_ticks >= self._retry_tick
+        return self._restoring.is_retry_due(now_ticks)

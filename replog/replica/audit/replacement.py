@@ -43,7 +43,7 @@ class ReplacementGuard:
         A state is kept if it may be the last one with the outcomes that clients have seen.
         """
         verification = self._verification
-        if not self._trust.is_enabled or self._trust.application.view is not None:
+        if not self._trust.is_enabled or self._trust.application.loader.view is not None:
             return None
         if self._provisional.is_overruled:
             return Reason.DIVERGED
@@ -81,5 +81,5 @@ class ReplacementGuard:
             )
             # This is a warning and not an alert, since it also happens with unchanged code.
             logger.warning("%s: %s", self._node_id, text)
-        verification.is_witnessed = verification.has_other_majority
+        verification.note_witnesses()
         verification.before_copy(late_from)

@@ -1,8 +1,12 @@
-"""Checks a replay against the marks that the node wrote when it first applied those commands.
+"""Checks that a restarted node replays its log with the same outcomes as the first time.
 
-Where the code may change, a leader writes a mark before it returns results, so the record covers
-all that it has acknowledged. The tally is cumulative: any later mark shows a command that now ends
-differently.
+A node writes *marks* while it applies entries. Each has an index, the `Tally` of all results up to
+it, and sometimes a digest of the state. Suppose that a release changes `withdraw` to round down,
+and the node restarts with it after a crash. The replay gives a command another result than its
+caller has received, so the next mark has another tally, and the check raises `ReplayDiverged`.
+
+Where the code may change, a leader writes a mark before it returns results, so the marks cover all
+that it has acknowledged. The tally is cumulative, so no mark is needed for each command.
 """
 
 from __future__ import annotations
@@ -18,13 +22,16 @@ from replog.errors import ReplayDiverged
 from replog.replica.application import Application
 from replog.replica.apply import Audit
 from replog.replica.sessions.tally import Tally
-from replog.statemachine.digests import Parts, finish
+from replog.statemachine.digests import Digest, Parts, finish
 from replog.storage.outcomes import PARTS_MAX, Mark
 from replog.text.escaping import quote
 from replog.types import INDEX_MAX, Index, NodeId, Time
 
 _LOCATING_SECONDS: Final = 0.2
-"""Digests before the last one only narrow down the entry, so they may take this long in total."""
+"""The time budget for comparing digests other than the last one.
+
+The last digest shows whether the state differs. Earlier ones only narrow down the entry at fault.
+"""
 _REMEDY: Final = (
     "Nothing was changed. Start the previous version, stop it cleanly or take a snapshot, and upgrade again, with a new"
     " `code_version` if the fingerprint has missed the change. If the code is unchanged, it is not deterministic; to"
@@ -45,7 +52,7 @@ def _key(name: str) -> int:
 def refusal(
     first: Index, last: Index, difference: str, *, is_certain: bool = True, remedy: str = _REMEDY
 ) -> ReplayDiverged:
-    """The error for a node whose code gives these entries another meaning."""
+    """Return the error for a node whose code gives an entry in this range another outcome."""
     entries = f"the log entry {last}" if first == last else f"one of the log entries {first} to {last}"
     return ReplayDiverged(
         f"this code {'does' if is_certain else 'may'} not replay {entries} as it was first applied: {difference}."
@@ -56,7 +63,7 @@ def refusal(
 
 
 def code_remedy(needed_version: str, node: NodeId, directory: str) -> str:
-    """The ways out if only the code version `needed_version` can rebuild the acknowledged state."""
+    """Return the ways out if only the code version `needed_version` can rebuild the state."""
     return (
         f"Nothing was changed. To keep the outcomes, restart the nodes with code version {needed_version} until the"
         " cluster serves, and deploy again (if periodic snapshots are off, take one first). If that version hangs or"
@@ -84,49 +91,72 @@ class Replay(Audit):
         self._marks = deque(marks)
         self.last_index = self._marks[-1].index if self._marks else 0
         """The index of the last recorded mark, or 0. Later commands cannot be checked here."""
-        self._last_digest = max((mark.index for mark in self._marks if mark.parts), default=0)
+        self._last_digest_index = max((mark.index for mark in self._marks if mark.parts), default=0)
         self.same_digest_index: Index = 0
         """The last mark whose digest covers the whole state, and was reproduced by the replay."""
         self.remedy = _REMEDY
-        self._seconds = 0.0
+        """The advice with which an error ends."""
+        self._digest_seconds = 0.0
         self.skip_to(applied_index)
+
+    def advise(self, remedy: str) -> None:
+        self.remedy = remedy
 
     def skip_to(self, index: Index) -> None:
         """Drop the marks up to `index`, because a snapshot has provided that state."""
         while self._marks and self._marks[0].index <= index:
             self._marks.popleft()
         self.stop = self._marks[0].index if self._marks else INDEX_MAX
-        self._same_outcomes = self._same_state = index
+        # An error names the entries after the last mark that has matched.
+        self._outcomes_match_at = self._state_matches_at = index
 
     def at_stop(self, index: Index, time: Time) -> None:
         """Compare the state with the mark at `index`. Raises `ReplayDiverged` if they differ."""
         mark = self._marks.popleft()
         self.stop = self._marks[0].index if self._marks else INDEX_MAX
         if mark.time != time:
-            return  # of another history, which a restore has replaced
+            return  # the mark belongs to another history, which a restore has replaced
         self._check_outcomes(mark)
-        if mark.parts and (index == self._last_digest or self._seconds < _LOCATING_SECONDS):
+        if mark.parts and (index == self._last_digest_index or self._digest_seconds < _LOCATING_SECONDS):
             self._check_state(mark)
 
     def _check_outcomes(self, mark: Mark) -> None:
-        then, now = Tally.after(mark.index, mark.tally), self._application.sessions.tally
-        if then.since == now.since and then.total != now.total:
+        recorded_tally, tally = Tally.after(mark.index, mark.tally), self._application.sessions.tally
+        # A tally starts over at times, as after a skipped command. Two that have started at
+        # different indexes count different commands, and prove nothing.
+        if recorded_tally.since == tally.since and recorded_tally.total != tally.total:
             outcome = "result" if self._application.compares_results else "outcome"
-            raise refusal(self._same_outcomes + 1, mark.index, f"a command has another {outcome}", remedy=self.remedy)
-        self._same_outcomes = mark.index
+            difference = f"a command has another {outcome}"
+            raise refusal(self._outcomes_match_at + 1, mark.index, difference, remedy=self.remedy)
+        self._outcomes_match_at = mark.index
 
     def _check_state(self, mark: Mark) -> None:
         application = self._application
         began = application.now()
         digest = finish(application.digest(mark.index, mark.sweep))
-        parts = digest.parts
-        self._seconds += application.now() - began
-        for name, value in parts.items():
-            if mark.parts.get(_key(name), value) != value:
-                raise refusal(self._same_state + 1, mark.index, f"{name!r:.200} differs afterwards", remedy=self.remedy)
-        self._same_state = mark.index
-        names = digest.all_parts() if digest.all_parts is not None else parts
-        is_strict = all(mark.parts.get(_key(name), each) == each for name, each in digest.with_strict_parts.items())
-        is_complete = not digest.has_gaps and all(name in parts and _key(name) in mark.parts for name in names)
-        if parts and is_strict and is_complete:
+        self._digest_seconds += application.now() - began
+        if (part := _first_difference(mark, digest.parts)) is not None:
+            difference = f"{part!r:.200} differs afterwards"
+            raise refusal(self._state_matches_at + 1, mark.index, difference, remedy=self.remedy)
+        self._state_matches_at = mark.index
+        if _proves_same_state(mark, digest):
             self.same_digest_index = mark.index
+
+
+def _first_difference(mark: Mark, parts: Parts) -> str | None:
+    """Name a part that differs from `mark`. A digest may be a sample, so either may lack parts."""
+    return next((name for name, value in parts.items() if mark.parts.get(_key(name), value) != value), None)
+
+
+def _proves_same_state(mark: Mark, digest: Digest) -> bool:
+    """Whether `digest` and `mark` agree on everything that a later command could observe.
+
+    A sample without a difference is enough to continue. A change of code needs more before it
+    adopts this replay as the cluster's state (`replog.replica.rollout.rules`).
+    """
+    if not digest.parts or digest.has_gaps:
+        return False
+    if _first_difference(mark, digest.with_strict_parts) is not None:
+        return False  # for example, a dict has the same items in another order
+    names = digest.all_parts() if digest.all_parts is not None else digest.parts
+    return all(name in digest.parts and _key(name) in mark.parts for name in names)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
+from typing import Protocol
 
 from msgspec import structs
 
@@ -18,11 +19,16 @@ from replog.replica.messages import AuditReport, CodeReport, StateReport
 from replog.types import Index, NodeId
 
 
+class ReportsCode(Protocol):
+    """What the reports need of `replog.replica.rollout.coordinator.Rollout`."""
+
+    def report(self) -> CodeReport: ...
+
+
 class Reporter:
     def __init__(
         self, context: ReplicaContext, applier: Applier, trust: StateTrust, points: OwnPoints, verdicts: Verdicts
     ) -> None:
-        self.code_report: Callable[[], CodeReport] = CodeReport
         self.asking: set[NodeId] = set()
         """The peers that wait for this node's recent points."""
         self._node_id = context.node_id
@@ -37,11 +43,11 @@ class Reporter:
         self._sent_code = CodeReport()
         self._sent_tick = -context.cluster.heartbeat_ticks
 
-    def send(self, now_ticks: int, snapshot_index: Index, *, has_state: bool) -> Iterator[Effect]:
+    def send(self, now_ticks: int, snapshot_index: Index, rollout: ReportsCode, *, has_state: bool) -> Iterator[Effect]:
         wrong_since, applied_index = self._repair.wrong_since, self._applier.applied_index
         is_waiting = not self._trust.allows(Use.VOUCH)
         is_due = now_ticks - self._sent_tick >= self._cluster.heartbeat_ticks
-        code, before = self.code_report(), self._sent_code
+        code, before = rollout.report(), self._sent_code
         self._sent_code = structs.replace(code, applied_index=0)
         is_news = bool(self._points.unsent) or (self._sent_code != before and bool(code.since))
         if not (

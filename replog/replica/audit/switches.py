@@ -40,7 +40,7 @@ class SwitchAudit:
         if not provisional.is_provisional:  # only the way of computing the digest can have changed
             replay.skip_to(index)
             return
-        replay.remedy = code_remedy(provisional.record.needed_version, self._node_id, self._directory)
+        replay.advise(code_remedy(provisional.record.needed_version, self._node_id, self._directory))
         try:
             replay.at_stop(index, time)
         except ReplayDiverged:
@@ -76,7 +76,6 @@ class SwitchAudit:
             provisional.confirmed()
             self._verification.confirmed()
         else:
-            provisional.is_overruled |= is_overruled or (switch.is_accepted and self._verification.is_live)
-            provisional.was_compared_with_replay = switch.is_adopted
-            provisional.mismatched(index, match)
+            is_overruled |= switch.is_accepted and self._verification.is_live
+            provisional.mismatched(index, match, is_adoption=switch.is_adopted, is_overruled=is_overruled)
         return True

@@ -10,16 +10,20 @@ from collections.abc import Callable
 from enum import IntFlag, auto
 from typing import Final, NamedTuple
 
-from replog.errors import IncompatibleSchema
+from replog.errors import ApplicationOutdated, IncompatibleSchema, ReplayDiverged
 from replog.replica.application import Application
+from replog.replica.application.code_change import DiscardPhase
 from replog.replica.apply import Applier
+from replog.replica.audit.digester import Digester
 from replog.replica.audit.mixed.provisional import ProvisionalState
 from replog.replica.audit.quarantine import StateRepair
 from replog.replica.audit.records import AuditRecords
 from replog.replica.audit.replay import Replay
 from replog.replica.audit.verification import PeerVerification
 from replog.replica.context import ReplicaContext
-from replog.replica.sessions.tally import Tally
+from replog.replica.effects import StateDiverged
+from replog.replica.stored_snapshots import StoredSnapshots
+from replog.statemachine.digests import Parts
 from replog.storage.outcomes import Mark
 from replog.text.loggers import named_logger
 from replog.types import INDEX_MAX, EntryId, Index
@@ -83,11 +87,11 @@ CONDITIONS: Final = (
     # The remaining conditions arise only when the application's code changes.
     #
     # Another code version is in force, until a majority has this one.
-    Condition("other code", lambda it: it.application.has_other_code, _RESULTS),
+    Condition("other code", lambda it: it.application.code.has_other_code, _RESULTS),
     # The recorded schema is not this code's, until a leader with this code logs its own.
-    Condition("other schema", lambda it: it.application.is_switch_due, Use.PROPOSE),
+    Condition("other schema", lambda it: it.application.code.is_switch_due, Use.PROPOSE),
     # This code may yet fail its migration. The previous one must then find all of its state.
-    Condition("unmigrated", lambda it: it.is_unmigrated and it.application.would_lose_state(), _WRITES),
+    Condition("unmigrated", lambda it: it.is_unmigrated and it.application.code.would_lose_state(), _WRITES),
     # After a rollback, the previous code could not start from a snapshot that has its schema but
     # lacks what this code has removed. The schema usually follows the code at once. The wait is
     # limited, since a canary with an unchanged `code_version` may stay in between for days.
@@ -128,7 +132,14 @@ class StateTrust:
     suspension: str
     removal_ms: int
 
-    def __init__(self, context: ReplicaContext, records: AuditRecords, applier: Applier, repair: StateRepair) -> None:
+    def __init__(
+        self,
+        context: ReplicaContext,
+        records: AuditRecords,
+        applier: Applier,
+        repair: StateRepair,
+        stored: StoredSnapshots,
+    ) -> None:
         """Load the audit's records, so that the replay can be checked against them.
 
         This also advances the core's commit index to the last entry with a recorded outcome, unless
@@ -141,6 +152,7 @@ class StateTrust:
         self._applier = applier
         self.application = application = applier.application
         self.repair = repair
+        self._tick_ms = context.cluster.tick_ms
         self.is_enabled = bool(context.cluster.state_digest_entries)
         self.has_restarted = bool(self._found.last_index)
         self.has_digest = application.is_built_in
@@ -160,7 +172,8 @@ class StateTrust:
         self.is_accepted = False
         """An operator has chosen this node's state, and the cluster has yet to adopt it."""
         self.accepted_at: Index = 0
-        self.provisional = ProvisionalState(context, applier, records)
+        self.provisional = ProvisionalState(context, applier, records, stored)
+        self.digester = Digester(application)
         if not self.is_enabled:
             if repair.outvoted_index:
                 text = "%s: serves a state that was outvoted, because state_digest_entries is 0"
@@ -175,8 +188,10 @@ class StateTrust:
             context.core,
             repair,
             records,
+            context.capabilities,
             stored_index,
             may_change=application.may_change,
+            on_refuted=self._on_refuted,
         )
         self._suspend_at_view()
 
@@ -187,7 +202,7 @@ class StateTrust:
         for mark in marks[:1]:
             if (mark.index, mark.time) == (applied_index, sessions.time) and sessions.tally.since == applied_index:
                 # The state was stored without a tally, so the mark supplies it.
-                sessions.tally = Tally.after(applied_index, mark.tally)
+                sessions.restart_tally(applied_index, mark.tally)
         if marks and not self._found.salvaged_upto:
             core.recall_commit(marks[-1].index)
         return marks
@@ -223,23 +238,25 @@ class StateTrust:
     @property
     def is_unmigrated(self) -> bool:
         """Whether this code is in force before its migration has run, so that it serves nothing."""
-        return self.application.is_unmigrated and not self.application.has_other_code
+        return self.application.code.is_unmigrated and not self.application.code.has_other_code
 
     @property
     def is_removal_pending(self) -> bool:
         """Whether this code is in force, and lacks state that the recorded schema still has."""
         application = self.application
-        is_between_switches = application.is_switch_due and not application.has_other_code
-        return is_between_switches and not self.provisional.is_provisional and application.would_lose_state()
+        is_between_switches = application.code.is_switch_due and not application.code.has_other_code
+        return is_between_switches and not self.provisional.is_provisional and application.code.would_lose_state()
 
     @property
     def is_partial(self) -> bool:
         application = self.application
-        return application.view is not None or (application.is_discarding and application.has_other_code)
+        return application.loader.view is not None or (
+            application.code.discard is DiscardPhase.HIDING and application.code.has_other_code
+        )
 
     @property
     def has_unreadable_view(self) -> bool:
-        return self.application.view is not None and not self.application.view.is_readable
+        return self.application.loader.view is not None and not self.application.loader.view.is_readable
 
     @property
     def is_replaying(self) -> bool:
@@ -265,7 +282,7 @@ class StateTrust:
         A program without working snapshots has nothing better than its results, and relies on them.
         """
         is_opaque = self.has_only_results and bool(self.provisional.whole_digest.is_opaque)
-        return self.provisional.differs or (is_opaque and self.application.has_other_code)
+        return self.provisional.differs or (is_opaque and self.application.code.has_other_code)
 
     @property
     def decided_index(self) -> Index:
@@ -282,6 +299,18 @@ class StateTrust:
 
     # -- events -----------------------------------------------------------------------------------
 
+    def tick(self) -> None:
+        self.removal_ms = self.removal_ms + self._tick_ms if self.is_removal_pending else 0
+
+    def digested(self, parts: Parts) -> None:
+        self.has_digest |= bool(parts)
+
+    def _on_refuted(self, error: ApplicationOutdated, index: Index) -> None:
+        self.replay.skip_to(INDEX_MAX)
+        self.digester.cancel()
+        event = StateDiverged(index=index, right=(), wrong=(self._node_id,), cause=str(error))
+        self.repair.report(event, is_counted=isinstance(error, ReplayDiverged))
+
     def accept(self) -> None:
         """Trust the state on an operator's word, and discard the marks that might contradict it."""
         self.is_accepted, self.accepted_at = True, self._core.committed_index
@@ -291,6 +320,13 @@ class StateTrust:
     def end_acceptance(self) -> None:
         self.is_accepted = False
         self._records.end_acceptance()
+
+    def forget_acceptance(self) -> None:
+        """The operator's mark is no longer on the disk."""
+        self.is_accepted = False
+
+    def block(self) -> None:
+        self.is_blocked = True
 
     def suspend(self, cause: IncompatibleSchema) -> None:
         self.is_blocked = True
@@ -303,8 +339,16 @@ class StateTrust:
             logger.warning("%s: keeps voting and forwards its reads, but %s", self._node_id, self.suspension)
 
     def _suspend_at_view(self) -> None:
-        if self.application.view is not None:
-            self.suspend(self.application.view.refusal)
+        if self.application.loader.view is not None:
+            self.suspend(self.application.loader.view.refusal)
+
+    def expect_restart(self, *, is_expected: bool) -> None:
+        """A switch was applied. Set `awaits_restart`, which takes effect at the next command."""
+        self.awaits_restart = is_expected
+
+    def begin_wait_for_restart(self) -> None:
+        assert self.awaits_restart
+        self.suspension = "awaits its restart with the code in force"
 
     def end_wait_for_restart(self) -> None:
         self.awaits_restart, self.suspension = False, ""
@@ -317,7 +361,8 @@ class StateTrust:
         self.is_blocked, self.awaits_restart, self.suspension = False, False, ""
         self.provisional.restored()
         self.verification.restored(index)
-        self.verification.is_live |= not self.is_enabled
+        if not self.is_enabled:
+            self.verification.become_live()
         self._suspend_at_view()
 
     def _discard_marks(self, index: Index) -> None:

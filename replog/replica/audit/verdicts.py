@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from replog.errors import ApplicationOutdated, ReplayDiverged
 from replog.replica.audit.comparison import Comparison, Disputes, PartVerdict
 from replog.replica.audit.digester import Digester
 from replog.replica.audit.records import AuditRecords
@@ -12,15 +11,13 @@ from replog.replica.audit.trust import StateTrust
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import StateDiverged
 from replog.replica.messages import Point
-from replog.types import INDEX_MAX, Index, NodeId
+from replog.types import Index, NodeId
 
 
 class Verdicts:
     def __init__(self, context: ReplicaContext, records: AuditRecords, trust: StateTrust, digester: Digester) -> None:
         self.comparison = Comparison()
         self.disputes = Disputes(context.cluster.tick_ms)
-        self.events: list[StateDiverged] = []
-        """The divergences that observers have yet to hear of."""
         self._node_id = context.node_id
         self._cluster = context.cluster
         self._core = context.core
@@ -32,7 +29,6 @@ class Verdicts:
         self._digester = digester
         self._outvoted: tuple[tuple[NodeId, ...], Index] = ((), 0)
         """The outvoted nodes and the index of the last divergence that was reported."""
-        trust.verification.on_refuted = self._on_refuted
 
     def reset(self) -> None:
         self.comparison, self.disputes = Comparison(), Disputes(self._cluster.tick_ms)
@@ -92,12 +88,5 @@ class Verdicts:
         return []
 
     def report(self, verdict: PartVerdict) -> None:
-        self._repair.divergences += 1
         event = StateDiverged(index=verdict.index, right=verdict.right, wrong=verdict.wrong, part=verdict.part)
-        self.events.append(event)
-
-    def _on_refuted(self, error: ApplicationOutdated, index: Index) -> None:
-        self._trust.replay.skip_to(INDEX_MAX)
-        self._digester.cancel()
-        self._repair.divergences += isinstance(error, ReplayDiverged)
-        self.events.append(StateDiverged(index=index, right=(), wrong=(self._node_id,), cause=str(error)))
+        self._repair.report(event)

@@ -15,7 +15,7 @@ snapshot (`StateRepair`). A refuted node stops if no peer `may_replace` it.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import Final
+from typing import Final, Protocol
 
 from replog.config import ClusterConfig
 from replog.errors import ApplicationOutdated
@@ -37,6 +37,9 @@ class _Sweep:
     def __init__(self, node_id: NodeId) -> None:
         self._node_id = node_id
         self.pending: set[str] | None = None
+
+    def restart(self) -> None:
+        self.pending = None
 
     def covers(
         self,
@@ -60,6 +63,12 @@ class _Sweep:
         return self.pending.isdisjoint(all_parts())  # the others no longer exist
 
 
+class Auditees(Protocol):
+    """What the verification needs of `replog.replica.capabilities.Capabilities`."""
+
+    def takes_part_in_audits(self, node: NodeId) -> bool | None: ...
+
+
 class PeerVerification:
     def __init__(
         self,
@@ -68,9 +77,11 @@ class PeerVerification:
         core: RaftCore,
         repair: StateRepair,
         records: AuditRecords,
+        peers: Auditees,
         stored_index: Index,
         *,
         may_change: bool,
+        on_refuted: Callable[[ApplicationOutdated, Index], None],
     ) -> None:
         """Resume the phase that was recorded before the restart.
 
@@ -82,9 +93,9 @@ class PeerVerification:
         """The error that describes how the replay has contradicted the record, if it has."""
         self.refuted_index: Index = 0
         """The last index of the record that this node's code cannot reproduce, or 0."""
-        self.on_refuted: Callable[[ApplicationOutdated, Index], None] = lambda _error, _index: None
+        self._on_refuted = on_refuted
         self.may_change = may_change
-        self.takes_part: Callable[[NodeId], bool | None] = lambda _: None
+        self.takes_part = peers.takes_part_in_audits
         """Tells whether a peer sends state reports, or returns None if it is not connected."""
         self.now_ticks = 0
         self.patience_ticks = max(_PATIENCE_MS_MIN // cluster.tick_ms, 2 * cluster.election_timeout_ticks_max)
@@ -147,7 +158,7 @@ class PeerVerification:
         self.phase = phase if late_from else Phase.TRUSTED
         self.late_from, self.is_held, self._against = late_from, self.phase.is_held, None
         if not late_from:
-            self._late_sweep.pending = None
+            self._late_sweep.restart()
         if self.reported_late_from != before:  # even a held node may have to write a checkpoint
             self._store(syncs=bool(late_from))
 
@@ -158,6 +169,20 @@ class PeerVerification:
         self._deadline = self.now_ticks + self.patience_ticks
 
     # -- events -----------------------------------------------------------------------------------
+
+    def observe_time(self, now_ticks: int) -> None:
+        self.now_ticks = now_ticks
+
+    def become_live(self) -> None:
+        """The node has caught up, so the commands that it applies next are not late."""
+        self.is_live = True
+
+    def digested(self, all_parts: Callable[[], Iterable[str]] | None) -> None:
+        self.all_parts = all_parts
+
+    def note_witnesses(self) -> None:
+        """A copy is about to be taken; see `has_other_majority`."""
+        self.is_witnessed = self.has_other_majority
 
     def receive(self, node: NodeId, report: StateReport) -> None:
         replayed = self._reports[node][0].replaying_index if node in self._reports else 0
@@ -185,7 +210,12 @@ class PeerVerification:
             raise error
         self._repair.diverged(index, ())
         self._wait()
-        self.on_refuted(error, index)
+        self._on_refuted(error, index)
+
+    def refute_record(self, error: ApplicationOutdated, last_index: Index) -> None:
+        """As `refute`, for the node's own record. A snapshot must cover all of it."""
+        self.refuted_index = last_index
+        self.refute(error, last_index)
 
     def confirmed(self) -> None:
         """The log or an operator has declared this state to be the right one."""
@@ -195,7 +225,7 @@ class PeerVerification:
 
     def outvoted(self, index: Index, right: tuple[NodeId, ...]) -> None:
         self._enter(Phase.RELEASED, self.late_from)
-        self._doubt_sweep.pending = None
+        self._doubt_sweep.restart()
         self._repair.outvoted(index, right)
 
     def before_copy(self, late_from: Index) -> None:
@@ -203,7 +233,8 @@ class PeerVerification:
 
         A crash may leave either state, so the stored standing is the worse of the two.
         """
-        self._snapshot_late_from, self.is_copy, self._doubt_sweep.pending = late_from, True, None
+        self._snapshot_late_from, self.is_copy = late_from, True
+        self._doubt_sweep.restart()
         if late_from:
             self._enter(
                 Phase.HELD_AGAIN if self.is_held else Phase.RELEASED, min(late_from, self.late_from or late_from)
@@ -214,7 +245,8 @@ class PeerVerification:
         """Note that the snapshot announced by `before_copy` has replaced the state."""
         self.is_live &= self._repair.diverged_since is None
         self.error, self.refuted_index, self._has_own_state = None, 0, False
-        self._late_upto, self._late_sweep.pending = index, None
+        self._late_upto = index
+        self._late_sweep.restart()
         self._enter(Phase.RELEASED, self._snapshot_late_from if self._snapshot_late_from <= index else 0)
         self.before_copy(self.late_from)
 

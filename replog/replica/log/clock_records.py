@@ -11,8 +11,9 @@ import struct
 from collections.abc import Callable
 from typing import Final
 
-from replog.cluster_version import VERSION_2, VERSION_10
+from replog.cluster_version import VERSION_10
 from replog.errors import MalformedMessage
+from replog.replica.capabilities import Capabilities
 from replog.storage.codec import SystemEntry
 from replog.types import Term, Time
 
@@ -31,9 +32,8 @@ def decode_clock_record(payload: bytes) -> tuple[int, bytes]:
 
 
 class ClockRecords:
-    def __init__(self, unix_ms: Callable[[], int], random_bits: Callable[[], int]) -> None:
-        self.cluster_version: Callable[[], int] = lambda: VERSION_2
-        """The highest version that this node has logged."""
+    def __init__(self, capabilities: Capabilities, unix_ms: Callable[[], int], random_bits: Callable[[], int]) -> None:
+        self._capabilities = capabilities
         self._unix_ms = unix_ms
         self._random_bits = random_bits
         self._term: Term = 0
@@ -43,7 +43,7 @@ class ClockRecords:
         """The record that must precede an entry with this term and time, if any."""
         offset_ms = self._unix_ms() - time
         is_current = term == self._term and abs(offset_ms - self._offset_ms) <= _DRIFT_MS_MAX
-        if is_current or self.cluster_version() < VERSION_10:
+        if is_current or self._capabilities.required_version() < VERSION_10:
             return None
         return _LAYOUT.pack(CLOCK_RECORD, offset_ms, self._random_bits().to_bytes(16))
 

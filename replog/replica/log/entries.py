@@ -19,7 +19,6 @@ from replog.replica.log.unsynced import UnsyncedAppends
 from replog.replica.messages import Message
 from replog.storage.batches import join
 from replog.storage.changes import LogWrite
-from replog.storage.codec import encode_membership
 from replog.storage.entry_frames import EntryFrameCodec, memberships_in
 from replog.storage.interface import Storage
 from replog.types import NO_NUMBERS, EntryFrames, EntryKind, Index, Numbers, Term, Time
@@ -50,7 +49,15 @@ class EntrySource(ABC):
 class Entries(EntrySource):
     """Invariant after each turn: the cache is empty, or ends at the core's last index."""
 
-    def __init__(self, cluster: ClusterConfig, config: NodeConfig, storage: Storage, state_time: Time = 0) -> None:
+    def __init__(
+        self,
+        cluster: ClusterConfig,
+        config: NodeConfig,
+        storage: Storage,
+        state_time: Time,
+        is_corrupt: Callable[[Index], bool],
+    ) -> None:
+        """`is_corrupt` is asked about an unreadable entry. True means that it will be repaired."""
         self.storage = storage
         self.codec = EntryFrameCodec.of(cluster)
         last = storage.last_index
@@ -63,12 +70,7 @@ class Entries(EntrySource):
         self._cache = EntryCache(config.cache_bytes)
         self.is_too_full = False
         """The turn must end with `evict`."""
-        self.begin_term: Callable[[Term], bytes] = lambda _term: b""
-        """Returns the payload of this node's first entry as the leader of a term."""
-        self.holds_time: Callable[[], bool] = bool
-        """Whether entries other than commands keep the last time, so that no timer fires."""
-        self.is_corrupt: Callable[[Index], bool] = lambda _index: False
-        """Called when an entry cannot be read. True: that is corruption, and will be repaired."""
+        self._is_corrupt = is_corrupt
 
     def encode(
         self,
@@ -77,14 +79,20 @@ class Entries(EntrySource):
         kind: EntryKind,
         payloads: Sequence[bytes],
         numbers: Numbers = NO_NUMBERS,
+        *,
+        keeps_time: bool = False,
     ) -> EntryFrames:
-        """Frame and checksum a batch. This happens once, on the leader."""
-        is_held = kind is not EntryKind.COMMAND and self.holds_time()
-        time = self.clock.newest if is_held else self.clock.now(term)
+        """Frame and checksum a batch. This happens once, on the leader.
+
+        With `keeps_time`, the batch has the time of the entry before it, so that no timer fires.
+        """
+        time = self.clock.newest if keeps_time else self.clock.now(term)
         return self.codec.encode(first_index, term, kind, payloads, time, numbers)
 
-    def prepare_write(self, ready: Ready) -> LogWrite | None:
+    def prepare_write(self, ready: Ready, encode_own: Callable[[EntriesToWrite], EntryFrames]) -> LogWrite | None:
         """The `LogWrite` for `ready`, or None if it has nothing to persist.
+
+        `encode_own` encodes an entry that the core has created.
 
         New entries are cached now, because they are sent before they are written.
         """
@@ -97,7 +105,7 @@ class Entries(EntrySource):
         frames = []
         for entries in ready.entries:
             batch = (
-                self._own_entry(entries)
+                encode_own(entries)
                 if entries.frames is None
                 else entries.frames.slice(entries.first_index, entries.last_index)
             )
@@ -114,12 +122,6 @@ class Entries(EntrySource):
         )
         self.timeline.follow(write)
         return write
-
-    def _own_entry(self, entry: EntriesToWrite) -> EntryFrames:
-        """Encode an entry that the core has created."""
-        term = entry.terms[0][1]
-        payload = encode_membership(entry.membership) if entry.membership is not None else self.begin_term(term)
-        return self.encode(entry.first_index, term, entry.kind, [payload])
 
     def attach(self, messages: Sequence[CoreMessage]) -> list[Message]:
         """Attach the encoded entries to the appends that lack them.
@@ -167,7 +169,7 @@ class Entries(EntrySource):
         try:
             return self.storage.read_frames(first, last, bytes_max)
         except WalError as error:
-            if not self.is_corrupt(first):
+            if not self._is_corrupt(first):
                 raise
             raise EntriesUnreadable(f"entry {first} is corrupt and being repaired; try again") from error
 

@@ -54,6 +54,9 @@ class LogTimeline:
     def current(self) -> Timeline:
         return replace(self._timeline, last_index=self.last_index)
 
+    def commit(self, index: Index) -> None:
+        self.committed_index = index
+
     def follow(self, write: LogWrite) -> None:
         """Call it for each write of a `Ready`, before its entries are sent."""
         if write.install is not None:

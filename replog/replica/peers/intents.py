@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from replog.cluster_version import VERSION_14
-from replog.replica.admission.announcer import Announcer
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import Send
 from replog.replica.messages import MemberIntent
@@ -22,12 +21,12 @@ from replog.types import NodeId
 class Intents:
     """Sends this node's intent, and keeps the latest one of each peer's running process."""
 
-    def __init__(self, context: ReplicaContext, announcer: Announcer) -> None:
+    def __init__(self, context: ReplicaContext) -> None:
         self.stated_sizes: dict[NodeId, int] = {}
         """The `expected_size` of each peer that has reported one; 0 if it states none."""
         self._config = context.config
         self._core = context.core
-        self._announcer = announcer
+        self._capabilities = context.capabilities
         self._heartbeat_ticks = context.cluster.heartbeat_ticks
         self._ticks = 0
         self._standby_until = 0
@@ -45,13 +44,13 @@ class Intents:
 
     def is_connected(self, node: NodeId) -> bool:
         """Whether `node` is this node, or is connected to it."""
-        return node == self._config.node_id or self._announcer.is_connected(node)
+        return node == self._config.node_id or self._capabilities.is_connected(node)
 
     def takes_part(self, node: NodeId) -> bool:
         """Whether `node` is connected, and knows these messages. It may be this node."""
-        if self._announcer.supported_version() < VERSION_14:
+        if self._capabilities.supported_version() < VERSION_14:
             return False
-        return node == self._config.node_id or self._announcer.knows_version(node, VERSION_14)
+        return node == self._config.node_id or self._capabilities.knows_version(node, VERSION_14)
 
     def stopping(self) -> dict[NodeId, int]:
         """The connected nodes that are stopping, each with the ticks since that became known."""

@@ -17,7 +17,6 @@ from __future__ import annotations
 from typing import Final
 
 from replog.cluster_version import VERSION_10
-from replog.replica.admission.announcer import Announcer
 from replog.replica.context import ReplicaContext
 from replog.replica.peers.intents import Intents
 
@@ -28,12 +27,12 @@ _SIZE_MIN: Final = 3
 class Newcomer:
     """Decides when a node that has asked to join is ready. A member that restarts is exempt."""
 
-    def __init__(self, context: ReplicaContext, announcer: Announcer, intents: Intents) -> None:
+    def __init__(self, context: ReplicaContext, intents: Intents) -> None:
         self.obstacle = ""
         """Why this node, if it is a voter, is not ready yet; empty if nothing speaks against it."""
         self._config = context.config
         self._core = context.core
-        self._announcer = announcer
+        self._capabilities = context.capabilities
         self._intents = intents
 
     def begin(self) -> None:
@@ -44,12 +43,12 @@ class Newcomer:
     @property
     def must_lead(self) -> bool:
         """Whether this node waits for a leader that replaces absent voters."""
-        announcer, leader = self._announcer, self._core.leader
+        capabilities, leader = self._capabilities, self._core.leader
         if not self.obstacle or leader is None or len(self._core.membership.voters) <= _SIZE_MIN:
             return False
-        is_too_old = announcer.is_connected(leader) and not announcer.knows_version(leader, VERSION_10)
+        is_too_old = capabilities.is_connected(leader) and not capabilities.knows_version(leader, VERSION_10)
         # If this node is held at an earlier version too, the leader's version tells nothing.
-        return is_too_old and announcer.supported_version() >= VERSION_10
+        return is_too_old and capabilities.supported_version() >= VERSION_10
 
     def tick(self) -> None:
         core = self._core

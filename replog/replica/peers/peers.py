@@ -5,23 +5,21 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from replog.cluster_version import VERSION_4, VERSION_6, VERSION_14
+from replog.cluster_version import VERSION_4
 from replog.replica.admission.admission import Admission
-from replog.replica.admission.announcer import Announcer
+from replog.replica.admission.relocation import Relocation
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect
 from replog.replica.peers.fitness import Fitness
 from replog.replica.peers.intents import Intents
-from replog.replica.peers.members import Members, Relocation
+from replog.replica.peers.members import Members
 from replog.replica.peers.newcomer import Newcomer
 from replog.replica.peers.replacement import Replacement
 from replog.replica.peers.settings import PeerSettings
-from replog.replica.proposals import Proposals
 from replog.replica.start import base_membership
 from replog.replica.state import ReplicatedState
 from replog.storage.repairs import RepairKind
 from replog.text.loggers import named_logger
-from replog.types import NodeId
 
 logger = named_logger("replog")
 
@@ -32,40 +30,23 @@ _ABSENCE_MS: Final = 30_000
 class Peers:
     """Handshakes call its parts too, also while a turn waits for the disk."""
 
-    def __init__(
-        self, context: ReplicaContext, state: ReplicatedState, proposals: Proposals, random_bits: Callable[[], int]
-    ) -> None:
+    def __init__(self, context: ReplicaContext, state: ReplicatedState, random_bits: Callable[[], int]) -> None:
         found = context.storage.recovered
         recovered = (base_membership(context.cluster, found), *dict(found.memberships).values())
+        self._capabilities = context.capabilities
         self._core = context.core
         self._node_id = context.node_id
         self._absence_ticks = max(1, _ABSENCE_MS // context.cluster.tick_ms)
         self._state = state
         self._journal = context.journal
         self.settings = PeerSettings(context)
-        self.announcer = Announcer(context, state, proposals)
-        self.admission = Admission(context, self.announcer, recovered, random_bits)
         self.relocation = Relocation(context, state.applier)
-        self.fitness = Fitness(context, self.announcer.is_connected)
-        self.intents = Intents(context, self.announcer)
-        self.replacement = Replacement(context, self.announcer, self.intents, self.fitness)
-        self.newcomer = Newcomer(context, self.announcer, self.intents)
+        self.admission = Admission(context, self.relocation, recovered, random_bits)
+        self.fitness = Fitness(context, context.capabilities.is_connected)
+        self.intents = Intents(context)
+        self.replacement = Replacement(context, self.intents, self.fitness)
+        self.newcomer = Newcomer(context, self.intents)
         self.members = Members(context, self.admission, state.reads, recovered)
-        self.admission.routes.moved = lambda: self.relocation.addresses
-        proposals.address_of = self.admission.routes.address_of
-        self.announcer.history = lambda: self.admission.identity.history
-        state.trust.verification.takes_part = self._takes_part_in_audits
-        state.snapshots.streams.can_decompress = lambda node: self.announcer.knows_version(node, VERSION_14)
-        context.log.begin_term = self.admission.begin_term
-
-    def knows_version_4(self, node: NodeId) -> bool:
-        """Whether `node` is connected, and understands messages on repair, space and priority."""
-        return self.announcer.knows_version(node, VERSION_4)
-
-    def _takes_part_in_audits(self, node: NodeId) -> bool | None:
-        if not self.announcer.is_connected(node):
-            return None
-        return self.announcer.knows_version(node, VERSION_6) and node not in self.settings.without_audit
 
     def settle(self, now_ticks: int) -> Iterator[Effect]:
         """Act on what peers' claims have shown, before any more of their messages is processed."""
@@ -78,9 +59,7 @@ class Peers:
             yield from identity.resume(reclaimed)
             text = f"no leader could readmit this node; with the members' consent it resumes in term {reclaimed.term}."
             self._journal.report(RepairKind.MEMBER_READMITTED, text)
-        if identity.must_reconnect:
-            identity.must_reconnect = False
-            admission.generation += 1
+        if admission.take_reconnection():
             yield from self.members.reconnect()
 
     def tick(self, now_ticks: int) -> Iterator[Effect]:
@@ -97,13 +76,12 @@ class Peers:
         self.newcomer.tick()
 
     def log_changes(self) -> None:
-        """As the leader, record the members' versions, incarnations and addresses in the log."""
-        self.announcer.tick()
-        if self.announcer.required_version() >= VERSION_4:
+        """As the leader, record the members' incarnations and addresses in the log."""
+        if self._capabilities.required_version() >= VERSION_4:
             self._core.take_leases_on_demand()
         self.admission.directories.record()
         self.admission.routes.record()
-        if self.announcer.required_version() < self.announcer.supported_version():
+        if self._capabilities.required_version() < self._capabilities.supported_version():
             self._warn_of_absent_members()
 
     def _warn_of_absent_members(self) -> None:
@@ -113,7 +91,7 @@ class Peers:
                     "%s: the cluster version stays at %d while %s is absent; start it, or run"
                     " `replog member remove %s`%s",
                     self._node_id,
-                    self.announcer.required_version(),
+                    self._capabilities.required_version(),
                     node,
                     node,
                     "" if member.incarnation else ". It has never connected, and can join only while there is a leader",

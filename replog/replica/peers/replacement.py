@@ -45,7 +45,6 @@ from replog.config import VOTERS_MAX
 from replog.errors import MembershipRefused, TryLater
 from replog.raft.quorum import failures_tolerated
 from replog.raft.rules.membership import AddLearner, AddVoter, AnyChange, IntendVoters, RemoveNode, RetireNode
-from replog.replica.admission.announcer import Announcer
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import Send
 from replog.replica.messages import MemberIntent, StandbyAccepted
@@ -72,11 +71,11 @@ class _Step(NamedTuple):
 class Replacement:
     """Silence is measured by the current leader, so an election restarts every wait."""
 
-    def __init__(self, context: ReplicaContext, announcer: Announcer, intents: Intents, fitness: Fitness) -> None:
+    def __init__(self, context: ReplicaContext, intents: Intents, fitness: Fitness) -> None:
         config, cluster = context.config, context.cluster
         self._config = config
         self._core = context.core
-        self._announcer = announcer
+        self._capabilities = context.capabilities
         self._intents = intents
         self._fitness = fitness
         self._report_ticks = 2 * cluster.heartbeat_ticks
@@ -163,12 +162,12 @@ class Replacement:
 
     def is_absent(self, node: NodeId) -> bool:
         """Whether this leader misses a member. One that is connected may only be slow."""
-        ticks_min = self._gone_ticks if self._announcer.is_connected(node) else self._absent_ticks
+        ticks_min = self._gone_ticks if self._capabilities.is_connected(node) else self._absent_ticks
         return self._core.silent_ticks(node) >= ticks_min
 
     def is_gone(self, node: NodeId) -> bool:
         """Whether a member has been silent and disconnected for longer than a restart takes."""
-        return self._core.silent_ticks(node) >= self._gone_ticks and not self._announcer.is_connected(node)
+        return self._core.silent_ticks(node) >= self._gone_ticks and not self._capabilities.is_connected(node)
 
     def tick(self) -> None:
         core = self._core
@@ -237,14 +236,14 @@ class Replacement:
             peer.node: self._caught_up_ticks.get(peer.node, 0) + 1
             for peer in peers
             if peer.node in membership.learners and not membership.members[peer.node].stays_learner
-            if peer.recently_active and peer.match_index >= index_min and self._announcer.is_connected(peer.node)
+            if peer.recently_active and peer.match_index >= index_min and self._capabilities.is_connected(peer.node)
         }
 
     def _index_to_reach(self, node: NodeId) -> Index:
         return self._lacking.get(node, 0) if node in self._caught_up_ticks else self._committed_index
 
     def _due_steps(self) -> Iterator[_Step]:
-        is_recording = self._announcer.required_version() >= VERSION_10
+        is_recording = self._capabilities.required_version() >= VERSION_10
         if is_recording:
             yield from self._resize()
         if self._config.auto_promote:
@@ -262,7 +261,7 @@ class Replacement:
         recorded = self._core.membership.intended_voters
         stated = [size for size in (self._config.expected_size, *self._stated_sizes) if size <= count]
         # The first record adopts the voters as they are. Until then, some may be replacements.
-        is_first = not recorded and self._announcer.required_version() >= VERSION_10
+        is_first = not recorded and self._capabilities.required_version() >= VERSION_10
         return max(recorded, *stated, _odd(count if is_first else min(count, _VOTERS_MIN)))
 
     def _resize(self) -> Iterator[_Step]:
@@ -411,7 +410,7 @@ class Replacement:
         """
         voters, silent_ticks = self._core.membership.voters, self._core.silent_ticks(voter)
         if len(voters) % 2 == 0:
-            return silent_ticks >= self._absent_ticks or not self._announcer.is_connected(voter)
+            return silent_ticks >= self._absent_ticks or not self._capabilities.is_connected(voter)
         present = [each for each in voters if not self.is_absent(each)]
         ticks_min = self._dead_ticks if failures_tolerated(present, voters) else self._gone_ticks
         return silent_ticks >= ticks_min

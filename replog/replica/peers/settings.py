@@ -28,7 +28,7 @@ class PeerSettings:
         cluster, found = context.cluster, context.storage.recovered
         self._cluster = cluster
         self._core = context.core
-        self.without_audit: set[NodeId] = set()
+        self._capabilities = context.capabilities
         self._differing: set[NodeId] = set()
         if found.lease_promise_ms > cluster.lease_promise_ms:
             promise_ends = found.lease_promise_ms // cluster.tick_ms + 2
@@ -44,10 +44,7 @@ class PeerSettings:
     def seen(self, node: NodeId, theirs: ClusterConfig) -> None:
         """`node` has connected. Call it before delivering any message of that connection."""
         self._limit_lease(theirs)
-        if theirs.state_digest_entries:
-            self.without_audit.discard(node)
-        else:
-            self.without_audit.add(node)
+        self._capabilities.note_audit_setting(node, is_enabled=bool(theirs.state_digest_entries))
         if theirs.fingerprint() == self._cluster.fingerprint():
             self._differing.discard(node)
         else:

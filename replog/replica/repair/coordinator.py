@@ -42,7 +42,7 @@ class CorruptionRepair:
     """
 
     def __init__(self, context: ReplicaContext, state: ReplicatedState, peers: Peers) -> None:
-        log, storage, snapshots, quarantine = context.log, context.storage, state.snapshots, state.quarantine
+        log, storage, snapshots = context.log, context.storage, state.snapshots
         self._agenda = context.agenda
         self._hard_state_problem = peers.admission.readmission.problem
         files = data_directory_of(storage)
@@ -79,12 +79,12 @@ class CorruptionRepair:
         self.files: FileExchange | None = None
         if self.repairer is None:
             return  # the remaining parts exist only with one
-        if (state_files := state.application.files) is not None:
-            can_ask = partial(peers.announcer.knows_version, version=VERSION_14)
+        if (state_files := state.application.checkpoints.files) is not None:
+            can_ask = partial(context.capabilities.knows_version, version=VERSION_14)
             self.files = FileExchange(context, state, state_files, self.repairer, can_ask)
 
         def may_ask(node: NodeId) -> bool:  # the cluster version can be lost with the hard state
-            return storage.recovered.cluster_version >= VERSION_4 or peers.knows_version_4(node)
+            return storage.recovered.cluster_version >= VERSION_4 or context.capabilities.knows_version_4(node)
 
         def new_inquiry() -> Inquiry:
             return Inquiry(context, self._now_ticks, may_ask)
@@ -92,13 +92,12 @@ class CorruptionRepair:
         self._holes = Holes(context, self.repairer, state, self._donor, new_inquiry)
         self._rebuild = Rebuild(context, self.repairer, self._donor, new_inquiry(), state.requester)
         self._disposal = Disposal(context, self.repairer, self._donor, new_inquiry())
-        log.is_corrupt = self._is_corrupt
-        if self.repairer.skipped_snapshot_index > snapshots.index:
+        if self.repairer.skipped_snapshot_index > snapshots.stored.index:
             self._replace_from = self.repairer.skipped_snapshot_index
-        self._is_state_missing = quarantine.restore_error is not None
+        self._is_state_missing = state.restoring.error is not None
         if self._is_state_missing:  # the checkpoint is useless without it
-            snapshots.lose()
-            self._replace_from = snapshots.index
+            snapshots.stored.lose()
+            self._replace_from = snapshots.stored.index
 
     # -- state --
 
@@ -133,13 +132,17 @@ class CorruptionRepair:
             self._findings.append(finding)
         self._schedule()
 
-    def _is_corrupt(self, index: Index) -> bool:
+    def is_corrupt(self, index: Index) -> bool:
         """Whether corruption explains why reading the entry `index` has failed."""
-        assert self.repairer is not None
+        if self.repairer is None:
+            return False
         suspects = self._holes.suspects
         if index not in suspects and self.repairer.find_hole(index) is not None:
             self.found(SuspectEntries(index))
         return index in suspects
+
+    def count_scrub(self) -> None:
+        self.scrubs += 1
 
     def receive(self, message: RepairRequest | RepairReply) -> None:
         core = self._core
@@ -217,7 +220,7 @@ class CorruptionRepair:
     def _adopt(self, repairer: Repairer, meta: SnapshotMeta) -> Iterator[Effect]:
         """Take one step in using a snapshot. It is all committed, so that needs no leader."""
         core = self._core
-        if not repairer.has_received(meta) or meta.index < self._snapshots.index or meta.term > core.term:
+        if not repairer.has_received(meta) or meta.index < self._snapshots.stored.index or meta.term > core.term:
             return
         if meta.index > core.committed_index:
             if core.holds(EntryId(meta.term, meta.index)):
@@ -241,7 +244,7 @@ class CorruptionRepair:
             first_index=request.first_index,
             frames=frames.buffer if frames is not None else b"",
             lineage=lineage,
-            snapshot_index=self._snapshots.index,
+            snapshot_index=self._snapshots.stored.index,
             last=core.last_entry,
             is_leader=self._has_led_last_term(self._led_term),
             was_leader=self._has_led_last_term(self._storage.recovered.led_term),
@@ -261,7 +264,9 @@ class CorruptionRepair:
         """Replace corrupt snapshots, and a corrupt hard state."""
         snapshots, repairer, report = self._snapshots, self.repairer, self._journal.report
         assert repairer is not None
-        while self._findings and not snapshots.is_writing:  # its compaction relies on the snapshots that are there
+        while (
+            self._findings and not snapshots.stored.is_writing
+        ):  # its compaction relies on the snapshots that are there
             match self._findings.pop():
                 case CorruptHardState(reason):
                     yield repair_step(repairer.rewrite_hard_state)
@@ -269,8 +274,8 @@ class CorruptionRepair:
                 case CorruptSnapshot(meta, reason) if repairer.has_snapshot(meta):
                     yield repair_step(repairer.set_aside, meta)
                     report(RepairKind.SNAPSHOT_DAMAGED, f"{reason}. It is no longer used. Check the disk.")
-                    if meta.index == snapshots.index:
-                        snapshots.lose()
+                    if meta.index == snapshots.stored.index:
+                        snapshots.stored.lose()
                         self._replace_from = meta.index
                     else:
                         yield DiskWork(repairer.prune_evidence)
@@ -278,14 +283,17 @@ class CorruptionRepair:
                     pass
         if not self._replace_from:
             return
-        if snapshots.index >= self._replace_from and not snapshots.is_lost:
-            text = f"replaced the corrupt snapshot at index {self._replace_from} with one at {snapshots.index}."
+        if snapshots.stored.index >= self._replace_from and not snapshots.stored.is_lost:
+            text = f"replaced the corrupt snapshot at index {self._replace_from} with one at {snapshots.stored.index}."
             if self._is_state_missing:
-                text, self._is_state_missing = f"received the state at index {snapshots.index} from a peer.", False
+                text, self._is_state_missing = (
+                    f"received the state at index {snapshots.stored.index} from a peer.",
+                    False,
+                )
             report(RepairKind.SNAPSHOT_REPLACED, text)
             self._replace_from = 0
             yield DiskWork(repairer.prune_evidence)
-        elif self._state.quarantine.restore_error is not None:
+        elif self._state.restoring.error is not None:
             yield from self._requester.want(self._replace_from, sorted(self._core.peers), self._now_ticks)
         elif self._state.applier.applied_index >= self._replace_from:
             yield from snapshots.take_soon()

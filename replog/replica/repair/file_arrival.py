@@ -17,7 +17,7 @@ from replog.replica.application.state_files import INCOMING, StateFiles
 from replog.replica.messages import SnapshotChunk
 from replog.replica.repair.file_fetcher import FileFetcher, Job
 from replog.replica.sessions.format import read_table
-from replog.replica.snapshots.policy import Snapshots
+from replog.replica.snapshots.coordinator import Snapshots
 from replog.replica.snapshots.transfer import SnapshotProgress
 from replog.statemachine import StateFile
 from replog.storage.corruption.repairer import Repairer
@@ -73,7 +73,7 @@ class FileArrival:
         else:
             self._outcome = ""
         finally:
-            self._snapshots.fetching = None
+            self._snapshots.note_fetching(None)
 
     def _collect(self, last: SnapshotChunk, may_evict: Callable[[], bool]) -> Job[None]:
         fetcher, pool = self._fetcher, self._files.pool
@@ -89,7 +89,7 @@ class FileArrival:
             for file in files:
                 del missing[file]
                 progress = replace(progress, done_bytes=progress.done_bytes + file.size_bytes)
-            self._snapshots.fetching = progress
+            self._snapshots.note_fetching(progress)
 
         search = pool.search(wanted, [each.path for each in self._files.listed()])
         while (found := (yield from fetcher.in_thread(partial(next, search, None)))) is not None:

@@ -14,7 +14,7 @@ from replog.replica.context import ReplicaContext
 from replog.replica.effects import AfterRead, Effect, ReadAndSend
 from replog.replica.messages import FileReply, FileRequest, Message
 from replog.replica.snapshots.compression import compressed
-from replog.replica.snapshots.policy import Snapshots
+from replog.replica.snapshots.coordinator import Snapshots
 from replog.statemachine import StateFile
 from replog.types import NodeId
 

@@ -62,11 +62,11 @@ class FileExchange:
             snapshots.has_state
             and state.repair.wrong_since is None
             and not self.arrival.is_active
-            and state.application.flushed_index >= snapshots.index
+            and state.application.checkpoints.flushed_index >= snapshots.stored.index
             and state.applier.applied_index >= self.arrival.index
         )
         if is_settled and not state.requester.corrupt_index:
             self.arrival.release()
-        if snapshots.pins is not None and not snapshots.is_writing:
+        if snapshots.pins is not None and not snapshots.stored.is_writing:
             may_sweep = is_settled and state.fresh_tick is not None
             yield from snapshots.pins.tick(snapshots.streams.indexes, may_sweep=may_sweep)

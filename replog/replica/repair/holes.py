@@ -107,8 +107,8 @@ class Holes:
 
     def _compact(self, suspect: Index, hole: Hole) -> Iterator[Effect]:
         snapshots = self._snapshots
-        meta = snapshots.meta
-        if meta is None or meta.index < hole.last or snapshots.is_lost:
+        meta = snapshots.stored.meta
+        if meta is None or meta.index < hole.last or snapshots.stored.is_lost:
             yield from snapshots.take_soon()
             return
         yield repair_step(self._repairer.drop_through, suspect, meta.index)

@@ -1,11 +1,13 @@
-"""Rebuilds a log that was split at the start (`replog.storage.corruption.salvage`).
+"""Rebuilds a log in which the node has found corruption at its start.
 
-The node appends the entries of its former log again, from the salvage and from peers. That needs
-no leader: the result is a prefix of what it had before. What cannot be had that way comes from a
-leader as ordinary appends, or as a snapshot.
+Suppose that a log has 100 entries, and entry 40 is corrupt. The start keeps the entries up to 39,
+and moves the rest into a *salvage* (`replog.storage.corruption.salvage`). This module then fetches
+entry 40 from a peer, and appends 41 to 100 from the salvage. That needs no leader, because the
+result is a prefix of the log that the node had before. Entries that neither source has arrive from
+a leader as ordinary appends, or in a snapshot.
 
-Until then the node must not help to elect a candidate that lacks what it may have acknowledged.
-Its vote for a candidate whose log ends earlier than its former one is::
+The node may have acknowledged all 100 entries. Until it has them again, it must not help to elect a
+candidate that lacks some of them. Its vote for a candidate whose log ends earlier is::
 
     refused         by default
     conditional     if the intact members include one of every quorum, since one of them then
@@ -41,7 +43,7 @@ _ELECTIONS_AWAITED: Final = 5
 
 
 class Rebuild:
-    """Active while there is a salvage."""
+    """Restores the entries of the open salvages, and limits this node's votes until it has them."""
 
     def __init__(
         self, context: ReplicaContext, repairer: Repairer, donor: Donor, inquiry: Inquiry, requester: SnapshotRequester
@@ -57,16 +59,19 @@ class Rebuild:
         self._requester = requester
         self._report = context.journal.report
         self._leader_ends: dict[int, EntryId] = {}
-        """By term: the end of its leader's log, at some time since this process started."""
+        """For each term, where its leader's log has ended at some time since this process began."""
         self._peer_ends: dict[NodeId, EntryId] = {}
+        """The last entry of each peer that has replied."""
         self._restarted_leaders: set[int] = set()
         """The terms whose leader has answered after a restart."""
         self._sources: Counter[NodeId] = Counter()
         """The number of restored entries, by where they came from."""
         self._is_tail_given_up = False
+        """No voter has the next entry, so what may have been a torn write is taken to be one."""
         self._hopeful_tick = 0
         """The last tick at which there was a leader, or a peer that might have the next entry."""
         self._election_ticks = _ELECTIONS_AWAITED * context.cluster.election_timeout_ticks_max
+        # If only a torn write was cut off, there is no repair to report.
         self._is_corrupt = any(
             each.plan.certain.index > each.plan.last_kept for each in (*salvages, *repairer.replaced)
         )
@@ -82,22 +87,37 @@ class Rebuild:
         self._note_ends(replies)
         yield from self._close_superseded()
         if self._salvages:
-            # Only the newest: a leader may still count on what that one had acknowledged.
-            salvage, first = self._salvages[-1], core.last_index + 1
-            offers = [(reply.source, inquiry.accept(reply, first, salvage.lineage)) for reply in replies]
-            offers.append((self._node_id, self._donor.find(first, INDEX_MAX, salvage.lineage.entries(first))[0]))
-            for source, frames in offers:
-                if frames is not None and not self.has_progressed and self._continues(salvage):
-                    self._append(source, frames, now_ticks)
+            # A log that was split again during its repair has several salvages. Only the newest
+            # may be continued, since a leader may still count on what that log had acknowledged.
+            salvage = self._salvages[-1]
+            self._append_first_offer(salvage, replies, now_ticks)
             if not self.has_progressed:
-                yield from inquiry.ask(first, self._last_missing(salvage), salvage.lineage, now_ticks)
-                if not self._has_leader and self._is_exhausted(now_ticks):
-                    yield from self._requester.want(first, inquiry.with_snapshot(first), now_ticks)
+                yield from self._ask_peers(salvage, now_ticks)
         self._limit_votes()
+
+    def _append_first_offer(self, salvage: Salvage, replies: Sequence[RepairReply], now_ticks: int) -> None:
+        """Append the next entries of the former log, from a peer's reply or else from this disk."""
+        first = self._core.last_index + 1
+        offers = [(reply.source, self.inquiry.accept(reply, first, salvage.lineage)) for reply in replies]
+        offers.append((self._node_id, self._donor.find(first, INDEX_MAX, salvage.lineage.entries(first))[0]))
+        for source, frames in offers:
+            if frames is not None and self._continues(salvage):
+                self._append(source, frames, now_ticks)
+                return
+
+    def _ask_peers(self, salvage: Salvage, now_ticks: int) -> Iterator[Effect]:
+        """Ask for the missing entries. If no peer has them and none leads, ask for a snapshot."""
+        first = self._core.last_index + 1
+        yield from self.inquiry.ask(first, self._last_missing(salvage), salvage.lineage, now_ticks)
+        if not self._has_leader and self._is_exhausted(now_ticks):
+            yield from self._requester.want(first, self.inquiry.with_snapshot(first), now_ticks)
 
     @property
     def _has_leader(self) -> bool:
-        """A node that lacks entries does not campaign, so it remembers a dead leader."""
+        """Whether this node hears a leader.
+
+        A node that lacks entries does not campaign, so `core.leader` may name a dead one.
+        """
         return self._core.leader is not None and not self._core.is_cut_off
 
     def _continues(self, salvage: Salvage) -> bool:
@@ -111,18 +131,23 @@ class Rebuild:
         self.has_progressed, self._is_tail_given_up = True, False
 
     def _last_missing(self, salvage: Salvage) -> Index:
+        """The end of the gap that follows the log, after which the salvage is intact again."""
         following = salvage.next_intact(self._core.last_index + 1)
         return following - 1 if following is not None else salvage.plan.possible.index
 
     def _is_exhausted(self, now_ticks: int) -> bool:
+        """Whether every peer has refused the next entry, or the wait for answers is over."""
         inquiry = self.inquiry
         return inquiry.is_overdue(now_ticks) or inquiry.is_refused_by(inquiry.peers, self._core.last_index + 1)
 
     def _note_ends(self, replies: Sequence[RepairReply]) -> None:
-        """Learn how far a term's committed entries can reach.
+        """Learn from the replies how far the committed entries of a term can reach.
 
-        A leader that has restarted may have taken lost entries for a torn write. Its word counts
-        only together with the log of every other member.
+        A corrupt tail may have held any number of entries. But if the leader of their term reports
+        that its log ends at index 70, none after 70 was committed, and this node need not get them.
+
+        A leader that has restarted may itself have lost entries, and taken that for a torn write.
+        Its report counts only together with the last entry of every other member.
         """
         ends = [reply.last for reply in replies if reply.is_leader]
         self._peer_ends.update((reply.source, reply.last) for reply in replies)
@@ -136,25 +161,26 @@ class Rebuild:
                 self._leader_ends.setdefault(end.term, end)
 
     def _had_more_than(self, leader_end: EntryId) -> bool:
-        """Whether the former log is known to continue in that term.
+        """Whether this node's former log had a later entry of that term than its leader reports.
 
-        The leader has then crashed. It may not have synced those entries, but it may also have
-        committed them and lost them unnoticed.
+        The leader has then crashed. It may never have synced that entry, but it may also have
+        committed it and lost it unnoticed, so its report is ignored.
         """
         following = EntryId(leader_end.term, leader_end.index + 1)
         return any(salvage.lineage.has(following) for salvage in self._salvages)
 
     def _bounded(self, end: EntryId) -> EntryId:
-        """What a term's leader has committed with this node's help is in that leader's log."""
+        """Lower `end` to the end of its leader's log, which has all that this leader committed."""
         return min(end, self._leader_ends.get(end.term, EntryId(TERM_MAX, INDEX_MAX)))
 
     def _close_superseded(self) -> Iterator[Effect]:
+        """Close each salvage whose last possibly committed entry the log has reached or passed."""
         for salvage in tuple(self._salvages):
             if self._core.last_entry >= self._bounded(salvage.plan.possible):
                 yield repair_step(self._repairer.close_salvage, salvage)
 
     def report_repaired(self) -> None:
-        """Call it when the log has been shown to have the committed entries of every salvage."""
+        """Record the repair, once the log is known to have every salvage's committed entries."""
         if self._is_corrupt or self._sources:
             sources = [
                 f"{count} {'entry' if count == 1 else 'entries'} from {'this disk' if node == self._node_id else node}"
@@ -166,6 +192,11 @@ class Rebuild:
     # -- voting --
 
     def _limit_votes(self) -> None:
+        """Give the core the limits of the module's table.
+
+        The former log ended at `certain` at least, and at `possible` at most. A candidate whose log
+        ends before `required` is refused, and one before `lost` gets a conditional vote.
+        """
         core = self._core
         possible = max([_NOTHING, *(self._bounded(each.plan.possible) for each in self._salvages)])
         certain = max([_NOTHING, *(self._bounded(each.plan.certain) for each in self._salvages)])
@@ -185,7 +216,10 @@ class Rebuild:
         )
 
     def _replies_of_members(self) -> list[RepairReply]:
-        """A node that a later log has removed is treated as if it were down."""
+        """Return the refusals of the peers, without those that a later log has removed.
+
+        Such a peer is treated as if it were down, since it no longer belongs to any quorum.
+        """
         replies = self.inquiry.refusals.values()
         latest = max((each for each in replies if not each.is_damaged), key=lambda each: each.last, default=None)
         return [
@@ -201,7 +235,7 @@ class Rebuild:
         return not self.inquiry.is_overdue(now_ticks) and self._core.leader not in self.inquiry.refusals
 
     def problem(self, now_ticks: int) -> str:
-        """Names the entries that no member has supplied; empty while the repair advances."""
+        """Name the entries that no member has supplied; empty while the repair advances."""
         core = self._core
         if not self._salvages or self._has_leader or not self.inquiry.is_overdue(now_ticks):
             return ""

@@ -49,11 +49,11 @@ class IncomingSnapshots:
 
     def receive(self, chunk: SnapshotChunk) -> Iterator[Effect]:
         core, state = self._core, self._state
-        if state.quarantine.restore_error is None and not self._guard.accepts(chunk):
+        if state.restoring.error is None and not self._guard.accepts(chunk):
             return  # the sender repeats it
         # A diverged state accepts any snapshot that is newer than the local ones, even if it is
         # older than the commit index.
-        behind = core.committed_index if state.repair.wrong_since is None else state.snapshots.index
+        behind = core.committed_index if state.repair.wrong_since is None else state.snapshots.stored.index
         if wanted := state.requester.corrupt_index:
             behind = min(behind, wanted - 1)
         reply, is_complete = yield from on_disk(partial(state.snapshots.streams.on_chunk, chunk, behind, core.term))
@@ -102,9 +102,9 @@ class IncomingSnapshots:
 
     def _can_repair(self, meta: SnapshotMeta) -> bool:
         core, state = self._core, self._state
-        if state.snapshots.is_writing:
+        if state.snapshots.stored.is_writing:
             return False  # that snapshot holds the diverged state, and could overwrite this one
-        if meta.index + 1 < core.first_index or meta.index <= state.snapshots.index:
+        if meta.index + 1 < core.first_index or meta.index <= state.snapshots.stored.index:
             return False
         if meta.index < (state.repair.wrong_since or 0):
             return False  # the node would apply the same entry again, with the same code

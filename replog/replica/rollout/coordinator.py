@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from replog.cluster_version import VERSION_9, VERSION_14
 from replog.errors import IncompatibleSchema, ReplayDiverged, ReplogError
+from replog.replica.application.code_change import DiscardPhase
 from replog.replica.audit.mixed.whole_digest import RESULTS_PART
 from replog.replica.audit.replay import acceptance_remedy, code_remedy
 from replog.replica.audit.trust import Use
@@ -107,16 +108,15 @@ class Rollout:
         self._has_rejoined = False
         """Since its start, this node has been up to date with no switch due. See `unfinished`."""
         self._snapshot_due: Index = 0
-        state.auditor.reporter.code_report = self.report
 
     # -- reports ----------------------------------------------------------------------------------
 
     def report(self) -> CodeReport:
         state, trust, record = self._state, self._trust, self._provisional.record
-        code = self._application.code
+        code = self._application.code.identity
         has_fingerprint = bool(code.parts) and self._application.cluster_version >= VERSION_14
         return CodeReport(
-            version=self._application.code_version,
+            version=self._application.code.version,
             in_force=record.version,
             since=record.since,
             unverified_from=record.unverified_from,
@@ -135,7 +135,7 @@ class Rollout:
             switching_at=self._switching_at,
             blocked=state.quarantine.blocked if self._core.is_leader else "",
             is_suspended=bool(self._trust.suspension),
-            is_switch_due=self._application.is_switch_due,
+            is_switch_due=self._application.code.is_switch_due,
             failed_rehearsal=self._failed_rehearsal,
             fingerprint=code.version if has_fingerprint else "",
             files=code.parts if has_fingerprint and self._is_mixed else {},
@@ -144,7 +144,7 @@ class Rollout:
 
     @property
     def _is_mixed(self) -> bool:
-        return self._application.has_other_code or any(each.has_other_code for each, _ in self._received.values())
+        return self._application.code.has_other_code or any(each.has_other_code for each, _ in self._received.values())
 
     def receive(self, node: NodeId, report: CodeReport | None) -> None:
         if report is not None and node in self._core.membership.members:
@@ -219,25 +219,26 @@ class Rollout:
     def is_judging_backup(self) -> bool:
         """Other code has replayed a backup on the only member, which must adopt or refuse it."""
         is_alone = len(self._core.membership.members) == 1
-        return bool(self._application.backup_index) and is_alone and self._provisional.is_provisional
+        return bool(self._application.start.previous_run.backup_index) and is_alone and self._provisional.is_provisional
 
     # -- every node -------------------------------------------------------------------------------
 
     def tick(self, now_ticks: int) -> Iterator[Effect]:
         """Raises `ReplayDiverged` if this is the only voter, and it cannot continue."""
         core, state, provisional = self._core, self._state, self._provisional
-        self._now_ticks = provisional.now_ticks = now_ticks
+        self._now_ticks = now_ticks
+        provisional.observe_time(now_ticks)
         if (now_ticks - self._polled_tick) * self._cluster.tick_ms >= _POLL_MS:
             self._poll()
         if self._application.cluster_version < VERSION_9:
             return
         peers = self._peers()
         exact = {node: each for node, each in peers.items() if each.is_exact and each.since >= provisional.record.since}
-        provisional.has_exact_peer = any(each.decides for each in exact.values())
-        provisional.is_awaited = (
-            provisional.is_provisional and not provisional.differs and bool(state.reads.highest_index)
+        provisional.observe_demand(
+            has_exact_peer=any(each.decides for each in exact.values()),
+            has_waiting_reads=bool(state.reads.highest_index),
         )
-        self._trust.removal_ms = self._trust.removal_ms + self._cluster.tick_ms if self._trust.is_removal_pending else 0
+        self._trust.tick()
         self._choose_reader(exact)
         self._limit_wait_for_restart(peers)
         self._note_progress(peers)
@@ -248,10 +249,14 @@ class Rollout:
         if self._failed_rehearsal and self._trust.decides and self._applier.last_command > provisional.record.since:
             self._failed_rehearsal = ""  # this code has changed the state, so there is no way back
         # A replay passes through older versions, so only the current leader's term counts.
-        if self._application.has_other_code and core.leader and core.term_at(self._applier.applied_index) == core.term:
+        if (
+            self._application.code.has_other_code
+            and core.leader
+            and core.term_at(self._applier.applied_index) == core.term
+        ):
             self._previous_version = provisional.record.version
         self._switching_at, self._unconvertible, blocked = 0, "", ""
-        self._proposals.is_paused = False
+        self._proposals.resume()
         if core.is_leader:
             blocked = self._lead(peers)
         elif (leader := peers.get(core.leader or "")) is not None and (
@@ -263,13 +268,20 @@ class Rollout:
                 provisional.whole_digest.get()  # beside the leader's, which halves the pause
         if blocked and not state.quarantine.blocked:
             logger.error("%s: %s", self._node_id, blocked)
-        state.quarantine.blocked = blocked
+        state.quarantine.block(blocked)
         self._fetcher.tick(now_ticks, peers, exact, self._recent_index)
-        if self._application.has_discarded and self._trust.allows(Use.STORE):
-            self._application.has_discarded, self._snapshot_due = False, self._applier.applied_index
-        if self._application.has_accepted_mismatch and self._trust.decides and self._trust.allows(Use.STORE):
-            self._application.has_accepted_mismatch, self._snapshot_due = False, self._applier.applied_index
+        self._schedule_snapshot_for_restart()
         yield from state.snapshots.cover(self._snapshot_due)
+
+    def _schedule_snapshot_for_restart(self) -> None:
+        """Until the next snapshot, a restart would need `discard` or `replog accept` once more."""
+        code, loader = self._application.code, self._application.loader
+        if code.discard is DiscardPhase.DELETED and self._trust.allows(Use.STORE):
+            code.end_discard()
+            self._snapshot_due = self._applier.applied_index
+        if loader.has_accepted_mismatch and self._trust.decides and self._trust.allows(Use.STORE):
+            loader.end_accepted_mismatch()
+            self._snapshot_due = self._applier.applied_index
 
     def _poll(self) -> None:
         self._polled_tick = self._now_ticks
@@ -287,9 +299,9 @@ class Rollout:
 
     def _choose_reader(self, exact: _Reports) -> None:
         readers = [node for node, each in exact.items() if each.decides and not each.is_stopping]
-        if self._application.is_unmigrated:
+        if self._application.code.is_unmigrated:
             readers = [node for node in readers if not exact[node].is_switch_due]
-        if (self._trust.decides and not self._application.is_unmigrated) or not readers:
+        if (self._trust.decides and not self._application.code.is_unmigrated) or not readers:
             self.reader = None
         else:
             self.reader = self._core.leader if self._core.leader in readers else readers[0]
@@ -336,7 +348,7 @@ class Rollout:
         core, applied_index = self._core, self._applier.applied_index
         if self._term != core.term:
             self._term, self._logged, self._waiting_since = core.term, 0, self._now_ticks
-        if self._trust.decides and not self._application.is_switch_due:
+        if self._trust.decides and not self._application.code.is_switch_due:
             self._waiting_since = self._now_ticks
             if self._application.may_change:
                 self._state.records.store_led_term(core.term)
@@ -346,7 +358,7 @@ class Rollout:
         if self._trust.suspension:
             return self._lead_suspended(voters)
         if applied_index < self._logged:
-            self._proposals.is_paused = True
+            self._proposals.pause()
         elif accepted is not None and accepted != self._node_id:
             self._hand_over([accepted])
         elif core.term_at(applied_index) != core.term or not own.has_state or own.is_unverified:
@@ -412,7 +424,7 @@ class Rollout:
             if each.since == since and core.membership.is_voter(node) and each.has_state
             if not (each.is_switch_due or each.is_changing or each.is_stopping)
         }
-        self._proposals.is_paused = True
+        self._proposals.pause()
         if current := [node for node, each in fitting.items() if each.decides and each.applied_index >= applied_index]:
             self._hand_over(current)
         if applied_index < core.last_index or current or (fitting and not self._has_waited(2)):
@@ -431,7 +443,7 @@ class Rollout:
             self._failed_rehearsal, self._failed_since = failure
             logger.exception("%s: %s", self._node_id, self._failed_rehearsal)
             application.failures.record("migration", self._failed_rehearsal)
-            application.review_schema()
+            application.code.review()
             return
         finally:
             self.is_rehearsing = False
@@ -458,7 +470,7 @@ class Rollout:
 
     def _postpone(self, version: str, reason: str) -> None:
         text = f"code version {version} is postponed, because {reason}"
-        logger.error("%s: %s. Continuing with %s", self._node_id, text, self._application.code_version)
+        logger.error("%s: %s. Continuing with %s", self._node_id, text, self._application.code.version)
         retry_tick = self._now_ticks + _RETRY_WAITS * self._successor_ticks
         self._postponed = _Postponed(version, text, retry_tick, self.is_stopping)
 
@@ -497,7 +509,7 @@ class Rollout:
         # Nodes can run different versions for weeks, and one failure must not stop them meanwhile.
         if adoption is Adoption.AWAITED and commands.has_agreed and self._has_waited(1):
             adoption = Adoption.UNVERIFIED
-        if adoption is Adoption.UNVERIFIED and self._application.declined_at >= own.provisional_from:
+        if adoption is Adoption.UNVERIFIED and self._application.code.declined_at >= own.provisional_from:
             adoption = Adoption.AWAITED  # a call may be declined only if it is certain that no node has applied it
         if adoption in (Adoption.CERTAIN, Adoption.UNVERIFIED):
             first = own.provisional_from if adoption is Adoption.UNVERIFIED else 0
@@ -538,7 +550,7 @@ class Rollout:
         }[adoption]
         needed_version = self._provisional.record.needed_version
         witness = max(voters, key=lambda node: voters[node].recorded_index)
-        if self._state.snapshots.index < own.provisional_from:
+        if self._state.snapshots.stored.index < own.provisional_from:
             remedy = code_remedy(needed_version, self._node_id, self._directory)
         elif witness != self._node_id and voters[witness].recorded_index >= own.provisional_from:
             # No code can replay what this node has stored, but the witness has stored less.
@@ -558,7 +570,8 @@ class Rollout:
     def _switch(self, switch: CodeSwitch, *, with_digest: bool = True) -> None:
         """Hold commands back, and log `switch` once the state at the log's end is digested."""
         core, provisional = self._core, self._provisional
-        self._proposals.is_paused, self._switching_at = True, core.last_index
+        self._proposals.pause()
+        self._switching_at = core.last_index
         if self._applier.applied_index < core.last_index:
             return
         if self._application.cluster_version >= VERSION_14 and switch.hosts == Hosts():
@@ -576,12 +589,13 @@ class Rollout:
                 parts = {}  # a state that cannot be stored either must not pass for this one
             if switch.is_adopted:  # other results alone must not make an exact state look overruled
                 parts = {name: each for name, each in parts.items() if name != RESULTS_PART}
-                switch = replace(switch, drops_results=self._application.is_switch_due)
+                switch = replace(switch, drops_results=self._application.code.is_switch_due)
             switch = replace(switch, tally=self._application.sessions.tally.pack(), parts=parts)
-        self._state.quarantine.blocked = ""
+        self._state.quarantine.block("")
         with suppress(ReplogError):  # a transfer of leadership is in progress
             self._logged = self._proposals.announce(switch.encode()).index
-            provisional.authored, self._waiting_since = (core.term, self._logged), self._now_ticks
+            provisional.note_own_switch(core.term, self._logged)
+            self._waiting_since = self._now_ticks
             logger.info("%s: puts code version %s in force at index %d", self._node_id, switch.version, self._logged)
             if switch.is_adopted and self._state.snapshots.are_periodic:
                 self._snapshot_due = self._logged  # no replay can be relied on to build this state again
@@ -609,7 +623,10 @@ class Rollout:
         return max(active, key=lambda each: each.match_index).node if active else None
 
     def _hand_over(self, nodes: Collection[NodeId]) -> None:
-        self._proposals.is_paused = self._trust.decides
+        if self._trust.decides:
+            self._proposals.pause()
+        else:
+            self._proposals.resume()
         if self._core.status().transfer_target is None and (target := self.best_of(nodes)) is not None:
             with suppress(ReplogError):
                 self._core.transfer_leadership(target)
@@ -627,6 +644,12 @@ class Rollout:
         return ""
 
     # -- stopping ---------------------------------------------------------------------------------
+
+    def begin_stop(self) -> None:
+        self.is_stopping = True
+
+    def drain_unless_leading(self) -> None:
+        self.is_draining = not self._core.is_leader
 
     @property
     def is_needed(self) -> bool:

@@ -49,12 +49,12 @@ class StateFetcher:
         since, index = provisional.record.since, 0
         if self._trust.suspension:  # it cannot reach the entry that puts its code in force, so it asks the peers
             newest = max(exact.values(), key=lambda each: each.since, default=CodeReport())
-            code = self._application.code
+            code = self._application.code.identity
             is_in_force = code.matches(newest.in_force) or code.version in newest.fingerprints_in_force
             if (is_in_force or self._needs_to_advance(now_ticks)) and now_ticks >= self._next_fetch_tick:
                 since, index = newest.since, max(self._applier.applied_index + 1, self._core.committed_index)
                 index = max(index, state.reads.highest_index)
-        elif provisional.differs and (provisional.is_overruled or not self._application.has_other_code):
+        elif provisional.differs and (provisional.is_overruled or not self._application.code.has_other_code):
             index = since if self._is_next_to_fetch(now_ticks, peers, recent_index) else 0
         else:
             self._queued_since = None
@@ -76,7 +76,7 @@ class StateFetcher:
 
     def _is_refresh_due(self, now_ticks: int) -> bool:
         refresh_ticks = max(_REFRESH_MS // self._cluster.tick_ms, _REFRESH_DURATIONS * self._fetch_ticks)
-        return self._application.is_read_directly and now_ticks - self._differs_since > refresh_ticks
+        return self._application.code.own.is_read_directly and now_ticks - self._differs_since > refresh_ticks
 
     def _needs_to_advance(self, now_ticks: int) -> bool:
         """Whether a suspended node needs a snapshot for its readers, or to compact its log."""
@@ -96,7 +96,7 @@ class StateFetcher:
         """
         if self._queued_since is None:
             self._queued_since = now_ticks
-        is_voter, version = self._core.membership.is_voter, self._application.code_version
+        is_voter, version = self._core.membership.is_voter, self._application.code.version
         before = sum(
             (not is_voter(node), node) < (not is_voter(self._node_id), self._node_id)
             for node, each in peers.items()

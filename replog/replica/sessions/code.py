@@ -64,6 +64,20 @@ class CodeRecord(msgspec.Struct, kw_only=True, omit_defaults=True):
         if index != self.provisional_from:
             self.provisional_from, self.needed_version = index, self.version if index else ""
 
+    def put_in_force(self, switch: CodeSwitch, index: Index) -> None:
+        self.version, self.hosts, self.since = switch.version, switch.hosts, index
+        self.unverified_from = switch.unverified_from or self.unverified_from
+
+    def note_difference(self, index: Index) -> None:
+        """The provisional state is known to be wrong at `index`."""
+        self.differs_at = index
+
+    def note_incomparable(self) -> None:
+        self.is_incomparable = True
+
+    def forget_differences(self) -> None:
+        self.differs_at, self.is_incomparable = 0, False
+
     def pack(self) -> bytes:
         return msgspec.msgpack.encode(self)
 

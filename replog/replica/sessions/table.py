@@ -383,6 +383,14 @@ class Sessions:
                 total = crc32(b"".join([each if isinstance(each, bytes) else b"!" for each in results]), total)
         return total
 
+    def forget_effects(self, upto: Index) -> None:
+        """No entry up to this index may be given to a subscriber of the log."""
+        self.without_effect = Ranges(upto)
+
+    def restart_tally(self, index: Index, packed: bytes = b"") -> None:
+        """Count outcomes after `index` anew, or continue a tally that was `packed` there."""
+        self.tally = Tally.after(index, packed)
+
     def forget_results(self) -> None:
         """Drop all cached results, but keep the record of what was applied."""
         for session, frozen in self._sessions.items():

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 
 from replog.replica.effects import DiskWork, Effect, repair_step
 from replog.replica.inputs import Inputs
-from replog.replica.snapshots.policy import Snapshots
+from replog.replica.snapshots.coordinator import Snapshots
 from replog.storage.data_directory import DiskStorage
 from replog.types import Index
 
@@ -35,8 +35,8 @@ class Purge:
             return
         if (end := directory._replog_sealed_end(self._index)) is None:
             yield repair_step(directory._replog_seal_segment)
-        elif snapshots.index < end or snapshots.is_lost:
+        elif snapshots.stored.index < end or snapshots.stored.is_lost:
             yield from snapshots.take_soon()
-        elif not snapshots.is_writing and self._may_remove(end):
+        elif not snapshots.stored.is_writing and self._may_remove(end):
             yield DiskWork(directory.space.drop_fallbacks)
-            yield from snapshots.compact_up_to(end)
+            yield from snapshots.compaction.compact_up_to(end)

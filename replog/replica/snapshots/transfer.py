@@ -23,18 +23,18 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import BinaryIO, Final, Literal
+from typing import BinaryIO, Final, Literal, Protocol
 
+from replog.cluster_version import VERSION_14
 from replog.config import KIB, MIB, NodeConfig
 from replog.errors import DiskFull, MalformedMessage, ReplogError, StorageError
-from replog.raft.core import RaftCore
 from replog.raft.messages import InstallSnapshot
+from replog.replica.context import ReplicaContext
 from replog.replica.effects import AfterRead, ReadAndSend
 from replog.replica.messages import Message, SnapshotChunk, SnapshotChunkReply, SnapshotRequest
 from replog.replica.snapshots.backoff import Backoff
 from replog.replica.snapshots.compression import compressed
 from replog.replica.snapshots.pins import Pins
-from replog.storage.interface import Storage
 from replog.text.loggers import named_logger
 from replog.types import INDEX_MAX, Index, NodeId, SnapshotMeta, Term
 
@@ -112,14 +112,28 @@ class _Sending:
         return chunks
 
 
+class Standing(Protocol):
+    """What a transfer says of this node's state. `replog.replica.audit.verification` has it."""
+
+    @property
+    def reported_late_from(self) -> Index: ...
+
+
 class SnapshotStreams:
     """This node's outgoing snapshots, at most one per receiver, and its incoming one."""
 
-    def __init__(self, config: NodeConfig, core: RaftCore, storage: Storage, *, tick_seconds: float) -> None:
-        self._config = config
-        self._core = core
-        self._storage = storage
-        self._tick_seconds = tick_seconds
+    def __init__(
+        self, context: ReplicaContext, standing: Standing, pins: Pins | None, on_suspect: Callable[[], None]
+    ) -> None:
+        self.pins = pins
+        self.on_suspect = on_suspect
+        """Called when a transfer has failed in a way that a corrupt file here would explain."""
+        self._config = context.config
+        self._core = context.core
+        self._storage = context.storage
+        self._capabilities = context.capabilities
+        self._standing = standing
+        self._tick_seconds = context.cluster.tick_ms / 1000
         self._sending: dict[NodeId, _Sending] = {}
         self._installing: dict[NodeId, tuple[Index, int]] = {}
         """Peers that are installing a snapshot: its index, and the tick when they are due."""
@@ -132,12 +146,12 @@ class SnapshotStreams:
         self._allowance_tick = 0
         self.chunks_sent = 0
         self.chunks_received = 0
-        self.on_suspect: Callable[[], None] = lambda: None
-        """Called when a transfer has failed in a way that a corrupt file here would explain."""
-        self.late_from: Callable[[], Index] = int
-        """Of this node's state (`replog.replica.audit.rules`)."""
-        self.can_decompress: Callable[[NodeId], bool] = lambda _: False
-        self.pins: Pins | None = None
+
+    def reconfigure(self, config: NodeConfig) -> None:
+        self._config = config
+
+    def observe_time(self, now_ticks: int) -> None:
+        self.now_ticks = now_ticks
 
     def can_send(self, meta: SnapshotMeta) -> bool:
         """Whether `meta` holds the state, or lists files that are still kept for it."""
@@ -289,7 +303,7 @@ class SnapshotStreams:
             sending.next_offset, sending.done_sent = min(end, size_bytes), end >= size_bytes
         if not (offsets := range(start, end, chunk_bytes)):
             return []
-        sending.is_reading, late_from = True, self.late_from()
+        sending.is_reading, late_from = True, self._standing.reported_late_from
         make_chunk = partial(
             SnapshotChunk,
             source=sending.install.source,
@@ -307,7 +321,8 @@ class SnapshotStreams:
         """A link counts as slow until it has proved to be fast."""
         fast_bytes = _FAST_LINK_BYTES_PER_SECOND * sending.waited_ticks * self._tick_seconds
         window_bytes = self._config.snapshot_chunks_in_flight * self._config.snapshot_chunk_bytes
-        return sending.wire_bytes <= window_bytes + fast_bytes and self.can_decompress(sending.install.target)
+        is_slow = sending.wire_bytes <= window_bytes + fast_bytes
+        return is_slow and self._capabilities.knows_version(sending.install.target, VERSION_14)
 
     def _on_read(self, sending: _Sending, count: int, chunks: Sequence[Message]) -> AfterRead:
         sending.is_reading, sending.resent_tick = False, self.now_ticks

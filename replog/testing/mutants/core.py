@@ -13,7 +13,7 @@ from replog.raft.progress import Progress
 from replog.raft.rules import election, follower, read_index, reconfiguration, replication
 from replog.raft.rules.leader import become_leader
 from replog.raft.state import State
-from replog.replica.snapshots.policy import Snapshots
+from replog.replica.snapshots.writers import SnapshotWriters
 from replog.storage import hard_state
 from replog.testing.cores.script import Script
 from replog.testing.mutants.kills import Scenario, Seed
@@ -348,7 +348,7 @@ CORE: tuple[Mutant, ...] = (
     Mutant(
         name="snapshot carries an uncommitted membership",
         breaks="a snapshot records the membership in force, committed or not",
-        edits=(edit(Snapshots.describe, "= self._applier.membership", "= self._core.membership"),),
+        edits=(edit(SnapshotWriters.describe, "= self._applier.membership", "= self._core.membership"),),
         kills=(Seed(profile="membership", seed=41, breaks=("S15",)),),
     ),
 )

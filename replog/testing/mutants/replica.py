@@ -7,14 +7,14 @@ from functools import wraps
 
 from replog.client.sessions import ClientSession
 from replog.node.driver.owner import Owner
-from replog.replica.admission.announcer import Announcer
-from replog.replica.application.hooks import _Writer
+from replog.replica.application.saver import _Writer
 from replog.replica.clock import Clock
+from replog.replica.peers.announcer import Announcer
 from replog.replica.proposals import Proposals
 from replog.replica.read_floor import ReadFloor
 from replog.replica.sessions.format import SessionChange, SessionOperation
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, Sessions
-from replog.replica.snapshots.policy import Snapshots
+from replog.replica.snapshots.writers import SnapshotWriters
 from replog.storage.data_directory import DiskStorage
 from replog.testing.mutants.kills import Scenario, Seed
 from replog.testing.mutants.planting import Mutant, edit
@@ -226,7 +226,7 @@ VERSIONS: tuple[Mutant, ...] = (
     Mutant(
         name="version left out of the snapshot",
         breaks="a node that starts from a snapshot applies the old rules again",
-        edits=(edit(Snapshots.describe, "cluster_version=version", "cluster_version=2"),),
+        edits=(edit(SnapshotWriters.describe, "cluster_version=version", "cluster_version=2"),),
         kills=(Seed(profile="snapshots", seed=5, breaks=("S19",)),),
     ),
     Mutant(

@@ -85,7 +85,7 @@ class Monitor:
             record.applied_index = applied
         self._durable_locally(record, replica)
         self._monotonic_reads(record, replica)
-        record.supported_version = replica.peers.announcer.supported_version()
+        record.supported_version = replica.capabilities.supported_version()
 
     def write(self, record: NodeRecord, replica: Replica, write: Write) -> None:
         """Check a write that begins, and record it in the ledger."""
@@ -195,7 +195,7 @@ class Monitor:
         """S6: the applied index never goes back, and purged <= snapshot <= applied <= committed."""
         if after < before:
             self._broken("S6", f"{record.node} moved its applied index back from {before} to {after}")
-        snapshot = replica.state.snapshots.meta.index if replica.state.snapshots.meta is not None else 0
+        snapshot = replica.state.snapshots.stored.meta.index if replica.state.snapshots.stored.meta is not None else 0
         purged = replica.core.first_index - 1
         if not purged <= snapshot <= after <= replica.core.committed_index:
             self._broken(

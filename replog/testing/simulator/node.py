@@ -30,6 +30,7 @@ from replog.raft import RaftCore
 from replog.raft.messages import AppendEntriesReply
 from replog.raft.rules.read_index import lease_is_valid
 from replog.replica.application import Application
+from replog.replica.application.code_change import OwnCode
 from replog.replica.effects import Append, AwaitAppends, Effect, Observe, Persist, RestoreState, TakeSnapshot
 from replog.replica.inputs import Inputs
 from replog.replica.messages import Message, Pulse
@@ -76,7 +77,7 @@ class World(Protocol):
     @property
     def nodes(self) -> Mapping[NodeId, SimulatedNode]: ...
 
-    def application(self, machine: WatchedMachine) -> Application: ...
+    def application(self, machine: WatchedMachine, own_code: OwnCode) -> Application: ...
 
     def sent(self, message: Message) -> None: ...
 
@@ -266,7 +267,7 @@ class SimulatedNode:
         record.snapshot_index = found.snapshot.index if found.snapshot is not None else 0
         record.term = found.hard_state.term
         record.committed_index, record.applied_index = replica.core.committed_index, replica.applied_index
-        record.supported_version = replica.peers.announcer.supported_version()
+        record.supported_version = replica.capabilities.supported_version()
         self.replica, self.machine = replica, machine
         vars(replica)["turn"] = partial(self._observed_turn, replica, machine)
         assert process._endpoints is not None
@@ -275,7 +276,7 @@ class SimulatedNode:
         self._send_pulse, vars(transport)["send_pulse"] = transport.send_pulse, self._filtered_pulse
         vars(transport._inbound)["report_malformed"] = self._malformed
         # The simulated clients retry instead, because they also duplicate and delay their requests.
-        owner.propose_again = lambda waiters, _, error: fail(waiters, error)
+        owner._propose_again = lambda waiters, _, error: fail(waiters, error)
         assert group._task is not None
         group._task.add_done_callback(self._owner_ended)
         return process
@@ -382,7 +383,7 @@ class SimulatedNode:
             raise PowerCut
 
     def _restored(self, replica: Replica, machine: WatchedMachine, meta: SnapshotMeta) -> None:
-        error = replica.state.quarantine.restore_error
+        error = replica.state.restoring.error
         if error is None:
             machine.check_restored(meta.index, replica.application.sessions.time)
             self.world.coverage.add("snapshots installed")

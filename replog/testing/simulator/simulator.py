@@ -22,6 +22,7 @@ from replog.deprecated.aliases import renamed_fields
 from replog.errors import DiskFull, StorageError
 from replog.raft.events import MembershipCommitted, RoleChanged
 from replog.replica.application import Application, Failures
+from replog.replica.application.code_change import OwnCode
 from replog.replica.effects import Observe, StateDiverged
 from replog.replica.messages import Message
 from replog.replica.replica import ReplicaConfig
@@ -310,12 +311,10 @@ class Simulator:
                     f" learners {event.membership.learners}"
                 )
 
-    def application(self, machine: WatchedMachine) -> Application:
+    def application(self, machine: WatchedMachine, own_code: OwnCode) -> Application:
         """The state machine of a node, with the sessions that all nodes have."""
         seconds = _advancing_clock(self._applying, self._apply_seconds)
-        application = Application(machine, Failures("", seconds, logs=False), seconds)
-        application.sessions = Sessions(self.session_limits)
-        return application
+        return Application(machine, Failures("", seconds, logs=False), seconds, own_code, Sessions(self.session_limits))
 
     def trace(self, text: str) -> None:
         line = f"{self.clock.now_us / SECOND:11.6f} #{self.clock.events}  {text}"

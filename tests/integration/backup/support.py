@@ -27,7 +27,9 @@ def commands_at(location, identities=(), **point):
     machine = Register()
     with found.open_snapshot() as stream:
         body = io.BytesIO(stream.read())
-    Application.quiet(machine).restore(found.snapshot.index, body, cluster_version=found.snapshot.cluster_version)
+    Application.quiet(machine).loader.restore(
+        found.snapshot.index, body, cluster_version=found.snapshot.cluster_version
+    )
     commands = machine.commands
     for frames in found.entries():
         commands += [

@@ -70,7 +70,7 @@ async def test_the_client_of_0_10_3_backs_up_cluster_version_9_and_refuses_to_re
 
     assert done.returncode == 0, done.stderr
     assert commands_at(path) == commands
-    assert Catalog(path).select().snapshot == node._group.started().replica.state.snapshots.meta
+    assert Catalog(path).select().snapshot == node._group.started().replica.state.snapshots.stored.meta
     assert Catalog(path).newest().source.cluster_version == NEWEST_VERSION
     plan = plan_restore(path)
     assert plan.snapshot_index >= written  # that client drops the outcomes, so no command may need them

@@ -92,7 +92,7 @@ def watchdogs() -> set[threading.Thread]:
 
 
 async def new_watchdog() -> Watchdog:
-    return Watchdog("n1", lambda: 0)
+    return Watchdog("n1", lambda: 0, watchdog.OnlyLogged())
 
 
 @pytest.mark.slow
@@ -224,7 +224,7 @@ from replog.node.driver import watchdog
 
 async def main():
     watchdog._POLL_SECONDS = 0.1
-    dog = watchdog.Watchdog("n1", lambda: 0)
+    dog = watchdog.Watchdog("n1", lambda: 0, watchdog.OnlyLogged())
     dog.start()
     os.kill(os.getpid(), signal.SIGSTOP)
     await asyncio.sleep(0.3)
@@ -252,7 +252,7 @@ import asyncio, threading
 from replog.node.driver.watchdog import Watchdog
 
 async def main():
-    dog = Watchdog("n1", lambda: 0)
+    dog = Watchdog("n1", lambda: 0, watchdog.OnlyLogged())
     dog.start()
     print(threading.active_count())
     dog.stop()

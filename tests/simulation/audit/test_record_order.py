@@ -114,6 +114,6 @@ async def a_durable_machine_catches_up():
 
 def test_a_record_does_not_delay_commands_until_the_next_tick():
     run(a_durable_machine_catches_up(), seed=1)
-    mutant = edit(ReplicatedState.apply_some, "applier.is_stalled = False", "pass")
+    mutant = edit(ReplicatedState.apply_some, "applier.unstall()", "pass")
     with edited(mutant), pytest.raises(AssertionError, match="too slow"):
         run(a_durable_machine_catches_up(), seed=1)

@@ -6,6 +6,7 @@ import asyncio
 import json
 from contextlib import asynccontextmanager
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
@@ -55,7 +56,7 @@ async def connected(role="leader"):
         if role == "follower":
             await node.transfer_leadership()
         await asyncio.sleep(1)
-        node._group.owner.pulses.describe = lambda: IN_QUERY  # virtual time has no watchdog
+        node._group.owner.pulses._watchdog = SimpleNamespace(activity=lambda: IN_QUERY)  # virtual time has no watchdog
         yield cluster, client, node
 
 
@@ -178,7 +179,7 @@ async def test_queries_whose_callers_have_timed_out_do_not_start(kind):
 @virtual
 async def test_the_status_fails_while_the_leader_is_too_busy_to_answer():
     async with connected() as (cluster, client, leader):
-        leader._group.owner.pulses.describe = str
+        leader._group.owner.pulses._watchdog = None
         query = asyncio.ensure_future(client.query(b"5"))
         await asyncio.sleep(2)
         statuses = [json.loads(each.status().to_json()) for each in cluster.nodes.values() if each is not leader]

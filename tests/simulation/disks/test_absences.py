@@ -4,7 +4,7 @@ import pytest
 
 from replog import StateMachine
 from replog.events import EventLogService, protocol
-from replog.replica.snapshots import policy
+from replog.replica.snapshots import compaction
 from replog.statemachine import BytesSnapshot
 from replog.testing.shell import VirtualCluster, run
 from tests.simulation.events.support import shrink
@@ -36,7 +36,7 @@ class Growing(StateMachine):
 def after_an_absence(machine, missed, monkeypatch, **options):
     """The bytes of snapshots that a follower receives, and the others' entries in its absence."""
     received = shrink(monkeypatch)
-    monkeypatch.setattr(policy, "STATE_BYTES_MIN", 1)
+    monkeypatch.setattr(compaction, "STATE_BYTES_MIN", 1)
 
     async def main():
         async with VirtualCluster(machine, node_options=NODE | options) as cluster, cluster.client() as client:

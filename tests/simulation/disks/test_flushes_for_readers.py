@@ -15,7 +15,7 @@ import pytest
 
 from replog.client.futures import set_result
 from replog.node.driver.snapshot_threads import SnapshotThreads
-from replog.replica.snapshots.policy import Snapshots
+from replog.replica.snapshots.coordinator import Snapshots
 from replog.sqlite import SQLService, protocol
 from replog.sqlite.protocol import SQLStep, Statement, StepKind
 from replog.sqlite.service import deferred, dispatcher, handover, jobs, lock, read_jobs, snapshots, speculator

@@ -8,6 +8,7 @@ from itertools import count
 import pytest
 
 from replog.filesystem import OsFile, OsFileSystem
+from replog.replica.application.start_progress import StartPhase
 from replog.replica.repair.receiver import IncomingSnapshots
 from replog.storage.file_pool import FilePool
 from replog.testing.mutants.planting import edit, edited
@@ -70,7 +71,8 @@ async def restart_alone_and_change_the_leader(log, name):
     cluster, leader = log.cluster, await log.cluster.leader()
     cluster.cut(name)
     await cluster.start(name)
-    assert not cluster.nodes[name]._group.started().replica.application.is_state_missing, "the state is lost"
+    start = cluster.nodes[name]._group.started().replica.application.start
+    assert start.phase is not StartPhase.MISSING, "the state is lost"
     cluster.kill(leader)
     cluster.heal()
     await cluster.advance(0.5)

@@ -161,8 +161,10 @@ def test_readiness_does_not_flap_under_write_load():
             seen = set()
             for node in nodes:
                 owner = node._group.owner
-                owner.after_turn = lambda node=node, replica=owner.replica: seen.add(
-                    (node.not_ready_reason(), replica.state.applier.unapplied_entries > 0)
+                owner.watch_turns(
+                    lambda node=node, replica=owner.replica: seen.add(
+                        (node.not_ready_reason(), replica.state.applier.unapplied_entries > 0)
+                    )
                 )
             for _ in range(2):
                 await leader.propose_many([encode_put(b"k", b"")] * 20_000)  # more than one turn applies

@@ -242,7 +242,7 @@ def test_a_surplus_voter_is_demoted_within_a_few_heartbeats_of_its_crash():
 
 
 def test_mutant_that_ignores_the_closed_connection_of_a_surplus_voter():
-    mutant = edit(Replacement._is_demotion_due, " or not self._announcer.is_connected(voter)", "")
+    mutant = edit(Replacement._is_demotion_due, " or not self._capabilities.is_connected(voter)", "")
     with edited(mutant), pytest.raises(AssertionError, match="it still votes"):
         run(surplus_voter_is_killed())
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 
 import pytest
 
@@ -71,7 +72,7 @@ async def test_a_loop_that_is_blocked_again_and_again_causes_no_election(busy, s
 @virtual
 async def test_a_leader_in_an_endless_call_is_replaced_and_its_peers_know_why():
     async with running() as (cluster, (name, follower, _)):
-        cluster.nodes[name]._group.owner.pulses.describe = lambda: "the report"
+        cluster.nodes[name]._group.owner.pulses._watchdog = SimpleNamespace(activity=lambda: "the report")
         block(cluster, name, 30)
         await until(lambda: {*cluster.leaders()} - {name}, "another node leads", seconds=23)
         pulses = cluster.nodes[follower]._group.owner.pulses
@@ -150,7 +151,7 @@ async def test_the_pulses_of_a_loaded_leader_do_not_hide_stalled_connections(cal
 async def test_a_garbage_collection_during_a_call_keeps_its_description():
     async with running() as (cluster, (name, follower, _)):
         pulses = cluster.nodes[name]._group.owner.pulses
-        pulses.describe = lambda: "the report"
+        pulses._watchdog = SimpleNamespace(activity=lambda: "the report")
         block(cluster, name, 2)
         await asyncio.sleep(1)
         pulses._announce_pause(2)

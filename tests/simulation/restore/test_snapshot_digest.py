@@ -13,6 +13,7 @@ import replog
 from replog import BytesSnapshot, StateMachine
 from replog.errors import IncompatibleSchema, ReplayDiverged
 from replog.replica.application import Application
+from replog.replica.application.code_change import OwnCode
 from replog.replica.application.failures import Failures
 from replog.replica.application.snapshot_digest import DigestBudget
 from replog.replica.audit.digester import Digester
@@ -30,7 +31,7 @@ from tests.support.sweeps import sweep
 pytestmark = pytest.mark.slow
 COMPACTING = {"segment_bytes_max": 4096, "trailing_entries": 0, "trailing_bytes": 0, "snapshots_retained": 1}
 KEPT = "data/replaced/mismatched.snap"
-_HOOKS = "replog.replica.application.hooks"
+_LOADER = "replog.replica.application.loader"
 
 
 class Store(StateMachine):
@@ -174,8 +175,8 @@ async def test_a_backup_that_lacks_data_is_served_only_once_it_is_accepted(count
 @pytest.mark.parametrize(
     "edit",
     [
-        Edit(_HOOKS, "Application._compare_restored", "index == self.backup_index", "False"),
-        Edit(_HOOKS, "Application._compare_restored", "stored.parts if is_backup", "stored.parts if False"),
+        Edit(_LOADER, "StateLoader._compare_restored", "index == self._start.previous_run.backup_index", "False"),
+        Edit(_LOADER, "StateLoader._compare_restored", "stored.parts if is_backup", "stored.parts if False"),
     ],
     ids=["a mismatch is served", "other code is not compared"],
 )
@@ -347,7 +348,7 @@ async def test_the_plan_says_that_a_state_without_any_digest_is_unverified(tmp_p
 @pytest.mark.parametrize(("seconds", "is_digested"), [(0.8, True), (3.0, False)])
 def test_a_requested_snapshot_does_not_block_the_node_for_a_very_slow_state_digest(seconds, is_digested):
     clock, store = [0.0], Store("")
-    application = Application(store, Failures("", lambda: 0.0, logs=False), lambda: clock[0])
+    application = Application(store, Failures("", lambda: 0.0, logs=False), lambda: clock[0], OwnCode())
     store.state_digest = lambda: clock.insert(0, clock[0] + seconds) or b"digest"
     finish(application.digest(1, 1))
     budget = application.snapshot_digests

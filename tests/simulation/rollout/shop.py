@@ -106,7 +106,7 @@ class Shops(VirtualCluster):
 
     async def _start(self, name):
         await super()._start(name)
-        self.nodes[name]._group.owner.after_restore = lambda: self.transfers.update([name])
+        self.nodes[name]._group.owner.watch_restores(lambda: self.transfers.update([name]))
 
     async def __aenter__(self):
         await self.start()

@@ -136,7 +136,7 @@ async def test_a_state_that_a_switch_has_not_confirmed_is_not_adopted():
             await cluster.stop(name)
             cluster.seen[await cluster.order(cluster.nodes[leader])] = 179
             await cluster.deploy("fixed", name)
-            cluster.nodes[leader]._group.started().replica.state.snapshots.on_request = lambda _: ()
+            cluster.nodes[leader]._group.started().replica.state.snapshots.supplier.on_request = lambda _: ()
             await asyncio.sleep(2)
         cluster.kill(leader)
         await cluster.deploy("fixed", leader)

@@ -44,7 +44,12 @@ LEADER_LAST = Plan(as_object, (1, 2, 0), pause=0.7)
 MUTANTS = {
     "no code version is recorded": (
         partial(rolling, LEADER_LAST),
-        Edit("replog.node.local_state", "LocalState.open", "application.code =", "_ ="),
+        Edit(
+            "replog.node.local_state",
+            "LocalState.open",
+            "identity=identify_code(",
+            "identity=OwnCode().identity or identify_code(",
+        ),
     ),
     "any state matches a switch": (
         partial(rolling, LEADER_LAST._replace(kind=as_opaque)),
@@ -123,7 +128,7 @@ MUTANTS = {
             "replog.replica.proposals",
             "Proposals.propose",
             "may_wait and",
-            "not self._application.is_switch_due and may_wait and",
+            "not self._application.code.is_switch_due and may_wait and",
         ),
     ),
     "a migration is not rehearsed": (
@@ -158,7 +163,12 @@ MUTANTS = {
     ),
     "commands run on a view": (
         the_last_old_node_is_read_directly,
-        Edit("replog.replica.audit.trust", "StateTrust._suspend_at_view", "self.application.view is not None", "False"),
+        Edit(
+            "replog.replica.audit.trust",
+            "StateTrust._suspend_at_view",
+            "self.application.loader.view is not None",
+            "False",
+        ),
     ),
     "an edit of a per-host file is ignored": (
         a_command_reads_the_settings,

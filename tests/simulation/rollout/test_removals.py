@@ -7,7 +7,7 @@ import pytest
 from replog.errors import DiskFull, IncompatibleSchema, StateMachineFailed
 from replog.replica.audit.trust import StateTrust
 from replog.replica.rollout.coordinator import Rollout
-from replog.replica.snapshots.policy import Snapshots
+from replog.replica.snapshots.coordinator import Snapshots
 from replog.storage.data_directory import DiskStorage
 from replog.testing.shell import run
 from tests.simulation.rollout.programs import Release, changed

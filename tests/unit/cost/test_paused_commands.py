@@ -30,7 +30,7 @@ from replog.kv.commands import (
     encode_answer,
     encode_command,
 )
-from replog.replica.application import Application
+from replog.replica.application.commands import Commands
 from replog.testing import cluster, virtual_time
 from tests.unit.cost.test_accounting import apply
 from tests.unit.kv.operations import any_command
@@ -147,7 +147,7 @@ def test_leases_that_end_together_expire_in_several_entries_from_version_3_on(ve
 @contextmanager
 def one_step_a_turn():
     """Virtual time stands still while a command is applied, so no turn would end by itself."""
-    begin_turn, is_fresh = Application.begin_turn, [False]
+    begin_turn, is_fresh = Commands.begin_turn, [False]
 
     def begin(self):
         is_fresh[0] = True
@@ -158,8 +158,8 @@ def one_step_a_turn():
         return not was_fresh
 
     with (
-        patch.object(Application, "begin_turn", begin),
-        patch.object(Application, "is_turn_over", PropertyMock(side_effect=is_over)),
+        patch.object(Commands, "begin_turn", begin),
+        patch.object(Commands, "is_turn_over", PropertyMock(side_effect=is_over)),
     ):
         yield
 

@@ -17,8 +17,10 @@ import pytest
 from replog.errors import DiskFull, NotLeader, Unavailable
 from replog.node.driver.inbox import Inbox
 from replog.node.driver.owner import Owner
+from replog.node.driver.persist_listener import PersistListener
 from replog.node.driver.persist_thread import OneThread, Persister
 from replog.node.driver.ticker import Ticker
+from replog.node.driver.waiters import fail
 from replog.raft.messages import AppendEntries, AppendEntriesReply, Heartbeat, HeartbeatReply
 from replog.replica.messages import Message, SnapshotChunk
 from replog.replica.pending import Interrupted
@@ -34,6 +36,9 @@ class Sent:
     def __init__(self) -> None:
         self.messages: list[Message] = []
         self.pulses = SimpleQueue()
+
+    def receive_pulses(self, receive):
+        """No peer sends any."""
 
     def send_pulse(self, pulse, target) -> None:
         self.pulses.put(pulse)
@@ -58,8 +63,21 @@ async def running(
     """An owner that waits for its inbox."""
     inbox = Inbox(proposals_max=100, turn_bytes_max=1 << 20)
     with ThreadPoolExecutor(1) as threads, OneThread("", asyncio.get_running_loop()) as writer:
-        transport, persister = Sent(), Persister(node.storage, sync_mode, writer)
-        owner = Owner(node.replica, transport, Ticker(20, clock), persister, inbox, [], threads)
+        transport, persister = (
+            Sent(),
+            Persister(node.storage, sync_mode, writer, PersistListener(node.replica, inbox, lambda _: None)),
+        )
+        owner = Owner(
+            node.replica,
+            transport,
+            Ticker(20, clock),
+            persister,
+            inbox,
+            [],
+            threads,
+            propose_again=lambda waiters, _, error: fail(waiters, error),
+            continues_read=lambda _: False,
+        )
         task = asyncio.create_task(owner.run())
         await asyncio.sleep(0)
         yield owner, transport, task
@@ -261,7 +279,7 @@ async def test_a_leader_sends_pulses_during_a_slow_compaction(monkeypatch) -> No
         owner.inbox.wake()
         await asyncio.to_thread(entered.wait, 60)
         owner.on_tick(1)
-        owner.pulses.start(sent)
+        owner.pulses.start(sent, None)
         pulse = await asyncio.to_thread(sent.pulses.get, timeout=60)
         gate.set()
 
@@ -278,7 +296,7 @@ async def test_a_leader_gives_up_if_its_loop_is_blocked_during_a_hung_write(monk
         await asyncio.to_thread(entered.wait, 60)
         owner.on_tick(1)
         owner.persister._clock = lambda: time.monotonic() + 5
-        owner.pulses.start(sent)
+        owner.pulses.start(sent, None)
         pulse = sent.pulses.get(timeout=60)
         gate.set()
 
@@ -324,7 +342,7 @@ async def test_a_stall_releases_the_callers_of_its_own_turn(monkeypatch, method,
     retried = []
 
     async with running(leader, "thread") as (owner, _, _):
-        owner.propose_again = lambda _, commands, cause: retried.extend((each, type(cause)) for each in commands)
+        owner._propose_again = lambda _, commands, cause: retried.extend((each, type(cause)) for each in commands)
         owner.inbox.inputs.snapshots_done.append((meta, None))
         owner.inbox.add(b"single").cancel()
         owner.inbox.add_group([b"grouped"], group)

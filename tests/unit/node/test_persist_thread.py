@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from types import SimpleNamespace
 
 import pytest
 
@@ -21,7 +22,10 @@ async def persister() -> AsyncIterator[Persister]:
         MemoryDisk(), ClusterConfig(cluster_id="c"), NodeConfig(node_id="n1", data_dir="memory")
     )
     with OneThread("replog-persist", asyncio.get_running_loop()) as writer:
-        yield Persister(storage, "adaptive", writer)
+        listener = SimpleNamespace(
+            shares_disk=False, is_flushing=bool, on_duration=lambda _: None, on_large_write=lambda *_: None
+        )
+        yield Persister(storage, "adaptive", writer, listener)
 
 
 async def persisted_inline(persister: Persister, write: LogWrite | None = None) -> bool:
@@ -102,7 +106,7 @@ async def test_a_disk_that_has_become_quick_again_is_synced_on_the_loop(persiste
 async def test_one_very_slow_sync_moves_syncs_off_the_loop_for_a_while_if_the_disk_is_shared(persister, shares_disk):
     now = 0.0
     persister._clock = lambda: now
-    persister.is_flushing = bool if shares_disk else None
+    persister._listener.shares_disk = shares_disk
 
     persister.measured(0.3)
     assert await persisted_inline(persister) is not shares_disk

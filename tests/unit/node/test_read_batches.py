@@ -42,7 +42,7 @@ class Broken(Register):
 
 def make_queries(machine: StateMachine) -> tuple[EmbeddedQueries, Inbox]:
     inbox = Inbox(proposals_max=100, turn_bytes_max=1000)
-    return EmbeddedQueries(machine, inbox, lambda: asyncio.sleep(0)), inbox
+    return EmbeddedQueries(machine, inbox, lambda: asyncio.sleep(0), lambda: None), inbox
 
 
 def take(inbox: Inbox) -> QueryBatch:

@@ -10,6 +10,7 @@ from typing import BinaryIO
 
 from replog.config import ClusterConfig, NodeConfig
 from replog.replica.application import Application, Failures
+from replog.replica.application.code_change import OwnCode
 from replog.replica.effects import (
     Append,
     DiskWork,
@@ -82,13 +83,14 @@ class LocalNode:
         self.disk.is_open = False
         self.storage = MemoryStorage.open(self.disk, self.cluster, self.config)
         self.machine = self.machine_type()
-        application = Application(self.machine, Failures(self.name, self.seconds), self.seconds)
+        application = Application(self.machine, Failures(self.name, self.seconds), self.seconds, OwnCode())
         restore_state(self.storage, application)
         self.replica = Replica(
             ReplicaConfig(cluster=self.cluster, node=self.config),
             storage=self.storage,
             draw_timeout=lambda: self.timeout,
             application=application,
+            on_suspect_snapshot=lambda: None,
         )
         self.inputs = Inputs()
 
@@ -113,7 +115,7 @@ class LocalNode:
                     case DiskWork(work):
                         work()
                     case RestoreState(meta):
-                        self.replica.application.restore(meta.index, self.storage.open_snapshot(meta))
+                        self.replica.application.loader.restore(meta.index, self.storage.open_snapshot(meta))
                     case TakeSnapshot(meta, writer):
                         if self.snapshot_error is not None:
                             self.inputs.snapshots_done.append((meta, self.snapshot_error))

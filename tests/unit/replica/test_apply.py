@@ -3,7 +3,8 @@
 from itertools import count
 
 from replog.replica.application import Application, Failures
-from replog.replica.apply import Applier
+from replog.replica.application.code_change import OwnCode
+from replog.replica.apply import NO_AUDIT, Applier
 from replog.replica.log.entries import EntrySource
 from replog.statemachine import AppliesInSteps
 from replog.storage.batches import join
@@ -28,11 +29,13 @@ class Recorder(Register):
 def calls_to_replay(entries):
     machine, clock = Recorder(), count().__next__  # each turn is over after one entry
     machine.seen = []
-    applier = Applier(Application(machine, Failures("", clock, logs=False), clock), OneBatch(), 0, Membership())
+    applier = Applier(
+        Application(machine, Failures("", clock, logs=False), clock, OwnCode()), OneBatch(), 0, Membership()
+    )
     applier.add(1, entries)
     with CallCounter() as counter:
         while applier.unapplied_entries:
-            applier.apply_some()
+            applier.apply_some(NO_AUDIT, [])
     assert machine.seen == [(at, 1 + at // 3, at // 2) for at in range(1, entries + 1)]
     return counter.counts().total()
 
@@ -60,7 +63,7 @@ def test_a_command_that_waits_ends_the_turn_so_that_the_node_can_receive():
     applier = Applier(Application.quiet(machine), OneBatch(), 0, Membership())
     applier.add(1, 1)
     for attempts in (1, 2, 3):
-        applier.apply_some()
+        applier.apply_some(NO_AUDIT, [])
         assert (machine.attempts, applier.unapplied_entries, applier.is_stalled) == (attempts, 1, False)
-    applier.apply_some()
+    applier.apply_some(NO_AUDIT, [])
     assert applier.applied_index == 1

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from replog.config import ClusterConfig, NodeConfig
 from replog.raft.messages import AppendEntries, EntryRange
 from replog.raft.ready import EntriesToWrite, Ready
@@ -38,10 +40,10 @@ def frames_of(messages: list[Message]) -> list[object]:
 
 
 def test_followers_in_step_get_the_same_pieces_of_a_batch_that_was_cut() -> None:
-    entries = Entries(CLUSTER, CONFIG, MemoryStorage.open(MemoryDisk(), CLUSTER, CONFIG))
+    entries = Entries(CLUSTER, CONFIG, MemoryStorage.open(MemoryDisk(), CLUSTER, CONFIG), 0, is_corrupt=lambda _: False)
     frames = entries.encode(1, 1, EntryKind.COMMAND, [b"v" * 1000] * 10)
     written = EntriesToWrite(first_index=1, last_index=10, terms=((1, 1),), frames=frames)
-    assert entries.prepare_write(Ready(entries=(written,))) is not None
+    assert entries.prepare_write(Ready(entries=(written,)), encode_own=pytest.fail) is not None
     front = EntryRange(first_index=1, last_index=2, terms=((1, 1),), size_bytes=2000)
     other = EntryRange(first_index=2, last_index=3, terms=((2, 1),), size_bytes=2000)
 
@@ -56,10 +58,10 @@ def test_a_range_that_the_core_took_for_small_is_cut_where_it_is_large() -> None
 
     Followers refuse more than the limit.
     """
-    entries = Entries(CLUSTER, CONFIG, MemoryStorage.open(MemoryDisk(), CLUSTER, CONFIG))
+    entries = Entries(CLUSTER, CONFIG, MemoryStorage.open(MemoryDisk(), CLUSTER, CONFIG), 0, is_corrupt=lambda _: False)
     frames = entries.encode(1, 1, EntryKind.COMMAND, [bytes(2500)] * 3 + [b"x" * 10] * 400 + [bytes(9000)])
     written = EntriesToWrite(first_index=1, last_index=404, terms=((1, 1),), frames=frames)
-    assert entries.prepare_write(Ready(entries=(written,))) is not None
+    assert entries.prepare_write(Ready(entries=(written,)), encode_own=pytest.fail) is not None
     whole = EntryRange(first_index=1, last_index=404, terms=((1, 1),), size_bytes=frames.size_bytes)
 
     sent = [message for message in entries.attach([append("n2", whole)]) if isinstance(message, AppendEntries)]
@@ -72,11 +74,11 @@ def test_a_range_that_the_core_took_for_small_is_cut_where_it_is_large() -> None
 def test_when_a_state_is_replaced_its_log_comes_from_the_disk_and_not_from_memory_that_it_shared() -> None:
     config = NodeConfig(node_id="n1", data_dir="data", preallocate=False)
     storage = DiskStorage.open_for(CLUSTER, config, filesystem=MemoryFileSystem())
-    entries = Entries(CLUSTER, config, storage)
+    entries = Entries(CLUSTER, config, storage, 0, is_corrupt=lambda _: False)
     for first in (1, 3):
         frames = entries.encode(first, 1, EntryKind.COMMAND, [b"%d" % index * 40 for index in (first, first + 1)])
         written = EntriesToWrite(first_index=first, last_index=first + 1, terms=((1, 1),), frames=frames)
-        write = entries.prepare_write(Ready(entries=(written,)))
+        write = entries.prepare_write(Ready(entries=(written,)), encode_own=pytest.fail)
         assert write is not None
         if first == 1:
             storage.persist(write)

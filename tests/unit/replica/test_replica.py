@@ -7,7 +7,7 @@ import pytest
 from replog.errors import DiskFull, NotLeader, OutcomeUnknown, ProposalTooLarge
 from replog.raft.messages import AppendEntries, AppendEntriesReply
 from replog.replica.effects import Append, Reply, Send, TakeSnapshot
-from replog.replica.snapshots.policy import RETRY_TICKS
+from replog.replica.snapshots.schedule import RETRY_TICKS
 from replog.statemachine import CommandError
 from tests.unit.replica.harness import LocalCluster, LocalNode
 
@@ -200,7 +200,7 @@ def far_behind(count: int) -> tuple[LocalCluster, LocalNode, list[bytes]]:
 
 def test_the_log_is_compacted_behind_a_snapshot_and_a_far_follower_gets_it() -> None:
     cluster, leader, commands = far_behind(100)
-    assert leader.replica.state.snapshots.meta is not None
+    assert leader.replica.state.snapshots.stored.meta is not None
     assert leader.replica.core.first_index > 50
 
     cluster.passes = lambda _: True
@@ -208,7 +208,7 @@ def test_the_log_is_compacted_behind_a_snapshot_and_a_far_follower_gets_it() -> 
     cluster.tick(100)
 
     assert cluster["n3"].machine.commands == commands
-    assert cluster["n3"].replica.state.snapshots.meta is not None
+    assert cluster["n3"].replica.state.snapshots.stored.meta is not None
     cluster["n3"].start()
     cluster.tick(30)
     assert cluster["n3"].machine.commands == commands
@@ -236,7 +236,7 @@ def test_a_snapshot_that_fails_is_tried_again_after_a_pause_and_not_with_each_tu
     node.snapshot_error = None
     node.now_ticks += RETRY_TICKS
     cluster.propose("n1", b"with room again")
-    assert node.replica.state.snapshots.meta is not None
+    assert node.replica.state.snapshots.stored.meta is not None
 
 
 def test_a_snapshot_goes_on_where_the_connection_broke() -> None:

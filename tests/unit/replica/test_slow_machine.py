@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from replog.replica.application import Application, Failures
+from replog.replica.application.code_change import OwnCode
 from replog.types import Entry, EntryFrames
 from tests.unit.replica.harness import LocalCluster, Register
 
@@ -86,9 +87,9 @@ def test_a_command_that_takes_long_is_named_in_the_log_with_its_index_and_its_ti
             clock.seconds += float(entry.payload)
             return b""
 
-    application = Application(Stuck(), Failures("n1", clock), clock)
+    application = Application(Stuck(), Failures("n1", clock), clock, OwnCode())
     for index, seconds in enumerate([b"0.01", b"3.0", b"0.01"], 7):
-        application.begin_turn()
-        application.apply(index, 1, 0, [seconds])
+        application.commands.begin_turn()
+        application.commands.apply(index, 1, 0, [seconds])
 
     assert caplog.messages == ["n1: apply at index 8 took 3.00 s; the node was blocked meanwhile"]

@@ -29,7 +29,11 @@ def throttled(limit: int, *, leads: bool = True, window: int = 1000) -> tuple[Sn
     membership = Membership(voters=("n1",))
     meta = storage.write_snapshot(SnapshotMeta(index=5, term=1, membership=membership), BytesSnapshot(bytes(64_000)))
     core = SimpleNamespace(is_leader=leads, term=1, heartbeat_rounds=lambda _: None)
-    return SnapshotStreams(config, core, storage, tick_seconds=0.02), meta
+    capabilities = SimpleNamespace(knows_version=lambda *_: False)
+    context = SimpleNamespace(
+        config=config, core=core, storage=storage, cluster=SimpleNamespace(tick_ms=20), capabilities=capabilities
+    )
+    return SnapshotStreams(context, SimpleNamespace(reported_late_from=0), None, lambda: None), meta
 
 
 def sent(reads):

@@ -37,7 +37,7 @@ def cluster() -> LocalCluster:
         node.start()
     made["n1"].replica.admission.directories.seen |= {"n2": 2, "n3": 3}
     for name in ("n2", "n3"):
-        made["n1"].replica.peers.announcer.version_seen(name, 5)
+        made["n1"].replica.announcer.version_seen(name, 5)
     made.elect()
     made.tick(8)
     assert all(node.disk.history.history for node in made.nodes.values())

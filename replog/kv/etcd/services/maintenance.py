@@ -173,7 +173,7 @@ class MaintenanceService(Handlers):
         now = asyncio.get_running_loop().time()
         deadline = min(self._copies, key=self._copies.__getitem__)
         if now - self._copies[deadline] < UNREAD_SECONDS_MAX:
-            self._api.answers.requests_refused += 1
+            self._api.answers.count_refused()
             raise Refused(*errors.TOO_MANY_REQUESTS)
         del self._copies[deadline]
         deadline.reschedule(now)

@@ -448,7 +448,7 @@ class _ResponseBuilder:
             try:
                 self._answers.grow(self._client, self._counted_bytes, more)
             except Busy as busy:
-                self._answers.requests_refused += 1
+                self._answers.count_refused()
                 raise Refused(streams.UNAVAILABLE, f"etcdserver: too many requests: {busy}") from None
             self._counted_bytes = self._size_bytes
 

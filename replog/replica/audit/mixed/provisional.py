@@ -20,6 +20,7 @@ from replog.replica.context import ReplicaContext
 from replog.replica.messages import Point
 from replog.replica.sessions.code import CodeRecord, CodeSwitch
 from replog.replica.sessions.tally import Tally
+from replog.replica.stored_snapshots import StoredSnapshots
 from replog.text.loggers import named_logger
 from replog.types import Index, NodeId, Term
 
@@ -30,9 +31,11 @@ _READING_TICKS: Final = 10
 
 
 class ProvisionalState:
-    def __init__(self, context: ReplicaContext, applier: Applier, records: AuditRecords) -> None:
+    def __init__(
+        self, context: ReplicaContext, applier: Applier, records: AuditRecords, stored: StoredSnapshots
+    ) -> None:
         is_periodic = bool(context.config.snapshot_entries or context.config.snapshot_bytes)
-        self.whole_digest = WholeDigest(context.agenda, applier, has_periodic_snapshots=is_periodic)
+        self.whole_digest = WholeDigest(context.agenda, applier, stored, has_periodic_snapshots=is_periodic)
         self.now_ticks = 0
         self.has_exact_peer = False
         """A running peer has the exact state, so this node may store a provisional one."""
@@ -64,9 +67,9 @@ class ProvisionalState:
         self._frozen_until = 0
         stored_from = records.provisional_from
         if not context.cluster.state_digest_entries:
-            application.checks_code = application.is_switch_due = application.is_unmigrated = False
+            application.code.stop_comparing()
             self.confirmed()
-        elif application.backup_problem():  # a state machine with its own storage restores only once
+        elif application.loader.backup_problem():  # a state machine with its own storage restores only once
             self._set_provisional_from(self.record.provisional_from)
         elif application.is_durable and 0 < stored_from <= applier.applied_index:
             self.record.set_provisional_from(stored_from)
@@ -93,6 +96,16 @@ class ProvisionalState:
             or (record.provisional_from and record.version == self._differs_from != "")
         )
 
+    def observe_time(self, now_ticks: int) -> None:
+        self.now_ticks = now_ticks
+
+    def observe_demand(self, *, has_exact_peer: bool, has_waiting_reads: bool) -> None:
+        self.has_exact_peer = has_exact_peer
+        self.is_awaited = self.is_provisional and not self.differs and has_waiting_reads
+
+    def note_own_switch(self, term: Term, index: Index) -> None:
+        self.authored = term, index
+
     # -- applying ---------------------------------------------------------------------------------
 
     def may_apply(self, first: Index, last: Index) -> bool:
@@ -118,12 +131,12 @@ class ProvisionalState:
     def contradicted(self, index: Index, difference: str) -> None:
         """Note that a deciding peer or this node's own record has another state at `index`."""
         record, application = self.record, self._application
-        if not self.differs and application.has_other_code:
+        if not self.differs and application.code.has_other_code:
             text = "%s: code version %s has other outcomes than %s, which is in force: %s. Reads are forwarded"
-            logger.info(text, self._node_id, application.code_version, record.version, difference)
+            logger.info(text, self._node_id, application.code.version, record.version, difference)
         self._set_provisional_from(record.provisional_from or index)
-        record.differs_at = record.differs_at or index
-        self._differs_from = record.version if application.has_other_code else ""
+        record.note_difference(record.differs_at or index)
+        self._differs_from = record.version if application.code.has_other_code else ""
 
     def match(self, index: Index, switch: CodeSwitch) -> Match | None:
         """Compare the state with the one that the entry at `index` describes; None until known."""
@@ -141,32 +154,34 @@ class ProvisionalState:
             # Either both states are empty, or `snapshot` is a stub and must not be installed.
             text = "%s: commands before index %d had other results. Unless the state is empty, implement `snapshot`"
             logger.warning(text, self._node_id, index)
-            sessions.tally = theirs
+            sessions.restart_tally(index, switch.tally)
         return match_parts(parts, switch.parts, self._application.cluster_version)
 
-    def mismatched(self, index: Index, match: Match) -> None:
+    def mismatched(self, index: Index, match: Match, *, is_adoption: bool, is_overruled: bool) -> None:
         """The switch at `index` has not confirmed the state, so only a snapshot can replace it."""
+        self.is_overruled |= is_overruled
+        self.was_compared_with_replay = is_adoption
         if match is Match.DIFFERENT:
             self.contradicted(index, f"the state differs from the leader's at index {index}")
         else:
             self._set_provisional_from(self.record.provisional_from or index)
-            self.record.is_incomparable = True
+            self.record.note_incomparable()
 
     def confirmed(self) -> None:
         """A whole digest has shown that the state is exact."""
         self._set_provisional_from(0)
-        self.record.differs_at, self.record.is_incomparable = 0, False
+        self.record.forget_differences()
         self._points = Comparison()
 
     def restored(self) -> None:
         """A peer's snapshot has replaced the state, together with its `record`."""
-        if not self._application.checks_code:
+        if not self._application.code.is_compared:
             self.confirmed()
         self._set_provisional_from(self.record.provisional_from)
         self.whole_digest.discard()
         self._points = Comparison()
         self.compared_index, self.is_overruled, self.authored = 0, False, None
-        if self._application.has_other_code:
+        if self._application.code.has_other_code:
             self._frozen_until = self.now_ticks + _READING_TICKS
 
     # -- comparing --------------------------------------------------------------------------------

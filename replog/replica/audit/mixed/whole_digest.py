@@ -9,7 +9,7 @@ bytes of a snapshot. Strict parts can differ between equal states, which only co
 from __future__ import annotations
 
 import dis
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Generator, Iterator
 from enum import Enum, auto
 from io import BufferedWriter, RawIOBase
 from typing import Any, BinaryIO, Final, cast
@@ -21,6 +21,7 @@ from replog.replica.agenda import Agenda
 from replog.replica.apply import Applier
 from replog.replica.effects import Compute, Effect
 from replog.replica.inputs import Inputs
+from replog.replica.stored_snapshots import StoredSnapshots
 from replog.statemachine.digests import STRICT_PREFIX, Digest, Parts
 from replog.types import Index, Time
 
@@ -58,7 +59,9 @@ def match_parts(own: Parts, logged: Parts, cluster_version: int) -> Match:
 class WholeDigest:
     """The digest of the current state. It is discarded when an entry is applied."""
 
-    def __init__(self, agenda: Agenda, applier: Applier, *, has_periodic_snapshots: bool) -> None:
+    def __init__(
+        self, agenda: Agenda, applier: Applier, stored: StoredSnapshots, *, has_periodic_snapshots: bool
+    ) -> None:
         self.snapshot_error: StateMachineFailed | None = None
         """Why the last digested state cannot be stored, unless the program relies on its log."""
         self._has_periodic_snapshots = has_periodic_snapshots
@@ -66,11 +69,10 @@ class WholeDigest:
         """The parts that were computed before that of the snapshot."""
         self.is_writing = False
         """A thread reads a snapshot of the state machine, so no other may be taken."""
-        self.may_snapshot: Callable[[], bool] = lambda: True
-        self.has_stored_snapshot: Callable[[], bool] = lambda: True
         self.is_opaque: bool | None = None
         """The state machine has snapshots, but no digest. None until the first `get` has ended."""
         self._agenda = agenda
+        self._stored = stored
         self._applier = applier
         self._application = applier.application
         self._begun_at: tuple[Index, Time] | None = None
@@ -128,11 +130,11 @@ class WholeDigest:
     def _digest_snapshot(self, _inputs: Inputs) -> Iterator[Effect]:
         if not self.is_busy or self._steps is not None:
             return
-        if self.is_writing or not self.may_snapshot():
+        if self.is_writing or self._stored.is_writing:
             self._agenda.on_tick.add(self._digest_snapshot)
             return
         try:
-            write = self._application.state_writer(self._applier.applied_index)
+            write = self._application.saver.state_writer(self._applier.applied_index)
         except StateMachineFailed as error:
             self._snapshot_failed(error)
             return
@@ -157,7 +159,7 @@ class WholeDigest:
 
     def _snapshot_failed(self, error: StateMachineFailed) -> None:
         is_stub = error.__cause__ is None or isinstance(error.__cause__, NotImplementedError)
-        if not self.has_stored_snapshot():
+        if self._stored.meta is None:
             # The program has always replayed its log. To wait for a snapshot protects nothing if
             # a digest compares the states, or if there can never be one.
             is_stub |= bool(self._without_snapshot) or _never_returns(self._application.state_machine.snapshot)

@@ -86,7 +86,7 @@ def of_version(version: int) -> LocalCluster:
     cluster = LocalCluster()
     for name, node in cluster.nodes.items():
         for other in cluster.nodes.keys() - {name}:
-            node.replica.peers.announcer.version_seen(other, version)
+            node.replica.announcer.version_seen(other, version)
     return cluster
 
 
@@ -148,7 +148,7 @@ def test_a_leader_that_has_just_disconnected_is_not_taken_for_an_earlier_release
     appends = [each for each in sent if type(each) is AppendEntries and each.source == "n2"]
     follower = cluster["n3"]
     follower.inputs.messages += appends
-    follower.replica.peers.announcer.disconnected("n2")
+    follower.replica.announcer.disconnected("n2")
     follower.turn()
     assert appends
     assert follower.replica.core.last_entry.term == 1

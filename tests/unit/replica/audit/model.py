@@ -27,6 +27,7 @@ from replog.types import Member, Membership
 NAMES = ("a", "b", "c")
 CORRUPT = "corrupt"
 _CONFIG = ClusterConfig()
+_UNCONNECTED = SimpleNamespace(takes_part_in_audits=lambda _: None)
 _CORE = SimpleNamespace(membership=Membership(voters=NAMES, members={name: Member(address="h:1") for name in NAMES}))
 
 
@@ -51,7 +52,17 @@ class Process:
         self.name, self.disk, self.code, self.state, self.is_up = name, disk, code, disk.state, True
         self.comparison = Comparison()
         self.repair = StateRepair(name, _CORE, self, disk.snapshot_index)
-        self.trust = PeerVerification(name, _CONFIG, _CORE, self.repair, self, len(disk.state), may_change=True)
+        self.trust = PeerVerification(
+            name,
+            _CONFIG,
+            _CORE,
+            self.repair,
+            self,
+            _UNCONNECTED,
+            len(disk.state),
+            may_change=True,
+            on_refuted=lambda *_: None,
+        )
         if set(disk.state[disk.snapshot_index :]) - {code}:
             self.trust.refuted_index = len(disk.state)
             self.trust.refute(refusal(1, 1, "it differs"), len(disk.state))

@@ -5,6 +5,7 @@ from itertools import pairwise
 import pytest
 
 from replog.replica.application import Application, Failures
+from replog.replica.application.code_change import OwnCode
 from replog.replica.audit.digester import Digester, boundary
 from tests.unit.replica.harness import Register
 
@@ -19,7 +20,7 @@ def digested_at(cost, seconds=600, speed=1):
             now += cost
             return b"digest"
 
-    digester, times = Digester(Application(Slow(), Failures("", float, logs=False), lambda: now)), []
+    digester, times = Digester(Application(Slow(), Failures("", float, logs=False), lambda: now, OwnCode())), []
     for time in range(10, seconds * 1000, 10):
         now = max(now, time / 1000 / speed)
         level, sweep = boundary(time - 10, time)

@@ -167,7 +167,7 @@ def test_a_donor_whose_snapshots_cannot_be_restored_is_replaced(monkeypatch: pyt
 
     def restore(machine: Register, source: BinaryIO) -> None:
         if senders[-1] == "n1":
-            state.quarantine.restore_error = ValueError("unknown format")  # as the shell reports it
+            state.restoring.become_failed(ValueError("unknown format"))  # as the shell reports it
         else:
             Register.restore(machine, source)
 

@@ -35,6 +35,7 @@ class LoneNode:
             CONFIG,
             storage=storage,
             application=Application.quiet(self.machine),
+            on_suspect_snapshot=lambda: None,
             draw_timeout=lambda: CONFIG.cluster.election_timeout_ticks_min,
         )
         self._in_thread = in_thread

@@ -11,11 +11,9 @@ has logged the new version refuses peers without it, even before the entry commi
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
-from replog.cluster_version import VERSION_2, VERSION_3, VERSION_5
+from replog.cluster_version import VERSION_3, VERSION_5
 from replog.errors import ReplogError
-from replog.history import History
+from replog.replica.admission.identity import Identity
 from replog.replica.audit.trust import Use
 from replog.replica.context import ReplicaContext
 from replog.replica.proposals import Proposals
@@ -31,19 +29,17 @@ logger = named_logger("replog")
 class Announcer:
     """Tracks what the peers advertise, and appends announcements while this node is the leader."""
 
-    def __init__(self, context: ReplicaContext, state: ReplicatedState, proposals: Proposals) -> None:
+    def __init__(
+        self, context: ReplicaContext, state: ReplicatedState, proposals: Proposals, identity: Identity
+    ) -> None:
         self._config = context.config
         self._core = context.core
-        self._storage = context.storage
+        self._capabilities = context.capabilities
+        self._identity = identity
         self._application = application = state.application
         self._applier = state.applier
         self._trust = state.trust
         self._proposals = proposals
-        self.history: Callable[[], History | None] = lambda: None
-        """Returns the history that this node belongs to, which it logs with a new cluster version.
-        """
-        self._supported: dict[NodeId, int] = {}
-        """The newest cluster version of each peer that is connected now."""
         self._commands: dict[NodeId, bytes] = {}
         if application.versioned is not None:
             self._commands[context.node_id] = application.versioned.known_commands()
@@ -54,19 +50,10 @@ class Announcer:
         """Once this is applied, the state shows all announcements in the log of `_term`."""
         self._logged: set[bytes] = set()
         """The announcements that this leader has appended, and has not applied yet."""
-        self._raised_to = VERSION_2
-
-    def required_version(self) -> int:
-        """The cluster version that peers must support: the highest that this node has logged."""
-        return max(self._storage.recovered.cluster_version, self._application.cluster_version, self._raised_to)
-
-    def supported_version(self) -> int:
-        """The newest cluster version that this node offers to its peers."""
-        return max(self._config.cluster_version_max, self.required_version())
 
     def version_seen(self, node: NodeId, version: int) -> None:
         """`node` has connected, and supports cluster versions up to this one."""
-        self._supported[node] = version
+        self._capabilities.connected(node, version)
         self._is_due = True
 
     def commands_seen(self, node: NodeId, commands: bytes) -> None:
@@ -75,16 +62,8 @@ class Announcer:
             self._commands[node] = commands
             self._is_due = True
 
-    def knows_version(self, node: NodeId, version: int) -> bool:
-        """Whether `node` is connected, and understands the messages of this cluster version."""
-        return self._supported.get(node, VERSION_2) >= version
-
-    def is_connected(self, node: NodeId) -> bool:
-        """Whether `node` has a connection to this one that passed the handshake."""
-        return node in self._supported
-
     def disconnected(self, node: NodeId) -> None:
-        self._supported.pop(node, None)
+        self._capabilities.disconnected(node)
         if node not in self._core.membership.members:
             self._commands.pop(node, None)
         self._is_due = True
@@ -105,7 +84,7 @@ class Announcer:
                 self._announce()
             except ReplogError:
                 self._is_due = True  # the log is refusing appends; retry on the next tick
-        if self._application.is_built_in and self.required_version() >= VERSION_3:
+        if self._application.is_built_in and self._capabilities.required_version() >= VERSION_3:
             self._proposals.begin_screening()
 
     def _announce(self) -> None:
@@ -117,22 +96,27 @@ class Announcer:
             self._logged.clear()
         version = self._common_version()
         is_settled = core.status().membership_index <= core.committed_index  # a removal may yet be lost
-        is_settled &= version < VERSION_5 or self.history() is not None  # the term's first entry mints it
+        is_settled &= version < VERSION_5 or self._identity.history is not None  # the term's first entry mints it
         # A version that this node has logged before may only be waiting to be applied.
-        if is_settled and version > (self._application.cluster_version if is_up_to_date else self.required_version()):
-            self._log(encode_cluster_version(version, self.history(), self._application.code_version))
-            if version > self._raised_to:
+        if is_settled and version > (
+            self._application.cluster_version if is_up_to_date else self._capabilities.required_version()
+        ):
+            self._log(encode_cluster_version(version, self._identity.history, self._application.code.version))
+            if version > self._capabilities.raised_to:
                 logger.info(
                     "%s: all members support cluster version %d; switching to it", self._config.node_id, version
                 )
-            self._raised_to = version
+            self._capabilities.raise_to(version)
         # The members' schemas may add or delete objects, which a failed migration could not undo.
         is_settled &= not self._trust.is_unmigrated
         if (machine := self._application.versioned) is not None and not self._trust.is_unmigrated:
             members = core.membership.nodes
             known = {node: self._commands[node] for node in members if node in self._commands}
             news = machine.announcement(
-                members, known, min(version, self.required_version()), follows_code=self._application.checks_code
+                members,
+                known,
+                min(version, self._capabilities.required_version()),
+                follows_code=self._application.code.is_compared,
             )
             for failure in machine._replog_failed_migrations():
                 self._application.failures.record("migration", failure)
@@ -142,10 +126,10 @@ class Announcer:
 
     def _common_version(self) -> int:
         """The highest cluster version that all recipients of this log support."""
-        core = self._core
+        core, capabilities = self._core, self._capabilities
         # A removed node gets entries until it has learned of its removal, if it is there at all.
-        receivers = [node for node in core.peers if node in core.membership.members or node in self._supported]
-        return min([self.supported_version(), *(self._supported.get(node, VERSION_2) for node in receivers)])
+        receivers = [node for node in core.peers if node in core.membership.members or capabilities.is_connected(node)]
+        return min([capabilities.supported_version(), *map(capabilities.version_of, receivers)])
 
     def _log(self, payload: bytes) -> None:
         """Append `payload` unless it is already pending. Raises if the append is refused."""

@@ -1,0 +1,73 @@
+"""`Capabilities`: the cluster versions of this node, and what its connected peers support."""
+
+from __future__ import annotations
+
+from replog.cluster_version import VERSION_2, VERSION_4, VERSION_6
+from replog.config import NodeConfig
+from replog.replica.application import Application
+from replog.storage.interface import Storage
+from replog.types import NodeId
+
+
+class Capabilities:
+    """Handshakes update this at any time, also while a turn waits for the disk."""
+
+    def __init__(self, config: NodeConfig, storage: Storage, application: Application) -> None:
+        self._config = config
+        self._storage = storage
+        self._application = application
+        self._versions: dict[NodeId, int] = {}
+        """The newest cluster version of each peer that is connected now."""
+        self._without_audit: set[NodeId] = set()
+        self.raised_to = VERSION_2
+        """The highest cluster version that this process has appended as the leader."""
+
+    # -- this node --------------------------------------------------------------------------------
+
+    def required_version(self) -> int:
+        """The cluster version that peers must support: the highest that this node has logged."""
+        return max(self._storage.recovered.cluster_version, self._application.cluster_version, self.raised_to)
+
+    def supported_version(self) -> int:
+        """The newest cluster version that this node offers to its peers."""
+        return max(self._config.cluster_version_max, self.required_version())
+
+    def raise_to(self, version: int) -> None:
+        """Require `version` from now on, although its entry is not committed yet."""
+        self.raised_to = version
+
+    # -- its peers --------------------------------------------------------------------------------
+
+    def connected(self, node: NodeId, version: int) -> None:
+        self._versions[node] = version
+
+    def disconnected(self, node: NodeId) -> None:
+        self._versions.pop(node, None)
+
+    def note_audit_setting(self, node: NodeId, *, is_enabled: bool) -> None:
+        if is_enabled:
+            self._without_audit.discard(node)
+        else:
+            self._without_audit.add(node)
+
+    def is_connected(self, node: NodeId) -> bool:
+        """Whether `node` has a connection to this one that passed the handshake."""
+        return node in self._versions
+
+    def version_of(self, node: NodeId) -> int:
+        """A peer that is not connected may return with any release, so it counts as the oldest."""
+        return self._versions.get(node, VERSION_2)
+
+    def knows_version(self, node: NodeId, version: int) -> bool:
+        """Whether `node` is connected, and understands the messages of this cluster version."""
+        return self._versions.get(node, VERSION_2) >= version
+
+    def knows_version_4(self, node: NodeId) -> bool:
+        """Whether `node` is connected, and understands messages on repair, space and priority."""
+        return self.knows_version(node, VERSION_4)
+
+    def takes_part_in_audits(self, node: NodeId) -> bool | None:
+        """Whether `node` sends reports on its state; None if it is not connected."""
+        if node not in self._versions:
+            return None
+        return self.knows_version(node, VERSION_6) and node not in self._without_audit
