@@ -293,7 +293,7 @@ class SnapshotWriter(Protocol):
 
 
 class OrderedCommand(bytes):
-    """Internal: a command that `propose` never applies before an earlier one of this type.
+    """Internal: a command whose caller needs its order kept also before cluster version 16.
 
     The request for order travels in the type of the command. So it reaches the client or the node
     through an application's wrapper or subclass, which knows only the signature of `propose`.
@@ -301,7 +301,7 @@ class OrderedCommand(bytes):
 
     __slots__ = ()
     filler: ClassVar[bytes]
-    """The state machine's command that has no effect. See `replog.client.ordered`."""
+    """The state machine's command that has no effect. See `replog.client.pipeline`."""
 
 
 class CommandError:

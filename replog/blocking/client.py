@@ -41,6 +41,7 @@ class ReplogClient(BlockingAccess):
         follow_leader: bool = True,
         through_others: bool = True,
         tls: Tls = None,
+        read_nearest: bool = False,
     ) -> None:
         """Create a client without connecting. See `replog.ReplogClient` for the arguments."""
         self._inner = AsyncClient(
@@ -50,6 +51,7 @@ class ReplogClient(BlockingAccess):
             follow_leader=follow_leader,
             through_others=through_others,
             tls=tls,
+            read_nearest=read_nearest,
         )
         self._starting = threading.Lock()
         self._is_closed = False

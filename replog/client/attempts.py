@@ -22,6 +22,7 @@ from replog.client.call import Call, Due
 from replog.client.connection import NodeConnection
 from replog.client.connections import Connections
 from replog.client.leader_tracker import LeaderTracker
+from replog.client.nearest import ReadTarget
 from replog.client.pipeline import Pipeline, PipelinedCall
 from replog.client.retry import Retry, decide, pause_seconds_max
 from replog.client.sessions import SessionSource
@@ -47,15 +48,25 @@ class Attempts:
     """Sends each call to the leader until it succeeds, fails permanently or times out."""
 
     def __init__(
-        self, tracker: LeaderTracker, connections: Connections, sessions: SessionSource, *, through_others: bool
+        self,
+        tracker: LeaderTracker,
+        connections: Connections,
+        sessions: SessionSource,
+        read_target: ReadTarget | None,
+        *,
+        through_others: bool,
     ) -> None:
-        """`through_others`: if the leader is unreachable, let another node forward commands."""
+        """Stale reads go to `read_target`, or without one to the presumed leader.
+
+        With `through_others`, another node forwards commands if the leader is unreachable.
+        """
         self.retries = 0
         """The number of retries, without those of `pipeline`."""
         self.closed = False
         self._tracker = tracker
         self._connections = connections
         self._sessions = sessions
+        self._read_target = read_target
         self.unordered_sessions = SessionSource(time.monotonic)
         """For the commands that bypass `pipeline`, whose own session would give them up."""
         self._through_others = through_others
@@ -78,9 +89,10 @@ class Attempts:
             self._attempt(call, preferred)
 
     def _attempt(self, call: Call, preferred: str = "") -> None:
-        connection = (self._connections.get(preferred) if preferred else None) or self._connections.get(
-            self._tracker.current
-        )
+        connection = self._connections.get(preferred) if preferred else None
+        if connection is None:
+            target = self._read_target if call.is_stale_read else None
+            connection = self._connections.get(self._tracker.current if target is None else target.address())
         if connection is None:
             self._drive(call)
         elif call.size_bytes > _LARGE_BYTES and not call.is_read and connection.is_to_follower:
@@ -119,7 +131,10 @@ class Attempts:
                 return
         call.last_error, call.delay = error, ""
         call.leader_announced = self._connections.leader_announced
-        if isinstance(error, NotLeader):
+        if call.is_stale_read and self._read_target is not None:
+            if decide(error) is Retry.ELSEWHERE:
+                self._read_target.failed(call.sent_to)
+        elif isinstance(error, NotLeader):
             call.hinted = self._tracker.hinted(error.leader, error.address, by=call.sent_to)
             may_hand_on = self._through_others or self._is_own_leader(error.leader)
             call.needs_forwarding = may_hand_on and error.leader is not None and not call.hinted
@@ -173,7 +188,7 @@ class Attempts:
 
     async def _retry(self, call: Call) -> None:
         """Retry until the call ends. Its deadline and `close` cancel this task."""
-        first = call.last_error
+        first, target = call.last_error, self._read_target if call.is_stale_read else None
 
         async def attempt() -> None:
             nonlocal first
@@ -181,7 +196,7 @@ class Attempts:
                 failed, first = first, None
                 raise failed
             try:
-                connection = await self._connections.to_leader()
+                connection = await (self._connections.to_leader() if target is None else target.connect())
             except ReplogError as error:
                 call.last_error = error
                 if isinstance(call, PipelinedCall):

@@ -32,6 +32,8 @@ class Call:
     what = "request"
     is_read = False
     """A read changes nothing, so its outcome is never in doubt."""
+    is_stale_read = False
+    """Any node may answer the request (`replog.client.nearest`)."""
     may_block_node = False
     """The request runs a query, which may be the one that keeps its node busy."""
     is_traced = True

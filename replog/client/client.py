@@ -22,12 +22,11 @@ from replog.client.connections import Connections
 from replog.client.follow import FollowCall, LongPolls, wait_for
 from replog.client.futures import ignore_error
 from replog.client.leader_tracker import LeaderTracker
+from replog.client.nearest import GivenNode, NearestNode, ReadTarget
 from replog.client.object_access import ObjectAccess
-from replog.client.ordered import OrderedCall, OrderedProposals
 from replog.client.parts import joined
 from replog.client.pipeline import PipelinedCall
 from replog.client.requests import (
-    BATCH_BYTES_MAX,
     CONSISTENCIES,
     Affinity,
     BarrierCall,
@@ -51,6 +50,7 @@ from replog.service.leases.renewals import is_renewing
 from replog.service.leases.stalls import Stalls
 from replog.types import INDEX_MAX, Index, Numbers, OrderedCommand, Page
 from replog.validation.arguments import (
+    SECONDS_MAX,
     check_bytes,
     check_many_bytes,
     check_number,
@@ -98,6 +98,7 @@ class ReplogClient(ObjectAccess):
         follow_leader: bool = True,
         through_others: bool = True,
         tls: Tls = None,
+        read_nearest: bool = False,
     ) -> None:
         """Create a client. Nothing is sent until the first request.
 
@@ -105,14 +106,17 @@ class ReplogClient(ObjectAccess):
         - `cluster_id`: the cluster to expect; empty to accept any.
         - `timeout`: the default time limit of a request, in seconds.
         - `follow_leader`: False stays with the given node, so that stale reads show its state.
+          Writes still reach the leader.
         - `through_others`: if the leader is unreachable, let another node forward commands.
         - `tls`: the directory of the client's certificate, or its `CertificateFiles`. An empty
           string means plain text. None uses `REPLOG_CERTIFICATES`, or a local cluster's files.
+        - `read_nearest`: send stale reads to the healthy node with the shortest round trip.
         """
         check_sequence("addresses", addresses, "host:port")
         check_type("cluster_id", cluster_id, str)
         check_type("follow_leader", follow_leader, bool)
         check_type("through_others", through_others, bool)
+        check_type("read_nearest", read_nearest, bool)
         if not addresses:
             raise ConfigError("addresses", list(addresses), "at least one host:port")
         for position, address in enumerate(addresses):
@@ -127,8 +131,11 @@ class ReplogClient(ObjectAccess):
         self._connections = Connections(cluster_id, self._leader_tracker, follow_leader, certificates)
         self._connections.is_wanted = weakref.ref(self)
         self._sessions = SessionSource(time.monotonic)
+        target: ReadTarget | None = None
+        if read_nearest or not follow_leader:
+            target = (NearestNode if read_nearest else GivenNode)(self._leader_tracker, self._connections)
         self._attempts = Attempts(
-            self._leader_tracker, self._connections, self._sessions, through_others=through_others
+            self._leader_tracker, self._connections, self._sessions, target, through_others=through_others
         )
         self._long_polls = LongPolls(self._attempts, self._timeout, self._enter)
         self._open_proposals: dict[float | None, PipelinedCall | ShorterTimeout] = {}
@@ -137,7 +144,7 @@ class ReplogClient(ObjectAccess):
         self._replog_open_connects: dict[float | None, ConnectCall] = {}
         self._objects_ready = False
         self._spare_futures: list[asyncio.Future[bytes]] = []
-        self._replog_ordered: OrderedProposals[OrderedCall] | None = None
+        self._replog_filler: bytes | None = None
         self._open_queries: dict[_QueryKey, QueryCall] = {}
         self._plain_query: QueryCall | None = None
         """The open call for `_PLAIN`, cached to avoid building and hashing a key."""
@@ -171,7 +178,7 @@ class ReplogClient(ObjectAccess):
             attributes.warn_of_idempotent()
         if type(command) is not bytes:
             if isinstance(command, OrderedCommand):
-                return await self._replog_propose_in_order(command, timeout)
+                self._replog_require_order(command.filler)
             check_bytes("command", command)
         if timeout is not None:
             check_seconds("timeout", timeout)
@@ -189,9 +196,9 @@ class ReplogClient(ObjectAccess):
         flight. If the future is cancelled, the command may still be committed.
         """
         if type(command) is not bytes:
-            if isinstance(command, OrderedCommand):  # the `propose` of a subclass may have passed it on
-                return self._replog_propose_in_order(command, None)
-            return asyncio.get_running_loop().create_task(self.propose(command))
+            if not isinstance(command, OrderedCommand):  # the `propose` of a subclass may pass one on
+                return asyncio.get_running_loop().create_task(self.propose(command))
+            self._replog_require_order(command.filler)
         call = self._open_proposals.get(None)
         return call.add(command) if call is not None and call.open else self._propose_first(command, None)
 
@@ -199,39 +206,55 @@ class ReplogClient(ObjectAccess):
         """Add the first command with this timeout to the latest batch, or else start a batch."""
         self._enter()
         seconds = self._timeout if timeout is None else timeout
+        if self._is_limited_to_one_batch and not is_renewing.get():
+            return self._propose_alone(command, timeout, seconds)
         # A full disk refuses a whole batch for one of its writes, and must still accept a renewal.
         latest, is_renewal = self._latest_proposal, is_renewing.get()
         if latest is not None and latest.open and seconds <= latest.timeout and not is_renewal:
             shorter = self._open_proposals[timeout] = ShorterTimeout(latest, seconds)
             return shorter.add(command)
         call: ProposeCall
-        on_failure = self._attempts.on_failure
-        if self._attempts.pipeline.waiting_parts and is_renewal:
-            call = ProposeCall(NumberedBatch(self._attempts.unordered_sessions), timeout=seconds, on_failure=on_failure)
+        if is_renewal and (self._attempts.pipeline.waiting_parts or self._is_limited_to_one_batch):
+            numbers = NumberedBatch(self._attempts.unordered_sessions)
+            call = ProposeCall(numbers, timeout=seconds, on_failure=self._attempts.on_failure)
         else:
-            call = PipelinedCall(NumberedBatch(self._sessions), timeout=seconds, on_failure=on_failure)
+            call = self._new_batch(seconds)
             self._open_proposals, self._latest_proposal = {timeout: call}, None if is_renewal else call
-        call.spare = self._spare_futures
         future = call.add(command)
         self._attempts.begin(call)
         return future
 
-    def _replog_propose_in_order(self, command: OrderedCommand, timeout: float | None) -> asyncio.Future[bytes]:
-        """Queue `command` behind the earlier ordered ones. See `OrderedCall`."""
-        if timeout is not None:
-            check_seconds("timeout", timeout)
-        if (ordered := self._replog_ordered) is None:
-            filler = command.filler
+    def _propose_alone(self, command: bytes, timeout: float | None, seconds: float) -> asyncio.Future[bytes]:
+        """As `_propose_first`, while only one batch may be in flight. See `PipelinedCall.filler`.
 
-            def new_call() -> OrderedCall:
-                self._enter()
-                call = OrderedCall(NumberedBatch(self._sessions), filler, self._attempts.on_failure)
-                call.spare = self._spare_futures
-                return call
+        The latest batch collects commands until it is sent, so each has a timer of its own.
+        """
+        latest = self._latest_proposal
+        if latest is not None and latest.open and latest.filler is not None:
+            self._open_proposals[timeout] = group = ShorterTimeout(latest, seconds)
+            return group.add(command)
+        call = self._latest_proposal = self._new_batch(SECONDS_MAX)
+        call.open = True  # even while tracing; the span then belongs to the first caller's trace
+        self._open_proposals = {timeout: (group := ShorterTimeout(call, seconds))}
+        future = group.add(command)
+        self._attempts.begin(call)
+        return future
 
-            self._enter()
-            ordered = self._replog_ordered = OrderedProposals(new_call, self._attempts.begin, BATCH_BYTES_MAX)
-        return ordered.add(bytes(command), self._timeout if timeout is None else timeout)
+    @property
+    def _is_limited_to_one_batch(self) -> bool:
+        return self._replog_filler is not None and not self._connections.checks_order
+
+    def _new_batch(self, seconds: float) -> PipelinedCall:
+        call = PipelinedCall(NumberedBatch(self._sessions), timeout=seconds, on_failure=self._attempts.on_failure)
+        call.spare = self._spare_futures
+        if not self._connections.checks_order:
+            call.filler = self._replog_filler
+        return call
+
+    def _replog_require_order(self, filler: bytes) -> None:
+        """Keep this client's order from now on, even if the cluster cannot check it."""
+        if self._replog_filler is None:
+            self._replog_filler, self._open_proposals, self._latest_proposal = filler, {}, None
 
     async def propose_many(
         self, commands: Sequence[bytes], *, timeout: float | None = None, idempotent: bool | None = None
@@ -253,7 +276,7 @@ class ReplogClient(ObjectAccess):
         self._enter()
         calls, largest_bytes = list[PipelinedCall](), max(map(len, commands))
         for part in in_parts(commands):
-            call = PipelinedCall(NumberedBatch(self._sessions), timeout=seconds, on_failure=self._attempts.on_failure)
+            call = self._new_batch(seconds)
             call.largest_bytes, call.on_behalf_of, call.is_part = largest_bytes, on_behalf_of.get(), bool(calls)
             future = call.add_whole(part)
             calls.append(call)
@@ -309,7 +332,7 @@ class ReplogClient(ObjectAccess):
         check_choice("consistency", consistency, CONSISTENCIES)
         self._enter()
         call = QueryCall(timeout=self._timeout if timeout is None else timeout, on_failure=self._attempts.on_failure)
-        call.consistency = consistency
+        call.consistency, call.is_stale_read = consistency, consistency == "stale"
         call.staleness_max_ms = max(1, round(max_age * 1000)) if max_age is not None else 0
         _keep_open(self._open_queries, key, call)
         future = call.add(request)
@@ -322,7 +345,7 @@ class ReplogClient(ObjectAccess):
         """Query the node that holds a cursor, even if this client has moved to another leader."""
         self._enter()
         call = QueryCall(timeout=timeout, on_failure=self._attempts.on_failure)
-        call.consistency, call.affinity = consistency, node
+        call.consistency, call.is_stale_read, call.affinity = consistency, consistency == "stale", node
         future = call.add(request)
         self._attempts.begin(call, node.address)
         return future

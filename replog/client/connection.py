@@ -77,8 +77,12 @@ class NodeConnection:
         """The host name stands for several machines, so a new connection may reach another node."""
         self.welcome = pb.Welcome()
         """The latest one."""
+        self.round_trip_seconds = 0.0
+        """The median time of the last three hellos, so that one outlier does not count."""
         self._pool = pool
         self._is_asked = False
+        self._asked_at = 0.0
+        self._round_trips: deque[float] = deque(maxlen=3)
         self._has_named_leader = False
         self._cluster_id = cluster_id
         self._certificates = certificates
@@ -151,6 +155,11 @@ class NodeConnection:
         if not self.welcome.node:  # a newer one may have arrived in the same read
             self.welcome = replies[0].welcome
         self._timer.round_trip_seconds = clock() - sent_at
+        self._note_round_trip(self._timer.round_trip_seconds)
+
+    def _note_round_trip(self, seconds: float) -> None:
+        self._round_trips.append(seconds)
+        self.round_trip_seconds = sorted(self._round_trips)[(len(self._round_trips) - 1) // 2]
 
     def _send_hello(self) -> None:
         hello = pb.Hello(version=PROTOCOL_VERSION, oldest_version=OLDEST_VERSION, cluster_id=self._cluster_id)
@@ -160,7 +169,7 @@ class NodeConnection:
     def ask(self) -> None:
         """Ask the node for a new welcome, unless it owes one or is of an earlier release."""
         if self.welcome.tells_changes and not self._is_asked:
-            self._is_asked = True
+            self._is_asked, self._asked_at = True, asyncio.get_running_loop().time()
             self._send_hello()
             if self._timer.handle is None:
                 self._timer.start()
@@ -299,6 +308,8 @@ class NodeConnection:
                 call = awaited.get(reply.id)
                 if call is None:
                     if reply.HasField("welcome"):
+                        if self._is_asked:
+                            self._note_round_trip(asyncio.get_running_loop().time() - self._asked_at)
                         self.welcome, self._is_asked = pb.Welcome(), False
                         self.welcome.CopyFrom(reply.welcome)  # it would keep the whole message in memory
                         self._pool.on_welcome(self)

@@ -58,6 +58,8 @@ class Connections:
         """Why no request may go to a node that has answered; empty if it may."""
         self.machine_kinds: tuple[str, ...] | None = None
         """What the node of the latest connection hosts."""
+        self.checks_order = False
+        """`Welcome.checks_order` of the latest welcome."""
         self.own_welcome: Callable[[], pb.Welcome] | None = None
         """A node that forwards asks itself about a silent node, and needs no other."""
         self.own_node = ""
@@ -105,6 +107,23 @@ class Connections:
             self._tracker.hinted(leader, leader_address, by=connection.address)
             connection = await self._to_current()
         return connection
+
+    async def to_address(self, address: str) -> NodeConnection:
+        """A connection to this node alone. Raises `NotSent` or `PeerRefused`."""
+        if (connection := self.get(address)) is not None:
+            return connection
+        granted, opening = self._begin_opening(address)
+        await granted.wait()
+        await asyncio.wait([opening], timeout=CONNECT_PATIENCE_SECONDS)
+        if not opening.done():
+            raise NotSent(f"no answer from {address} within {CONNECT_PATIENCE_SECONDS} s")
+        return opening.result()
+
+    def measure_round_trips(self) -> None:
+        """Connect to all members, and ask those that are connected for a new welcome."""
+        for connection in self._open.values():
+            connection.ask()
+        self._connect_to_all()
 
     def leave(self, address: str) -> None:
         """The node at `address` cannot serve. Reconnect next time, if that may reach another."""
@@ -262,6 +281,7 @@ class Connections:
         self._move_to_leader(welcome)
 
     def _take_welcome(self, welcome: pb.Welcome) -> None:
+        self.checks_order = welcome.checks_order
         if self.own_welcome is not None:
             return  # the node's own view is at least as good
         if self._follow_leader:

@@ -4,6 +4,9 @@ Many batches are in flight on one connection, and each names the last number of 
 A leader refuses a batch whose predecessor is not in its log (`replog.replica.sessions.order`), so
 no loss or delay can reorder them. This module keeps those refusals rare, in the way of go-back-N:
 only the oldest batch retries by itself, and the others follow each of its attempts.
+
+Before cluster version 16, a leader does not make that check. A client that needs its order there,
+as the event log does, has a window of one batch (`PipelinedCall.filler`).
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 from replog.client.call import OnFailure
 from replog.client.requests import ProposeCall
 from replog.client.sessions import NumberedBatch
-from replog.errors import Busy, DeadlineExceeded, OutcomeUnknown, ReplogError, SessionExpired, Unavailable
+from replog.errors import Busy, ClientClosed, DeadlineExceeded, OutcomeUnknown, ReplogError, SessionExpired, Unavailable
 from replog.rpc import client_pb2 as pb
 from replog.types import MISSING_PREDECESSOR
 
@@ -29,7 +32,8 @@ _WINDOW_AFTER_FAILURE: Final = 8
 
 Otherwise each refusal under backpressure would send the whole backlog again.
 """
-_OPEN_PART: Final = 1 / 1000
+_ROUNDS_BETWEEN_QUESTIONS: Final = 64
+OPEN_PART: Final = 1 / 1000
 """Under backpressure, a waiting batch takes more commands for this part of their timeout."""
 
 
@@ -47,7 +51,15 @@ class PipelinedCall(ProposeCall):
     """A connection has the batch, in its queue or in flight."""
     is_part = False
     """The batch continues the one before it, and is sent only once that one has succeeded."""
-    timers: tuple[asyncio.TimerHandle, ...] = ()
+    filler: bytes | None = None
+    """A command without effect, if this batch must keep its order although no leader checks it.
+
+    The batch is then sent only when all earlier ones have ended. It outlasts the timeouts of its
+    commands, since a delayed request could otherwise be applied after the next batch. A retry sends
+    the filler under the number of each abandoned command, and the cluster applies whichever of the
+    two arrives first.
+    """
+    timers: list[asyncio.TimerHandle] | None = None
     """See `replog.client.shorter_timeouts`."""
 
     def __init__(self, numbers: NumberedBatch, *, timeout: float, on_failure: OnFailure) -> None:
@@ -61,7 +73,10 @@ class PipelinedCall(ProposeCall):
         if self._numbers.has_expired and not self.renew_session():
             self.end(SessionExpired(time=welcome.time))
             return False
-        if self.is_overdue and not self.maybe_appended:
+        if self.filler is not None and self.maybe_appended and self.whole is None:
+            pairs = zip(self.items, self.futures, strict=True)
+            self.items = [self.filler if future.done() else item for item, future in pairs]
+        elif (self.is_overdue or self.filler is not None) and not self.maybe_appended:
             self.drop_abandoned()
         return not self.over and super().fits(welcome)
 
@@ -93,9 +108,14 @@ class PipelinedCall(ProposeCall):
             self.last_error = Unavailable(f"an earlier command waits: {cause}") if _is_doubt(cause) else cause
         return super().error_of_giving_up(reason, error)
 
+    def client_closed(self) -> None:
+        if self.filler is not None and not self.round:  # it has waited for an earlier batch
+            self.end(ClientClosed())
+        super().client_closed()
+
     def _finish(self) -> None:
         super()._finish()
-        for timer in self.timers:
+        for timer in self.timers or ():
             timer.cancel()
         if (pipeline := self.pipeline) is not None:
             self.pipeline = None
@@ -164,10 +184,10 @@ class Pipeline:
         if self._unsent is None:
             self._unsent = call
             self._advance()
-        if self.waiting_parts:
+        if self.waiting_parts and call.filler is None:
             call.open = False  # a renewal must not join it
-        elif not call.is_submitted:
-            seconds = min(call.timeout, 10) * _OPEN_PART if self._has_backpressure else 0
+        elif not call.is_submitted and call.filler is None:
+            seconds = min(call.timeout, 10) * OPEN_PART if self._has_backpressure else 0
             asyncio.get_running_loop().call_later(seconds, _close, call)
 
     def submit(self, call: PipelinedCall, connection: NodeConnection) -> None:
@@ -175,6 +195,8 @@ class Pipeline:
         self.round += 1
         self._connection = connection
         self._submit(call, connection)
+        if call.filler is not None and not self.round % _ROUNDS_BETWEEN_QUESTIONS:
+            connection.ask()  # the cluster version may have risen
         if self._unsent is not None:
             self._advance()
 
@@ -245,10 +267,10 @@ class Pipeline:
                 return
             connection = self._connection
             assert self._first is not None
-            if call.rank - self._first.rank >= self._window:
+            if call.is_part or call.filler is not None or call.rank - self._first.rank >= self._window:
                 return
             # A batch that was refused in this round, as by backpressure, would be refused again.
-            if call.is_part or call.round == self.round or connection is not self._leader_connection():
+            if call.round == self.round or connection is not self._leader_connection():
                 return
             if connection is None or (connection.is_to_follower and not previous.needs_forwarding):
                 return

@@ -55,8 +55,6 @@ class BatchCall(Call):
     """Batches up to this size are resolved together: a second message and sync would cost more than
     pipelining saves.
     """
-    on_end: Callable[[BatchCall], None] | None = None
-    """Called once, when the call has ended."""
 
     def __init__(self, *, timeout: float, on_failure: OnFailure) -> None:
         super().__init__(timeout=timeout, on_failure=on_failure)
@@ -155,9 +153,6 @@ class BatchCall(Call):
         super()._finish()
         # The client may keep this call for a while; free its items now.
         self.items, self.futures = [], []
-        if self.on_end is not None:
-            on_end, self.on_end = self.on_end, None
-            on_end(self)
 
     def reject(self, error: BaseException) -> None:
         if self.whole is not None:

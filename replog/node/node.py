@@ -20,7 +20,6 @@ from prometheus_client import CollectorRegistry
 
 from replog.backup.catalog import Backup
 from replog.backup.create import create_backup
-from replog.client.ordered import OrderedProposals
 from replog.client.requests import READ_ATTEMPT_SECONDS_MAX, Consistency
 from replog.config import ClusterConfig, NodeConfig
 from replog.deprecated import attributes
@@ -41,7 +40,6 @@ from replog.node.joining.joiner import Joiner
 from replog.node.joining.service import JoinService
 from replog.node.machine_kind.held import hosted_kinds
 from replog.node.operations import first_query, query
-from replog.node.ordered import LocalCall, ordered_proposals
 from replog.node.paths import with_absolute_paths
 from replog.node.reads import Reads
 from replog.node.service_context import NodeContext
@@ -135,7 +133,6 @@ class Node(EmbeddedAccess):
         self._endpoints: Endpoints | None = None
         self._joiner = Joiner(self._group)
         self._join_service: JoinService | None = None
-        self._replog_ordered: OrderedProposals[LocalCall] | None = None
         self._stop: asyncio.Task[None] | None = None
         self._start_is_over: asyncio.Event | None = None
         """Set when the start has succeeded or failed; None before the start."""
@@ -317,7 +314,8 @@ class Node(EmbeddedAccess):
         """
         if type(command) is not bytes:
             if isinstance(command, OrderedCommand):
-                return await self._replog_propose_in_order(command, timeout)
+                self._group.writes.require_order(command.filler)
+                command = bytes(command)
             check_bytes("command", command)
         if timeout is not None:
             return await within(timeout, self.propose(command))
@@ -341,19 +339,13 @@ class Node(EmbeddedAccess):
             and get_ident() == self._group.loop_affinity.thread
         ):
             return inbox.add(command)
+        if isinstance(command, OrderedCommand):  # the `propose` of a subclass may have passed it on
+            self._group.writes.require_order(command.filler)
+            command = bytes(command)
         if type(command) is bytes:
             with suppress(ReplogError, RuntimeError):  # the future of `propose` gets the same error
                 return self._group.writes.own.submit(command)
         return asyncio.get_running_loop().create_task(self.propose(command))
-
-    def _replog_propose_in_order(self, command: OrderedCommand, timeout: float | None) -> asyncio.Future[bytes]:
-        """Queue `command` behind the earlier ordered ones. See `replog.node.ordered`."""
-        if timeout is not None:
-            check_seconds("timeout", timeout)
-        self._group.running()
-        if self._replog_ordered is None:
-            self._replog_ordered = ordered_proposals(self.propose_many, self.cluster.entry_bytes_max)
-        return self._replog_ordered.add(bytes(command), timeout)
 
     async def propose_many(self, commands: Sequence[bytes], *, timeout: float | None = None) -> list[Result]:
         """Commit `commands` as one batch, and return their results in order.

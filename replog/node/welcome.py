@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from replog.cluster_version import VERSION_16
 from replog.node.driver.loop_user import HOST_PROGRAM
 from replog.node.driver.owner import Owner
 from replog.rpc import client_pb2 as pb
@@ -23,6 +24,7 @@ def cluster_view(owner: Owner, referrals: Sequence[str]) -> pb.Welcome:
         leader_address=hint.address,
         term=core.term,
         origin=core.membership.origin,
+        checks_order=replica.application.cluster_version >= VERSION_16,
     )
     if (history := admission.identity.history) is not None:
         view.history, view.parent_history = history.id, history.parent

@@ -2,13 +2,13 @@
 
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import permutations
 from random import Random
 
 import pytest
 
-from replog.client import ordered
-from replog.errors import ClientClosed, OutcomeUnknown, ProposalTooLarge, Unavailable
-from replog.events import EventLog, EventLogService, VersionConflict
+from replog.errors import ClientClosed, DeadlineExceeded, OutcomeUnknown, ProposalTooLarge, Unavailable
+from replog.events import EventLog, EventLogService, VersionConflict, protocol
 from replog.testing.shell import VirtualCluster, run
 from tests.unit.events.test_client import data_of, now, virtual
 
@@ -16,9 +16,12 @@ ACCESSES = ["client", "leader", "follower"]
 
 
 @asynccontextmanager
-async def connected(kind, count=3):
+async def connected(kind, count=3, version=15):
     """A cluster, and a client or node that has appended one record to the stream `first`."""
-    async with VirtualCluster(EventLogService, count=count) as cluster, AsyncExitStack() as stack:
+    async with (
+        VirtualCluster(EventLogService, count=count, node_options={"cluster_version_max": version}) as cluster,
+        AsyncExitStack() as stack,
+    ):
         leader = await cluster.leader()
         if kind == "client":
             access = await stack.enter_async_context(cluster.client())
@@ -40,9 +43,9 @@ async def outcomes(*appends):
     ]
 
 
-async def append_through_failovers(kind, seed):
+async def append_through_failovers(kind, seed, version):
     random, appends = Random(seed), []
-    async with connected(kind) as (cluster, access):
+    async with connected(kind, version=version) as (cluster, access):
 
         async def produce():
             while True:
@@ -71,29 +74,16 @@ async def append_through_failovers(kind, seed):
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [1, 2])
 @pytest.mark.parametrize("kind", ACCESSES)
-def test_failovers_keep_the_order(kind, seed):
-    run(append_through_failovers(kind, seed), seed=seed)
-
-
-@pytest.mark.long
-def test_the_simulation_notices_a_second_batch_in_flight(monkeypatch):
-    add_batch = ordered.OrderedProposals._add_batch
-
-    def eager(self):
-        self._batches.clear()
-        return add_batch(self)
-
-    monkeypatch.setattr(ordered.OrderedProposals, "_add_batch", eager)
-    monkeypatch.setattr(ordered.OrderedProposals, "_on_end", lambda *_: None)
-
-    with pytest.raises(AssertionError, match="reordered"):
-        run(append_through_failovers("client", 1), seed=1)
+@pytest.mark.parametrize("version", [15, 16])
+def test_failovers_keep_the_order(kind, seed, version):
+    run(append_through_failovers(kind, seed, version), seed=seed)
 
 
 @pytest.mark.parametrize("kind", ACCESSES)
+@pytest.mark.parametrize("version", [15, 16])
 @virtual
-async def test_appends_in_one_batch_succeed_or_fail_by_themselves(kind):
-    async with connected(kind) as (_, access):
+async def test_appends_in_one_batch_succeed_or_fail_by_themselves(kind, version):
+    async with connected(kind, version=version) as (_, access):
         appends = [
             start(access, b"1"),
             start(access, b"conflict", expected_version=0),
@@ -105,9 +95,9 @@ async def test_appends_in_one_batch_succeed_or_fail_by_themselves(kind):
         assert await outcomes(*appends) == [2, VersionConflict, ProposalTooLarge, 3, 4, 5, 6]
 
 
-@pytest.mark.parametrize("kind", ACCESSES)
+@pytest.mark.parametrize(("kind", "error"), [("client", DeadlineExceeded), ("follower", OutcomeUnknown)])
 @virtual
-async def test_an_append_that_ends_before_it_is_sent_is_never_stored(kind):
+async def test_an_append_that_ends_before_it_is_sent_is_never_stored(kind, error):
     async with connected(kind) as (cluster, access):
         for name in cluster.names:
             cluster.cut(name)
@@ -116,7 +106,7 @@ async def test_an_append_that_ends_before_it_is_sent_is_never_stored(kind):
         expired, cancelled, last = (start(access, b"%d" % seconds, timeout=seconds) for seconds in (1, 59, 60))
         began = now()
 
-        assert await outcomes(sent[0], expired) == [OutcomeUnknown, OutcomeUnknown]
+        assert await outcomes(sent[0], expired) == [OutcomeUnknown, error]
         assert now() - began == pytest.approx(1, abs=0.02)
         cancelled.cancel()
         cluster.heal()
@@ -138,9 +128,10 @@ async def test_appends_that_reach_no_node_time_out_one_by_one_with_nothing_store
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("version", [15, 16])
 @virtual
-async def test_a_request_that_arrives_after_its_timeout_cannot_overtake_a_later_append():
-    async with connected("client", 1) as (cluster, client):
+async def test_a_request_that_arrives_after_its_timeout_cannot_overtake_a_later_append(version):
+    async with connected("client", 1, version) as (cluster, client):
         (old,) = cluster.network.connections("c1")
         old.change(cut=True)
         assert await outcomes(start(client, b"late", timeout=1)) == [OutcomeUnknown]
@@ -164,3 +155,55 @@ async def test_closing_the_client_ends_the_appends_that_wait():
         await client.close()
 
         assert await outcomes(*appends) == [OutcomeUnknown, *[ClientClosed] * 4]
+
+
+@pytest.mark.parametrize("kind", ACCESSES)
+@pytest.mark.parametrize("version", [15, 16])
+@virtual
+async def test_another_command_does_not_pass_the_appends_before_it(kind, version):
+    async with connected(kind, version=version) as (_, access):
+        first = start(access, b"1")
+        await asyncio.sleep(0)
+        await asyncio.sleep(0)
+        second = start(access, bytes(600_000)), start(access, bytes(600_000))
+        await asyncio.sleep(0)
+        last = access.submit(protocol.pack(protocol.Append([("a", b"last")], {}, None)))
+
+        await last
+        assert await outcomes(first, *second) == [2, 3, 4]
+
+
+@pytest.mark.parametrize("kind", ["client", "follower"])
+@pytest.mark.parametrize(("version", "round_trips_max"), [(15, 4.5), (16, 2.5)])
+@virtual
+async def test_steady_appends_over_a_slow_link_wait_for_at_most_one_other_batch(kind, version, round_trips_max):
+    async with connected(kind, version=version) as (cluster, access):
+        for source, target in permutations([*cluster.names, "c1"], 2):
+            cluster.network.link(source, target).change(latency_seconds=0.025)
+
+        async def timed(delay):
+            await asyncio.sleep(delay)
+            began = now()
+            await EventLog(access).append("a", b"")
+            return now() - began
+
+        with cluster.machine("c1"):
+            waits = await asyncio.gather(*(timed(number / 100) for number in range(300)))
+
+        assert max(waits) < round_trips_max * 0.05
+
+
+@virtual
+async def test_an_append_that_joins_a_waiting_batch_gets_its_whole_timeout():
+    async with connected("client", 1) as (cluster, client):
+        cluster.cut("n1")
+        appends = [start(client, b"sent", timeout=60)]
+        for _ in range(2):
+            await asyncio.sleep(0.1)
+            appends.append(start(client, b"waits", timeout=0.3))
+        began = now()
+
+        assert await outcomes(appends[-1]) in ([DeadlineExceeded], [Unavailable])
+        assert now() - began == pytest.approx(0.3, abs=0.01)
+        cluster.heal()
+        assert (await outcomes(*appends))[0] == 2
