@@ -141,6 +141,18 @@ SESSIONS: tuple[Mutant, ...] = (
         kills=(Scenario(one_batch_has_a_command_twice, ("S13",)),),
     ),
     Mutant(
+        name="a batch accepted without its predecessor",
+        breaks="a leader logs a pipelined command although the one before it is missing",
+        edits=(edit(Proposals._append_numbered, "numbers.is_ordered and self", "False and self"),),
+        kills=(Seed(profile="network", seed=1, breaks=("S20",)),),
+    ),
+    Mutant(
+        name="an abandoned command applied late",
+        breaks="a command that its caller has given up takes effect after a later one",
+        edits=(edit(Proposals._append_numbered, "if has_gap:", "if False:"),),
+        kills=(Seed(profile="network", seed=1, breaks=("S20",)),),
+    ),
+    Mutant(
         name="an expired session opened anew",
         breaks="a late request reopens its expired session",
         edits=(

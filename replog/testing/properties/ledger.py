@@ -149,6 +149,8 @@ class Ledger:
         """By index. What was committed once never changes."""
         self.operation_index: dict[int, Index] = {}
         """Index at which each operation (by its number) was applied first."""
+        self.ordered_sessions: dict[int, int] = {}
+        """The session of each operation that must follow the earlier ones of that session."""
         self.machines_wake = True
         """Whether state machines may ask for the time to pass.
 

@@ -1,4 +1,4 @@
-"""The safety properties S1 to S19, which are checked at every step of a simulated run.
+"""The safety properties S1 to S20, which are checked at every step of a simulated run.
 
 ``docs/internals/verification.md`` cites the source of each, mostly the Raft paper or thesis.
 The liveness properties L1 to L4 are in `replog.testing.simulator.liveness`.
@@ -39,6 +39,7 @@ class Monitor:
         self._without = without
         self._leaders: dict[Term, NodeId] = {}
         self._chains: dict[tuple[Term, Index], int] = {}
+        self._last_ordered: dict[int, int] = {}
         self._results: dict[int, object] = {}
         """What each operation gave when it was applied first."""
         self._digests: dict[Index, tuple[Time, int]] = {}
@@ -363,10 +364,19 @@ class Monitor:
 
     def on_command(self, node: NodeId, index: Index, number: int, result: Result) -> None:
         """S13: each command is applied at most once, also over a snapshot and a restart."""
+        if number in self.ledger.ordered_sessions and number not in self.ledger.operation_index:
+            self._check_order(node, number)
         first = self.ledger.operation_index.setdefault(number, index)
         if first != index:
             self._broken("S13", f"{node} applies operation {number} at {index}; it was applied at {first}")
         self._results.setdefault(number, comparable_result(result))
+
+    def _check_order(self, node: NodeId, number: int) -> None:
+        """S20: a caller's commands are applied in the order in which it has started them."""
+        session = self.ledger.ordered_sessions[number]
+        if (later := self._last_ordered.get(session, 0)) > number:
+            self._broken("S20", f"{node} applies operation {number} after {later}, which its caller started later")
+        self._last_ordered[session] = number
 
     def on_reply(self, number: int, result: Result) -> None:
         """S13: a client that sends a command again gets the first result."""

@@ -7,6 +7,9 @@ the history, and the client continues.
 Clients with sessions retry instead. They number their commands with the code of `ReplogClient`, or
 continue with the numbers that a node assigned, as `Node.propose` does. Their requests are lost with
 a node, or arrive late, twice, at a different node, or long after the response.
+
+One further caller pipelines its commands in a session of its own, and gives some of them up. It
+sends each without waiting for the earlier ones, so only the leader's check keeps their order.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ from random import Random
 from typing import Any, Final
 
 from replog.client.sessions import NumberedBatch, SessionSource
+from replog.cluster_version import VERSION_16
 from replog.deprecated import testing as old_names
 from replog.errors import CommandFailed, NotLeader, OutcomeUnknown, ReplogError, SessionExpired, TryElsewhere, TryLater
 from replog.replica.pending import Interrupted
@@ -36,6 +40,8 @@ _RETRY_US_MAX: Final = 6 * SECOND
 """How long a client with a session retries."""
 _ATTEMPT_SECONDS: Final = (0.09, 0.9)
 """How long it waits before it tries another node."""
+_PIPELINING_CLIENT: Final = -1
+_PIPELINED_MAX: Final = 4
 
 _Failure = BaseException | Numbers | Refusal
 """Why an attempt has no result. `Numbers`: those that a node assigned before it was deposed."""
@@ -83,6 +89,9 @@ class SimulatedClients:
         new_id = partial(retry_random.getrandbits, 63)
         self._sessions = [SessionSource(self._session_seconds, new_id) for _ in range(retry_random.choice((1, 2, 100)))]
         """Clients share sessions, so that the commands of one overtake each other."""
+        self._ordered_sessions = SessionSource(self._session_seconds, new_id)
+        self._pipelined: list[NumberedBatch] = []
+        """The commands that the pipelining caller still awaits, oldest first."""
 
     def _session_seconds(self) -> float:
         """Scaled, because the client's limits assume sessions of `SESSION_MS_MAX`."""
@@ -91,6 +100,21 @@ class SimulatedClients:
     def begin(self, operations_max: int | None = None) -> None:
         for client in range(self._world.faults.clients):
             self._world.clock.spawn(self._run(client, operations_max))
+        if self._world.faults.clients:
+            self._world.clock.spawn(self._run_pipelined(operations_max))
+
+    async def _run_pipelined(self, operations_max: int | None) -> None:
+        world, random = self._world, self._retry_random
+        while self.running and (operations_max is None or self._number < operations_max):
+            node = self._presumed_leader(_PIPELINING_CLIENT)
+            if node.record.machine_version >= VERSION_16 and len(self._pipelined) < _PIPELINED_MAX:
+                world.clock.spawn(self._perform_pipelined(node, operations_max))
+            is_burst = random.random() < 0.6
+            await asyncio.sleep(0.0001 if is_burst else random.uniform(0, 80 / world.faults.operations_per_second))
+
+    async def _perform_pipelined(self, node: SimulatedNode, operations_max: int | None) -> None:
+        if self.running and (operations_max is None or self._number < operations_max):
+            await self.perform(_PIPELINING_CLIENT, node, retries=True)
 
     async def _run(self, client: int, operations_max: int | None) -> None:
         faults, uniform = self._world.faults, self._random.uniform
@@ -114,7 +138,12 @@ class SimulatedClients:
         step = self._generate(self._random, number)
         request = _Request(client, number, step, world.ledger.acknowledged_index, clock.loop.create_future())
         called = self.history[number] = Operation(
-            client=str(client), key=step.key, kind=step.kind, args=step.args, start=clock.now_us, outcome="unknown"
+            client=str(client) if client != _PIPELINING_CLIENT else f"pipelined {number}",
+            key=step.key,
+            kind=step.kind,
+            args=step.args,
+            start=clock.now_us,
+            outcome="unknown",
         )
         if retries and step.payload is not None:
             await self._retry(request, node, None)
@@ -137,12 +166,18 @@ class SimulatedClients:
         """Send a numbered command until it has a result, or cannot get one any more."""
         world, clock, random, limits = self._world, self._world.clock, self._retry_random, self._limits
         sessions = self._sessions[request.client % len(self._sessions)]
-        batch, maybe_appended = NumberedBatch(sessions, given), given is not None
         until_us = clock.now_us + _RETRY_US_MAX
+        if is_pipelined := request.client == _PIPELINING_CLIENT:
+            sessions, until_us = self._ordered_sessions, random.choice((until_us, clock.now_us + 1))
+        batch, maybe_appended = NumberedBatch(sessions, given), given is not None
+        if is_pipelined:
+            self._pipelined.append(batch)
         while not request.response.done() and clock.now_us < until_us:
             batch.welcomed(node.cluster_time if random.random() < 0.5 else 0)  # it may have connected long ago
             batch.fill(propose := pb.Propose(commands=[b""]))
             numbers = Numbers(propose.session, propose.first_number, propose.opens, propose.settled, propose.drawn)
+            if is_pipelined:
+                numbers = self._in_order(request, batch, numbers)
             if random.random() < self._duplicate_share:
                 self._send(request, self._any_node(), numbers, random.randrange(self._duplicate_us_max))
             match await self._attempt(request, node, numbers, random.uniform(*_ATTEMPT_SECONDS)):
@@ -151,6 +186,9 @@ class SimulatedClients:
                 case Refusal(error=SessionExpired() as expired):
                     world.coverage.add("sessions expired")
                     sessions.cluster_time = expired.time
+                    if is_pipelined:  # in a new session, it could follow later commands
+                        batch.renew()
+                        break
                     if maybe_appended or not batch.renew():
                         break
                 case Refusal() as refusal:
@@ -167,6 +205,15 @@ class SimulatedClients:
         if request.response.done():
             batch.answered(1)
         batch.settle()
+        if is_pipelined:
+            self._pipelined.remove(batch)
+
+    def _in_order(self, request: _Request, batch: NumberedBatch, numbers: Numbers) -> Numbers:
+        """Name the command that the pipelining caller still awaits before this one."""
+        self._world.ledger.ordered_sessions[request.number] = numbers.session
+        position = self._pipelined.index(batch)
+        after = batch.number_to_follow(self._pipelined[position - 1]) if position else 0
+        return numbers._replace(is_ordered=True, after=after)
 
     async def _attempt(
         self, request: _Request, node: SimulatedNode, numbers: Numbers | None, seconds: float
