@@ -33,7 +33,7 @@ class CoreConfig:
     election_timeout_ticks_max: int = 100
     """The maximum that `draw_timeout` returns.
 
-    The core uses it only to time out forwarded reads and removed nodes.
+    The core uses it to time out forwarded reads and removed nodes, and to end an early election.
     """
     lease_drift_percent: int = 10
     """Maximum clock drift between nodes, in percent. Leases are shortened accordingly."""
@@ -83,6 +83,11 @@ class CoreConfig:
     An entry is then committed by a leader, and handed out for applying, only once it is `persisted`
     on that node. The driver must observe `RaftCore.needs_barrier`, and detect a stalled disk.
     """
+    ordered_succession: bool = False
+    """The followers of a silent leader first campaign in a fixed order. It requires `pre_vote`.
+
+    `draw_timeout` then times only their later attempts, and elections without a previous leader.
+    """
 
     @classmethod
     def from_configs(cls, cluster: ClusterConfig, node: NodeConfig) -> CoreConfig:
@@ -107,4 +112,5 @@ class CoreConfig:
             announce_commit_immediately=False,
             thrifty_after_requests=node.thrifty_after_requests if cluster.tick_ms <= _SPARED_MS_MAX else 0,
             quiet_after_start=True,
+            ordered_succession=True,
         )

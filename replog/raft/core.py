@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import assert_never
 
 from replog.deprecated import attributes
@@ -312,7 +312,7 @@ class RaftCore:
         return fresh
 
     def transfer_leadership(self, target: NodeId | None) -> None:
-        """Transfer leadership to `target`, or to the most up-to-date voter if it is `None`.
+        """Transfer leadership to `target`, or to the `successor` if it is `None`.
 
         The `TransferEnded` event reports the outcome. Raises `NotLeader`, `UnknownNode`,
         `MembershipRefused` if the target is not a voter, or `Unavailable` if no voter is reachable.
@@ -321,6 +321,31 @@ class RaftCore:
         if s.role is not _LEADER:
             self._raise_not_leader()
         transfer.ask(s, target)
+
+    def successor(self, among: Collection[NodeId] | None = None) -> NodeId | None:
+        """The responsive voter to which this leader should hand over, optionally `among` these.
+
+        The highest `preference` wins, then the longest log, then the first name.
+        """
+        return transfer.best_target(self._s, among)
+
+    def preference(self, node: NodeId) -> int:
+        """How much `node` is preferred as the next leader: its priority, or -1 if it is stuck."""
+        return transfer.preference(self._s, node)
+
+    def set_priorities(self, priorities: Mapping[NodeId, int]) -> None:
+        """Name the voters that could lead promptly and have a priority. All others have 0.
+
+        Priorities choose the `successor`, and order the first attempts after a leader's failure.
+        """
+        self._s.priorities = dict(priorities)
+
+    def set_stuck_voters(self, nodes: Collection[NodeId]) -> None:
+        """Name the voters that respond, but cannot store new entries.
+
+        They are the last choice of `successor`, and no removal of a voter may rely on them.
+        """
+        self._s.stuck_voters = frozenset(nodes)
 
     def abdicate(self, among: Sequence[NodeId] = ()) -> TimeoutNow | None:
         """For a leader with a stalled disk: a `TimeoutNow` for the most up-to-date follower.

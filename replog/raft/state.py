@@ -82,6 +82,7 @@ class State:
         "lease_ticks_max",
         "leases_on_demand",
         "log",
+        "long_silence_term",
         "lost",
         "lost_required",
         "membership",
@@ -89,6 +90,7 @@ class State:
         "now_ticks",
         "peers",
         "persist_waiting_ticks",
+        "priorities",
         "promised",
         "quiet_ticks_left",
         "reads",
@@ -98,12 +100,15 @@ class State:
         "sends_wanted",
         "snapshot",
         "snapshots_to_send",
+        "stuck_voters",
+        "succession_turn",
         "term",
         "ticks",
         "timeout_now_sent",
         "transfer_asked_tick",
         "transfer_target",
         "unfit_to_vote",
+        "unreliable_until",
         "vote",
         "voter_peers",
         "voter_peers_outgoing",
@@ -156,6 +161,10 @@ class State:
         """What the node lacks that a leader needs. It does not campaign until this is empty."""
         self.unfit_to_vote: dict[NodeId, str] = {}
         """See `RaftCore.bar_from_promotion`."""
+        self.priorities: dict[NodeId, int] = {}
+        """See `RaftCore.set_priorities`."""
+        self.stuck_voters: frozenset[NodeId] = frozenset()
+        """See `RaftCore.set_stuck_voters`."""
         self.defers_promotions = False
         """See `RaftCore.defer_promotions`."""
 
@@ -203,6 +212,16 @@ class State:
         """See `RaftCore.take_leases_on_demand`."""
         self.failover: Failover | None = None
         """Set from the report that the leader is down until a leader is known."""
+        self.succession_turn: int | None = None
+        """The value of `leaderless_ticks` at this node's turn (`replog.raft.rules.succession`).
+
+        It is set while the leader of this term has been silent for between the minimum and the
+        maximum election timeout.
+        """
+        self.long_silence_term: Term | None = None
+        """The term whose leader has been silent for long, and has not been heard since."""
+        self.unreliable_until = 0
+        """The value of `ticks` until which this node takes no turn in the order of succession."""
         self.connection_lost_at: dict[NodeId, int] = {}
         """The value of `ticks` when the connection to each peer last broke."""
 

@@ -3,6 +3,7 @@
 A node first runs a pre-vote, which changes no term or vote, and increments its term only if it
 could win. A node that has heard from a leader within the minimum election timeout refuses both
 kinds of request, unless that leader initiated the election (leader stickiness).
+`replog.raft.rules.succession` orders the first attempts after a leader has fallen silent, and
 `replog.raft.rules.failover` shortens both waits when the leader is known to be down.
 
 Learners vote when asked. The candidate's membership may already count one as a voter, by an entry
@@ -44,11 +45,12 @@ from collections.abc import Mapping
 from replog.raft.events import CampaignStarted
 from replog.raft.messages import PreVoteReply, PreVoteRequest, VoteReply, VoteRequest
 from replog.raft.quorum import VoteResult, vote_result
-from replog.raft.rules import failover, leader, read_index, reconfiguration, transfer
+from replog.raft.rules import failover, leader, read_index, reconfiguration, succession, transfer
 from replog.raft.rules.roles import (
     ELECTION_LOST,
     ELECTION_TIMEOUT,
     LEADER_DOWN,
+    LEADER_SILENT,
     OUTRANKED,
     PRE_VOTE_LOST,
     PRE_VOTE_WON,
@@ -95,10 +97,16 @@ def tick(state: State) -> None:
         read_index.tick_follower(state)
     if state.transfer_target is not None and state.election_elapsed >= state.config.election_timeout_ticks_min:
         transfer.end(state, succeeded=False, reason="no leader known after an election timeout")
+    succession.tick(state)
     if abstains(state):
         return
-    if state.election_elapsed >= state.election_timeout and is_promotable(state):
+    if succession.awaits_turn(state):
+        if succession.has_turn(state) and is_promotable(state):
+            become_pre_candidate(state, LEADER_SILENT)
+    elif state.election_elapsed >= state.election_timeout and is_promotable(state):
         campaign(state, ELECTION_TIMEOUT, pre_vote=state.config.pre_vote)
+    elif succession.repeats_request(state):
+        request_votes(state, [node for node in whom_to_ask(state) if node not in state.votes])
     elif state.failover is not None:
         failover.tick(state, state.failover)
         campaign_early(state)
@@ -258,8 +266,9 @@ def on_vote_request(state: State, message: VoteRequest) -> None:
 
 def on_pre_vote_request(state: State, message: PreVoteRequest) -> None:
     """Reply without changing term or vote. `message.term` is the proposed term."""
-    if state.failover is not None and failover.outranks(state, message):
-        state.failover.outranked.add(message.source)
+    if failover.outranks(state, message) or succession.outranks(state, message):
+        if state.failover is not None:
+            state.failover.outranked.add(message.source)
         request_votes(state, [message.source])  # it may have been sticky when it was first asked
         return
     may_vote = (
@@ -272,8 +281,11 @@ def on_pre_vote_request(state: State, message: PreVoteRequest) -> None:
         # Neither node hears a leader, and the requester cannot win, perhaps because thrifty
         # replication skipped it. Shorten our timeout, but keep some jitter against split votes.
         state.election_elapsed += max(0, state.election_timeout - state.election_elapsed) * 7 // 8
-    if granted and state.failover is not None:
+    if is_behind and is_free:
+        succession.move_up(state)
+    if granted and (state.failover is not None or state.succession_turn is not None):
         failover.postpone(state)
+        succession.give_up_turn(state)
         if state.role is Role.PRE_CANDIDATE:
             step_down(state, state.term, None, OUTRANKED)
     term = message.term if granted or conditional else state.term

@@ -9,8 +9,8 @@ it forgets the leader, ends leader stickiness, and schedules a pre-vote.
 - **One broken link.** The other followers still hear the leader, and ignore the pre-vote.
 - **A network outage.** A follower that lost its connection to another one together with the leader
   stays sticky towards it, since the leader is probably reconnecting too.
-- **Split votes.** Voters take turns in the order of their names. A pre-candidate yields only to a
-  longer log or an earlier name, and a node that has granted a request postpones its own turn.
+- **Split votes.** Voters take turns (`replog.raft.rules.succession`). A pre-candidate yields only
+  to a longer log or an earlier name, and a node that has granted a request postpones its own turn.
 
 Attempts are repeated with exponential backoff until the maximum election timeout. The ordinary
 election timer keeps running meanwhile.
@@ -22,7 +22,7 @@ from typing import Final
 
 from replog.raft.events import LeaderChanged, LeaderLost
 from replog.raft.messages import PreVoteRequest
-from replog.raft.rules import read_index
+from replog.raft.rules import read_index, succession
 from replog.raft.state import Failover, State
 from replog.types import NodeId, Role
 
@@ -37,11 +37,11 @@ def on_peer_down(state: State, node: NodeId) -> None:
     config = state.config
     if node != state.leader or state.role is Role.LEADER or not (config.pre_vote and config.check_quorum):
         return
-    rank = sum(voter < state.node_id and voter != node for voter in state.membership.all_voters)
+    rank = succession.rank(state, node)
     # Even the first voter waits: for the others to notice, and for a live leader to reconnect.
     state.failover = Failover(turn_ticks=rank * TURN_TICKS, wait_ticks=(rank + 1) * TURN_TICKS, outranked=set())
     state.quiet_ticks_left = min(state.quiet_ticks_left, state.lease_ticks_left)
-    state.leader = None
+    state.leader = state.succession_turn = None
     read_index.fail_all(state)
     state.events.append(LeaderLost(leader=node, lease_ticks=state.lease_ticks_left))
     state.events.append(LeaderChanged(leader=None, term=state.term))
@@ -94,11 +94,5 @@ def outranks(state: State, request: PreVoteRequest) -> bool:
 
     It insists only once towards each node, because it may be unable to win.
     """
-    if state.failover is None or state.role is not Role.PRE_CANDIDATE or state.conditional_votes:
-        return False
-    is_equal = (request.term, request.last_term, request.last_index) == (
-        state.term + 1,
-        state.log.last_term,
-        state.log.last_index,
-    )
-    return is_equal and state.node_id < request.source and request.source not in state.failover.outranked
+    failover = state.failover
+    return failover is not None and request.source not in failover.outranked and succession.prevails(state, request)

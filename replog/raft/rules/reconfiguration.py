@@ -64,6 +64,7 @@ def change(state: State, changes: Sequence[AnyChange], *, force: bool, joint: bo
     if not force:
         check_promotions(state, membership)
         check_health(state, membership)
+        check_stuck_voters(state, membership)
     return append_membership(state, membership)
 
 
@@ -108,6 +109,24 @@ def check_health(state: State, membership: Membership) -> None:
                 f"but {', '.join(silent)} are unreachable or changing address; "
                 "bring them back, add new ones as learners first, or force the change"
             )
+
+
+def check_stuck_voters(state: State, membership: Membership) -> None:
+    """Raise if `membership` would make writes depend on a voter that stores no entries.
+
+    A change that leaves the cluster no worse off passes, because it may be the remedy.
+    """
+
+    def surplus(voters: Sequence[NodeId]) -> int:
+        running = {node for node in voters if node == state.node_id or node_is_active(state, node)}
+        return len(running - state.stuck_voters) - (len(voters) // 2 + 1)
+
+    stuck = sorted(state.stuck_voters.intersection(membership.voters))
+    if stuck and surplus(membership.voters) < min(0, surplus(state.membership.voters)):
+        raise MembershipRefused(
+            f"the change would stop writes: a quorum of the voters {', '.join(membership.voters)} needs "
+            f"{', '.join(stuck)}, which cannot take new entries; correct that first, or force the change"
+        )
 
 
 def _moves(state: State, membership: Membership, node: NodeId) -> bool:

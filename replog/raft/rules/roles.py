@@ -57,6 +57,7 @@ HIGHER_TERM = "higher term"
 LEADER_KNOWN = "the leader of this term is known"
 ELECTION_TIMEOUT = "election timeout"
 LEADER_DOWN = "the leader is down"
+LEADER_SILENT = "the leader is silent"
 OUTRANKED = "another candidate takes precedence"
 CAMPAIGN_ASKED = "campaign asked for"
 TRANSFER = "leadership transferred here"
@@ -81,6 +82,7 @@ TRANSITIONS: tuple[Transition, ...] = (
     *_rows(CAMPAIGN_ASKED, (FOLLOWER, PRE_CANDIDATE, CANDIDATE), (PRE_CANDIDATE,)),
     *_rows(CAMPAIGN_ASKED, (FOLLOWER, PRE_CANDIDATE, CANDIDATE), (CANDIDATE,), TermRule.NEXT),
     *_rows(LEADER_DOWN, (FOLLOWER, PRE_CANDIDATE, CANDIDATE), (PRE_CANDIDATE,)),
+    *_rows(LEADER_SILENT, (FOLLOWER,), (PRE_CANDIDATE,)),
     *_rows(OUTRANKED, (PRE_CANDIDATE,), (FOLLOWER,)),
     *_rows(TRANSFER, (FOLLOWER,), (CANDIDATE,), TermRule.NEXT),
     *_rows(PRE_VOTE_WON, (PRE_CANDIDATE,), (CANDIDATE,), TermRule.NEXT),
@@ -126,6 +128,7 @@ def become(state: State, role: Role, term: Term, leader: NodeId | None, reason: 
         state.term = term
         state.vote = None
         state.timeout_now_sent = False
+        state.succession_turn = None
     state.role = role
     state.leader = leader
     if leader is not None:
@@ -134,7 +137,7 @@ def become(state: State, role: Role, term: Term, leader: NodeId | None, reason: 
     state.conditional_votes.clear()
     state.heartbeat_elapsed = 0
     state.persist_waiting_ticks = 0
-    if reason not in (LEADER_DOWN, OUTRANKED):  # an early pre-vote must not delay the ordinary one
+    if reason not in (LEADER_DOWN, LEADER_SILENT, OUTRANKED):  # these must not delay the random timer
         state.election_elapsed = 0
         state.election_timeout = state.draw_timeout()
     if was_leader and role is not LEADER:

@@ -8,7 +8,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from replog.errors import MembershipRefused, Unavailable, UnknownNode
 from replog.raft.events import TransferEnded
@@ -39,23 +39,29 @@ def ask(state: State, target: NodeId | None) -> None:
     start(state, target)
 
 
-def best_target(state: State, among: Sequence[NodeId] = ()) -> NodeId | None:
-    """The voter with the longest log, `among` these or else the active ones. Ties go by name."""
-    best: Progress | None = None
-    for node in among or state.membership.voters:
-        peer = state.peers.get(node)
-        if peer and (among or is_active(state, peer)) and (best is None or peer.match_index > best.match_index):
-            best = peer
+def preference(state: State, node: NodeId) -> int:
+    """See `RaftCore.preference`."""
+    return -1 if node in state.stuck_voters else state.priorities.get(node, 0)
+
+
+def best_target(state: State, among: Collection[NodeId] | None = None) -> NodeId | None:
+    """See `RaftCore.successor`."""
+    peers = [peer for peer in state.voter_peers if (among is None or peer.node in among) and is_active(state, peer)]
+    best = max(peers, key=lambda peer: (preference(state, peer.node), peer.match_index), default=None)
     return best.node if best is not None else None
 
 
 def abdicate(state: State, among: Sequence[NodeId]) -> TimeoutNow | None:
-    """See `RaftCore.abdicate`. It does not wait for the target to catch up."""
-    target = best_target(state, among) if state.role is Role.LEADER else None
-    if target is None:
+    """See `RaftCore.abdicate`.
+
+    It cannot wait for the target to catch up, so only a voter with the longest log is sure to win.
+    """
+    peers = [peer for peer in state.voter_peers if (peer.node in among if among else is_active(state, peer))]
+    best = max(peers, key=lambda peer: (peer.match_index, preference(state, peer.node)), default=None)
+    if best is None:
         return None
     state.timeout_now_sent = True
-    return TimeoutNow(source=state.node_id, target=target, term=state.term)
+    return TimeoutNow(source=state.node_id, target=best.node, term=state.term)
 
 
 def start(state: State, target: NodeId) -> None:

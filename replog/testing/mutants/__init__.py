@@ -1,7 +1,8 @@
 """Mutants: bugs that are planted to test the properties. Each breaks one rule, and must be found.
 
-`core`, `failover`, `replica`, `appends`, `pulses`, `log` and `repair` list them. `planting` injects
-one, `kills` defines the runs that detect it, and `detection` checks that they still do.
+`core`, `failover`, `succession`, `replica`, `appends`, `pulses`, `log` and `repair` list them.
+`planting` injects one, `kills` defines the runs that detect it, and `detection` checks that they
+still do.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from replog.testing.mutants.planting import CannotPlant, Edit, Mutant, edited, p
 from replog.testing.mutants.pulses import PULSES
 from replog.testing.mutants.repair import REPAIR
 from replog.testing.mutants.replica import OWNER, READS, SESSIONS, VERSIONS
+from replog.testing.mutants.succession import SUCCESSION
 
 ALL: tuple[Mutant, ...] = (
     *CORE,
@@ -31,6 +33,7 @@ ALL: tuple[Mutant, ...] = (
     *PULSES,
     *LOG,
     *REPAIR,
+    *SUCCESSION,
 )
 
 __all__ = ["ALL", "CannotPlant", "Edit", "Mutant", "detect", "edited", "planted"]

@@ -183,7 +183,7 @@ FAILOVER: tuple[Mutant, ...] = (
     Mutant(
         name="crossing pre-votes granted",
         breaks="two early pre-candidates grant each other's request, so neither wins",
-        edits=(edit(failover.outranks, "return is_equal and ", "return False and "),),
+        edits=(edit(failover.outranks, "return failover is not None and ", "return False and "),),
         kills=(Scenario(pre_votes_cross, ("L1",)),),
     ),
 )

@@ -23,6 +23,7 @@ from replog.raft.rules.roles import (
     HIGHER_TERM,
     LEADER_DOWN,
     LEADER_KNOWN,
+    LEADER_SILENT,
     MEMBERSHIP,
     OUTRANKED,
     PRE_VOTE_LOST,
@@ -142,6 +143,7 @@ WALKS: dict[str, Callable[[RaftCore], None]] = {
     CAMPAIGN_ASKED: lambda core: core.campaign(),
     TRANSFER: lambda core: core.receive(TimeoutNow(source="2", target="1", term=core.term)),
     PRE_VOTE_WON: lambda core: core.receive(pre_granted("2", core)),
+    LEADER_SILENT: lambda core: [core.tick() for _ in range(TIMEOUT + 1)],
     LEADER_DOWN: lambda core: tick(core, 6),
     OUTRANKED: lambda core: core.receive(pre_vote_request("3", "1", 2, (5, 1))),
     PRE_VOTE_LOST: lose,
@@ -172,6 +174,10 @@ def without_its_leader(role: Role) -> RaftCore:
 def prepare(row: Transition) -> RaftCore:
     if row.reason in (LEADER_DOWN, OUTRANKED):
         return without_its_leader(row.before)
+    if row.reason == LEADER_SILENT:
+        core = make(term=1, pre_vote=True, ordered_succession=True)
+        core.receive(heartbeat("2", "1", 1))
+        return core
     if row.reason == MEMBERSHIP:
         if row.before is Role.LEARNER:
             return in_role(Role.LEARNER, pre_vote=True)
