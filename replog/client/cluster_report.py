@@ -115,6 +115,8 @@ class ClusterReport:
     """The number of voters that the leader keeps when it replaces machines; 0 if it does not."""
     failures_tolerated: int | None = None
     """How many more voters may fail without loss of quorum; None unless the leader responds."""
+    stuck_voters: tuple[str, ...] = ()
+    """The voters that respond, but take no new entries. `failures_tolerated` excludes them."""
     commit_seconds: float | None = None
     """How long a quorum has recently taken to store an append; None unless the leader responds."""
     transfer_target: str | None = None
@@ -168,6 +170,7 @@ def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:
         learners=tuple(sorted({*membership["learners"], *membership["learners_next"]})),
         intended_voters=membership.get("intended_voters", 0),
         failures_tolerated=_failures_tolerated(best) if best["role"] == "leader" else None,
+        stuck_voters=tuple(best.get("stuck_voters", ())),
         commit_seconds=best.get("commit_seconds"),
         transfer_target=best["transfer_target"],
         backup=best.get("backup") if best["role"] == "leader" else None,

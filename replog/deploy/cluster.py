@@ -210,6 +210,12 @@ class Cluster(ABC):
             time.sleep(1)
         return True
 
+    def report(self, contact: str) -> dict[str, Any]:
+        """Return the output of `replog status --json`; empty if `contact` does not give it."""
+        with suppress(ValueError, IndexError):
+            return dict(json.loads(self._ask(contact, "replog", "status", "--json").output.splitlines()[-1]))
+        return {}
+
     def _is_voter(self, node: str) -> bool:
         listed = self._ask(node, "sh", "-c", f"{' '.join(HEALTHCHECK)} && replog member list --json")
         return node in members_in(listed.output, "voters")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import time
 from contextlib import nullcontext
 from typing import Final
 
@@ -18,6 +19,8 @@ _CHECK: Final = r"""
         replog check "$app" --data-dir $REPLOG_DATA_DIR"""
 """Runs in the new image, beside the running node. The key-value store has no user code to check."""
 _OF_CLIENTS: Final = ("REPLOG_ENDPOINTS", "REPLOG_USER", "REPLOG_ETCD_USER")
+_CATCH_UP_SECONDS: Final = 10
+"""How long a voter that has just been replaced may still count as stuck."""
 
 
 def upgrade(cluster: Cluster, *, builds: bool, checks: bool) -> None:
@@ -64,10 +67,25 @@ def _replace_nodes(cluster: Cluster) -> None:
     # need all of them.
     if down:
         replace(*down)
-    for node in nodes:
+    # A stuck voter is next: no write needs it, and the deployment may be what gives it more space.
+    stuck = cluster.report(nodes[0]).get("stuck_voters", ())
+    for node in sorted(nodes, key=lambda node: node not in stuck):
         for other in nodes:
             if other != node and cluster.is_down(other):
                 cluster.remedy = f"repeat the command, which begins with {other}"
                 raise Failure(f"{other} is not ready, so {node} keeps running")
+        _check_is_dispensable(cluster, node)
         replace(node)
     cluster.remedy = ""
+
+
+def _check_is_dispensable(cluster: Cluster, node: str) -> None:
+    """Refuse to stop a node that writes need. A voter that is low on space is still ready."""
+    for _ in range(_CATCH_UP_SECONDS):
+        report = cluster.report(node)
+        stuck = report.get("stuck_voters", ())
+        if not stuck or node in stuck or report["failures_tolerated"]:
+            return
+        time.sleep(1)
+    cluster.remedy = f"give {stuck[0]} more disk space or memory, or delete data. Then repeat the command"
+    raise Failure(f"{stuck[0]} takes no new entries, so {node} keeps running")

@@ -1,5 +1,6 @@
 """`cluster/compose.sh upgrade` against a fake Compose, in which a file marks a node as down."""
 
+import json
 import os
 import re
 import shutil
@@ -20,6 +21,7 @@ case "$*" in
     tag*) echo "$*" > tagged ;;
     inspect*) [ ! -e "down-$last" ] || echo >> restarts; cat restarts 2>/dev/null | wc -l ;;
     *healthcheck*) [ ! -e "down-$6" ] && ! rm "flaky-$6" ;;
+    *"status --json") cat status.json ;;
     *" up "*)
         shift 7
         echo "$*" >> replaced
@@ -89,6 +91,24 @@ def test_a_majority_that_is_down_is_replaced_together(upgrade, tmp_path):
         (tmp_path / f"down-{node}").touch()
 
     assert upgrade()[1][0] == "node2 node3"
+
+
+@pytest.mark.parametrize(
+    ("tolerated", "after_up", "expected"),
+    [
+        (0, "", (1, ["node2"])),
+        (0, "rm -f status.json", (0, ["node2", "node1", "node3"])),
+        (1, "", (0, ["node2", "node1", "node3"])),
+    ],
+    ids=["it stays stuck", "the deployment cures it", "the others suffice"],
+)
+def test_a_stuck_voter_is_replaced_first_and_counts_as_no_spare(upgrade, tmp_path, tolerated, after_up, expected):
+    (tmp_path / "status.json").write_text(json.dumps({"stuck_voters": ["node2"], "failures_tolerated": tolerated}))
+
+    done, replaced = upgrade(AFTER_UP=after_up)
+
+    assert (done.returncode, replaced) == expected
+    assert ("node2 takes no new entries, so node1 keeps running" in done.stderr) == bool(done.returncode)
 
 
 def test_a_misspelled_setting_is_named(upgrade, tmp_path):

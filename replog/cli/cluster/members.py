@@ -143,7 +143,8 @@ async def _set_members(admin: AdminClient, wanted: Mapping[str, str]) -> str:
             )
     changes = [add_learner(node, address) for node, address in wanted.items() if node not in current]
     active = {peer["node"] for peer in status["peers"] if peer["recently_active"]}
-    # Unresponsive members go first, so that the rest keep a majority, and the leader goes last.
+    active.difference_update(status.get("stuck_voters", ()))
+    # Unresponsive and stuck members go first, so that the rest keep a majority. The leader is last.
     changes += map(remove, sorted(current.keys() - wanted, key=lambda node: (node == leader, node in active, node)))
     done = [await admin.change_membership([change]) for change in changes]
     return "; ".join(done) or f"the members are {', '.join(sorted(wanted))}"
