@@ -160,7 +160,8 @@ class ClusterConfig:
     election_timeout_ticks_max: int = 100
     """Maximum election timeout in ticks (2 s by default).
 
-    Each node picks a random timeout between the minimum and the maximum (Raft paper, section 5.2).
+    The followers of a silent leader first campaign in a fixed order, from the minimum on. For other
+    attempts, each picks a random timeout between the minimum and the maximum (Raft paper, 5.2).
     """
     lease_drift_percent: int = 10
     """Maximum clock drift between nodes, in percent. Leader leases are shortened accordingly."""
@@ -483,7 +484,8 @@ class NodeConfig:
     leader_priority: int = 0
     """Preference for this node as the leader, from 0 to 100.
 
-    Leadership moves to the healthy voter with the highest priority, after ten seconds by default.
+    A handover or a failover prefers the healthy voter with the highest priority. If another one
+    leads, leadership moves there after ten seconds by default.
     """
     cluster_version_max: int = NEWEST_VERSION
     """Upper limit on the cluster version while this node is a member.

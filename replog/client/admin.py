@@ -156,7 +156,7 @@ class AdminClient:
         return await self.replace(node, node, address, force=force)
 
     async def transfer_leadership(self, target: NodeId | None = None) -> str:
-        """Transfer leadership to `target`, by default the most up-to-date follower."""
+        """Transfer leadership to `target`, by default the preferred voter that is caught up."""
         if target is not None:
             check_type("target", target, str)
         request = pb.TransferLeadershipRequest(target=target or "", forward=self._forward)

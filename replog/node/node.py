@@ -516,7 +516,9 @@ class Node(EmbeddedAccess):
     # -- administration ---------------------------------------------------------------------------
 
     async def transfer_leadership(self, target: NodeId | None = None, *, timeout: float | None = None) -> None:
-        """Transfer leadership to `target`, by default the most up-to-date follower, and wait.
+        """Transfer leadership to `target`, and wait.
+
+        The default is the voter with the highest `leader_priority` among those that are caught up.
 
         Raises `NotLeader` on a follower, `UnknownNode` if `target` is not a member,
         `MembershipRefused` if it is a learner, and `Unavailable` if it did not take over in time.

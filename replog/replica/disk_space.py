@@ -211,11 +211,7 @@ class SpaceGuard:
 
     def _successor(self) -> NodeId | None:
         """The voter that could accept commands in place of this node."""
-        if not self._has_quorum():
-            return None
-        voters = self._with_space().intersection(self._core.membership.voters)
-        peers = [peer for peer in self._core.status().peers if peer.node in voters]
-        return max(peers, key=lambda peer: peer.match_index).node if peers else None
+        return self._core.successor(self._with_space()) if self._has_quorum() else None
 
     def _set_budget(self) -> None:
         is_refusing = self.is_low or (bool(self._low_peers) and self._core.is_leader and not self._has_quorum())

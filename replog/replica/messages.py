@@ -209,6 +209,12 @@ class LeadershipRequest(PeerMessage, frozen=True, kw_only=True):
     priority: int
 
 
+class LeaderPriority(PeerMessage, frozen=True, kw_only=True):
+    """The sender's priority, or 0 if it cannot lead (`replog.replica.peers.priorities`)."""
+
+    priority: int
+
+
 class MemberIntent(PeerMessage, frozen=True, kw_only=True):
     """The sender is a learner, or is stopping (`replog.replica.peers.intents`). It is repeated."""
 
@@ -282,6 +288,7 @@ class Pulse(Struct, frozen=True, kw_only=True):
 ReplicaMessage = (
     FileReply
     | FileRequest
+    | LeaderPriority
     | LeadershipRequest
     | RepairReply
     | RepairRequest

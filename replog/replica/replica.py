@@ -59,6 +59,7 @@ from replog.replica.messages import (
     ClaimMessage,
     FileReply,
     FileRequest,
+    LeaderPriority,
     LeadershipRequest,
     LowSpace,
     MemberIntent,
@@ -74,7 +75,8 @@ from replog.replica.messages import (
 from replog.replica.peers.announcer import Announcer
 from replog.replica.peers.peers import Peers
 from replog.replica.peers.preferred_leader import PreferredLeader
-from replog.replica.peers.stragglers import Stragglers
+from replog.replica.peers.priorities import Priorities
+from replog.replica.peers.stragglers import STUCK_TIMEOUTS, Stragglers
 from replog.replica.proposals import Proposals
 from replog.replica.read_rounds import ReadRounds
 from replog.replica.repair.coordinator import CorruptionRepair
@@ -144,7 +146,7 @@ class Replica:
         self.repairs, self._agenda = context.journal, context.agenda
         self.state = state = ReplicatedState(context, application, applied_index, on_suspect_snapshot)
         self.space = space = SpaceGuard(context, memory, state)
-        self._stragglers = Stragglers(context.core, context.cluster.election_timeout_ticks_max)
+        self._stragglers = Stragglers(context.core, STUCK_TIMEOUTS * context.cluster.election_timeout_ticks_max)
         self.peers = peers = Peers(context, state, random_bits)
         self.admission = peers.admission
         clock_records = None
@@ -157,7 +159,8 @@ class Replica:
         self.receiver = IncomingSnapshots(context, state, space, self.corruption, self._deliver)
         self.rollout = Rollout(context, state, self._proposals)
         self.read_rounds = ReadRounds(core, state, peers.admission)
-        self._preferred_leader = PreferredLeader(context, peers.newcomer, may_request=self._may_lead)
+        self._preferred_leader = PreferredLeader(context, peers.newcomer, may_request=self._may_ask_to_lead)
+        self._priorities = Priorities(context, is_fit=self._is_fit_to_lead)
         if application.start.problem:
             self.repairs.report(RepairKind.STATE_REBUILT, f"{application.start.problem}.")
 
@@ -169,6 +172,7 @@ class Replica:
         """Adopt the settings that can change while the node runs."""
         self.state.snapshots.reconfigure(config)
         self._preferred_leader.reconfigure(config)
+        self._priorities.reconfigure(config)
 
     def after_writes(self, job: Job) -> None:
         """Run `job` once, when the log on the disk is that of the core."""
@@ -355,7 +359,10 @@ class Replica:
             case FileRequest() | FileReply():
                 if self.corruption.files is not None:
                     yield from self.corruption.files.receive(message)
+            case LeaderPriority():
+                self._priorities.receive(message.source, message.priority)
             case LeadershipRequest():
+                self._priorities.receive(message.source, message.priority)  # older releases announce no other
                 self._preferred_leader.receive(message)
             case MemberIntent() | StandbyAccepted():
                 yield from self.peers.replacement.receive(message)
@@ -405,6 +412,7 @@ class Replica:
         yield from state.tick(inputs.now_ticks, self.rollout)
         self.corruption.tick()
         self._stragglers.tick()
+        core.set_stuck_voters(self.stuck_voters())
         if self.corruption.files is not None:
             yield from self.corruption.files.tick(inputs)
         yield from self._agenda.on_tick.run(inputs)
@@ -537,11 +545,13 @@ class Replica:
         lag = self.state.lag(self.corruption.problem)
         return Unavailable(f"{self.config.node.node_id} {lag}; try again, or use another node") if lag else None
 
-    def _may_lead(self, leader: NodeId) -> bool:
-        """Whether this follower is fit to request leadership from `leader`."""
+    def _may_ask_to_lead(self, leader: NodeId) -> bool:
+        return self.capabilities.knows_version_4(leader) and self._is_fit_to_lead()
+
+    def _is_fit_to_lead(self) -> bool:
         return (
-            self.capabilities.knows_version_4(leader)
-            and self.core.membership.is_voter(self.config.node.node_id)
+            self.core.membership.is_voter(self.config.node.node_id)
+            and not self.rollout.is_stopping
             and self.read_refusal() is None
             and self.state.trust.allows(Use.PROPOSE)
             and not self.space.is_low

@@ -155,7 +155,7 @@ class Testimony(_message.Message):
     def __init__(self, incarnation: _Optional[int] = ..., term: _Optional[int] = ..., next_index: _Optional[int] = ..., run: _Optional[int] = ..., members: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Message(_message.Message):
-    __slots__ = ("term", "append_entries", "append_entries_reply", "heartbeat", "heartbeat_reply", "pre_vote_request", "pre_vote_reply", "vote_request", "vote_reply", "timeout_now", "read_index_request", "read_index_reply", "snapshot_chunk", "snapshot_chunk_reply", "snapshot_request", "state_digest", "repair_request", "repair_reply", "leadership_request", "low_space", "outcome_query", "outcome_reply", "claim", "member_intent", "standby_accepted", "file_request", "file_reply")
+    __slots__ = ("term", "append_entries", "append_entries_reply", "heartbeat", "heartbeat_reply", "pre_vote_request", "pre_vote_reply", "vote_request", "vote_reply", "timeout_now", "read_index_request", "read_index_reply", "snapshot_chunk", "snapshot_chunk_reply", "snapshot_request", "state_digest", "repair_request", "repair_reply", "leadership_request", "low_space", "outcome_query", "outcome_reply", "claim", "member_intent", "standby_accepted", "leader_priority", "file_request", "file_reply")
     TERM_FIELD_NUMBER: _ClassVar[int]
     APPEND_ENTRIES_FIELD_NUMBER: _ClassVar[int]
     APPEND_ENTRIES_REPLY_FIELD_NUMBER: _ClassVar[int]
@@ -181,6 +181,7 @@ class Message(_message.Message):
     CLAIM_FIELD_NUMBER: _ClassVar[int]
     MEMBER_INTENT_FIELD_NUMBER: _ClassVar[int]
     STANDBY_ACCEPTED_FIELD_NUMBER: _ClassVar[int]
+    LEADER_PRIORITY_FIELD_NUMBER: _ClassVar[int]
     FILE_REQUEST_FIELD_NUMBER: _ClassVar[int]
     FILE_REPLY_FIELD_NUMBER: _ClassVar[int]
     term: int
@@ -208,9 +209,10 @@ class Message(_message.Message):
     claim: bytes
     member_intent: MemberIntent
     standby_accepted: StandbyAccepted
+    leader_priority: LeaderPriority
     file_request: FileRequest
     file_reply: FileReply
-    def __init__(self, term: _Optional[int] = ..., append_entries: _Optional[_Union[AppendEntries, _Mapping]] = ..., append_entries_reply: _Optional[_Union[AppendEntriesReply, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., heartbeat_reply: _Optional[_Union[HeartbeatReply, _Mapping]] = ..., pre_vote_request: _Optional[_Union[Campaign, _Mapping]] = ..., pre_vote_reply: _Optional[_Union[Vote, _Mapping]] = ..., vote_request: _Optional[_Union[Campaign, _Mapping]] = ..., vote_reply: _Optional[_Union[Vote, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., read_index_request: _Optional[_Union[ReadIndexRequest, _Mapping]] = ..., read_index_reply: _Optional[_Union[ReadIndexReply, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_chunk_reply: _Optional[_Union[SnapshotChunkReply, _Mapping]] = ..., snapshot_request: _Optional[_Union[SnapshotRequest, _Mapping]] = ..., state_digest: _Optional[_Union[StateDigest, _Mapping]] = ..., repair_request: _Optional[_Union[RepairRequest, _Mapping]] = ..., repair_reply: _Optional[_Union[RepairReply, _Mapping]] = ..., leadership_request: _Optional[_Union[LeadershipRequest, _Mapping]] = ..., low_space: _Optional[_Union[LowSpace, _Mapping]] = ..., outcome_query: _Optional[_Union[OutcomeQuery, _Mapping]] = ..., outcome_reply: _Optional[_Union[OutcomeReply, _Mapping]] = ..., claim: _Optional[bytes] = ..., member_intent: _Optional[_Union[MemberIntent, _Mapping]] = ..., standby_accepted: _Optional[_Union[StandbyAccepted, _Mapping]] = ..., file_request: _Optional[_Union[FileRequest, _Mapping]] = ..., file_reply: _Optional[_Union[FileReply, _Mapping]] = ...) -> None: ...
+    def __init__(self, term: _Optional[int] = ..., append_entries: _Optional[_Union[AppendEntries, _Mapping]] = ..., append_entries_reply: _Optional[_Union[AppendEntriesReply, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., heartbeat_reply: _Optional[_Union[HeartbeatReply, _Mapping]] = ..., pre_vote_request: _Optional[_Union[Campaign, _Mapping]] = ..., pre_vote_reply: _Optional[_Union[Vote, _Mapping]] = ..., vote_request: _Optional[_Union[Campaign, _Mapping]] = ..., vote_reply: _Optional[_Union[Vote, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., read_index_request: _Optional[_Union[ReadIndexRequest, _Mapping]] = ..., read_index_reply: _Optional[_Union[ReadIndexReply, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_chunk_reply: _Optional[_Union[SnapshotChunkReply, _Mapping]] = ..., snapshot_request: _Optional[_Union[SnapshotRequest, _Mapping]] = ..., state_digest: _Optional[_Union[StateDigest, _Mapping]] = ..., repair_request: _Optional[_Union[RepairRequest, _Mapping]] = ..., repair_reply: _Optional[_Union[RepairReply, _Mapping]] = ..., leadership_request: _Optional[_Union[LeadershipRequest, _Mapping]] = ..., low_space: _Optional[_Union[LowSpace, _Mapping]] = ..., outcome_query: _Optional[_Union[OutcomeQuery, _Mapping]] = ..., outcome_reply: _Optional[_Union[OutcomeReply, _Mapping]] = ..., claim: _Optional[bytes] = ..., member_intent: _Optional[_Union[MemberIntent, _Mapping]] = ..., standby_accepted: _Optional[_Union[StandbyAccepted, _Mapping]] = ..., leader_priority: _Optional[_Union[LeaderPriority, _Mapping]] = ..., file_request: _Optional[_Union[FileRequest, _Mapping]] = ..., file_reply: _Optional[_Union[FileReply, _Mapping]] = ...) -> None: ...
 
 class AppendEntries(_message.Message):
     __slots__ = ("prev_index", "prev_term", "committed_index", "frames")
@@ -413,6 +415,12 @@ class MemberIntent(_message.Message):
 class StandbyAccepted(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
+
+class LeaderPriority(_message.Message):
+    __slots__ = ("priority",)
+    PRIORITY_FIELD_NUMBER: _ClassVar[int]
+    priority: int
+    def __init__(self, priority: _Optional[int] = ...) -> None: ...
 
 class LeadershipRequest(_message.Message):
     __slots__ = ("priority",)

@@ -224,6 +224,7 @@ _KINDS: Final = (
     ),
     _Kind("file_request", replica.FileRequest, name=Check.file_name, offset=Check.number, size_bytes=Check.number),
     _ChunkKind("file_reply", replica.FileReply, offset=Check.number),
+    _Kind("leader_priority", replica.LeaderPriority),
     _Kind("leadership_request", replica.LeadershipRequest),
     _Kind("low_space", replica.LowSpace),
     _Kind("member_intent", replica.MemberIntent),

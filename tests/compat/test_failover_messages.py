@@ -6,7 +6,7 @@ import pytest
 
 from replog.config import ClusterConfig
 from replog.raft.messages import Heartbeat
-from replog.replica.messages import LeadershipRequest, MemberIntent, StandbyAccepted
+from replog.replica.messages import LeaderPriority, LeadershipRequest, MemberIntent, StandbyAccepted
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.transport.limits import WireLimits
 from replog.transport.messages import Gateway, encode_envelope, encode_one
@@ -36,6 +36,7 @@ def envelope(message):
         pytest.param(
             MemberIntent(**HEAD, expected_size=5, is_stopping=True), envelope, "1209 0803 920204 0805 1001", id="intent"
         ),
+        pytest.param(LeaderPriority(**HEAD, priority=7), envelope, "1207 0803 a20202 0807", id="priority"),
         pytest.param(StandbyAccepted(**HEAD), envelope, "1205 0803 9a0200", id="standby"),
     ],
 )

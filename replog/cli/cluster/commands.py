@@ -66,7 +66,8 @@ def _show_one_of_several(request: Request, cluster: ProjectCluster, *, is_first:
 @app.command()
 def transfer_leader(
     node: Annotated[
-        str, typer.Argument(metavar="NODE", help="The new leader. Default: the follower with the longest log.")
+        str,
+        typer.Argument(metavar="NODE", help="The new leader. Default: the caught-up voter of the highest priority."),
     ] = "",
     request: Request = Request(),
 ) -> None:

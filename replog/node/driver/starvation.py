@@ -79,9 +79,8 @@ class Starvation:
             return
         status, voters = core.status(), core.membership.voters
         active = [each for each in status.peers if each.node in voters and each.recently_active]
-        free = [each for each in active if self._busy_at.get(each.node, -math.inf) < since]
-        if status.transfer_target is None and 2 * len(free) > len(voters):
-            successor = max(free, key=lambda each: each.match_index).node
+        free = [each.node for each in active if self._busy_at.get(each.node, -math.inf) < since]
+        if status.transfer_target is None and 2 * len(free) > len(voters) and (successor := core.successor(free)):
             self._attempt = core.term, self._clock()
             core.transfer_leadership(successor)
             name = self._replica.config.node.node_id

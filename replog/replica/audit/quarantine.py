@@ -201,6 +201,7 @@ class Quarantine:
 
         The successor may be quarantined too. So leadership moves around the voters in name order,
         which reaches a healthy one within a round, and each node backs off before it tries again.
+        A voter with a priority comes first, since it announces that only while it is healthy.
         Refusing to lead would not do: this node may be the only one with the whole log.
         """
         core, repair = self._core, self._state_repair
@@ -214,7 +215,7 @@ class Quarantine:
         peers = [peer for peer in core.status().peers if peer.recently_active and peer.match_index]
         voters = [peer.node for peer in peers if not peer.is_learner]
         if voters:
-            voters.sort(key=lambda node: (node not in donors, node < self._node_id, node))
+            voters.sort(key=lambda node: (node not in donors, -core.preference(node), node < self._node_id, node))
             with suppress(ReplogError):
                 core.transfer_leadership(voters[self._hand_overs % len(voters)])
             self._hand_over_tick = now_ticks + (_RETRY_TICKS << min(self._hand_overs, _HAND_OVER_DOUBLINGS_MAX))

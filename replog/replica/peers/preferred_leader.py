@@ -1,8 +1,9 @@
 """Moves leadership to the voter with the highest `leader_priority`.
 
-Elections ignore priorities, so they never wait for a preferred node. Instead, a follower with a
-priority requests leadership once it has been healthy under one leader for a hold-down period. The
-leader collects requests for an election timeout, and transfers to the highest one above its own.
+An election or a handover never waits for a preferred node, so another one may lead. A follower with
+a priority then requests leadership once it has been healthy under one leader for a hold-down
+period. The leader collects requests for an election timeout, and transfers to the highest one above
+its own.
 
 Leadership does not flap: equal priorities never displace each other, a node doubles its hold-down
 each time it loses leadership soon, and a leader doubles its pause after each transfer that fails.

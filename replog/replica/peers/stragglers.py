@@ -11,14 +11,15 @@ from typing import Final
 from replog.raft.core import RaftCore
 from replog.types import Index, NodeId
 
-_PERIOD_TIMEOUTS: Final = 2
-"""In maximum election timeouts. A follower has one to two periods to store a committed entry."""
+STUCK_TIMEOUTS: Final = 2
+"""The period, in maximum election timeouts, by which a straggler counts as stuck."""
 
 
 class Stragglers:
-    def __init__(self, core: RaftCore, election_timeout_ticks_max: int) -> None:
+    def __init__(self, core: RaftCore, period_ticks: int) -> None:
+        """A follower has one to two periods to store a committed entry."""
         self._core = core
-        self._period_ticks = _PERIOD_TIMEOUTS * election_timeout_ticks_max
+        self._period_ticks = period_ticks
         self._led_ticks = 0
         self._due_index: Index = 0
         self._next_due_index: Index = 0

@@ -617,10 +617,10 @@ class Rollout:
         ]
 
     def best_of(self, nodes: Collection[NodeId]) -> NodeId | None:
-        """The active voter among `nodes` that has the longest log."""
-        peers = [each for each in self._core.status().peers if each.node in nodes and not each.is_learner]
-        active = [each for each in peers if each.recently_active and each.match_index]
-        return max(active, key=lambda each: each.match_index).node if active else None
+        """The successor among those of `nodes` that have replied to this leader."""
+        return self._core.successor(
+            [each.node for each in self._core.status().peers if each.node in nodes and each.match_index]
+        )
 
     def _hand_over(self, nodes: Collection[NodeId]) -> None:
         if self._trust.decides:
