@@ -180,7 +180,8 @@ async def _node_metrics() -> str:
         # Some metrics exist only with TLS, or on a leader with continuous backup.
         backup = replog.backup.BackupStatus(destination="", interval_seconds=1, age_seconds=0, verified_age_seconds=0)
         status = dataclasses.replace(status, certificate_seconds_left=1, backup=backup)
-        more = [*node._endpoints._service_metrics(), *EventLogService().state_metrics(), *SQLService().state_metrics()]
+        more = [*node._endpoints._service_metrics(), *node._endpoints._application_metrics(())]
+        more += [*EventLogService().state_metrics(), *SQLService().state_metrics()]
         NodeCollector(registry := CollectorRegistry(), lambda: (status, counts), lambda: more)
         return metrics_of(registry)
 

@@ -236,6 +236,7 @@ async def _replay(directory: Path, config: str | None) -> None:
     except ConfigError as error:  # the application cannot be loaded
         (directory / _REFUSED).write_text(str(error), encoding="utf-8")
         return
+    node._group.services.omit_lifecycles()
     # The node's own watchdog is silent, because logging is disabled.
     Watchdog(
         "the trial",

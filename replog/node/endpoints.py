@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from functools import cache
 from typing import Final, Protocol
 
@@ -38,6 +38,7 @@ from replog.node.http_api.rules import HttpApi
 from replog.node.machine_kind.peers import machine_name, other_kind
 from replog.node.member_address import check_member_address, may_have_moved
 from replog.node.member_status import statuses_of
+from replog.node.metrics.application import usable
 from replog.node.metrics.collector import NodeCollector
 from replog.node.metrics.definitions import Counts
 from replog.node.observations import RepairLog
@@ -197,7 +198,9 @@ class Endpoints:
         )
         self.bound_http_address: str | None = None
         self._registry = registry
-        self.collector: NodeCollector = NodeCollector(registry, self._read, self._service_metrics, group.conditions)
+        self.collector: NodeCollector = NodeCollector(
+            registry, self._read, self._service_metrics, group.conditions, self._application_metrics
+        )
         self._health: asyncio.Task[None] | None = None
         self._address_check: asyncio.Task[None] | None = None
         self._owner: Owner | None = None
@@ -343,6 +346,7 @@ class Endpoints:
             self._update_health()
             self._log_alarms()
             self._group.services.conditions()  # a scrape in another thread gets these
+            self._group.services.not_ready_reason()
             self._events.follow(self._conditions())
             await asyncio.sleep(_HEALTH_SECONDS)
 
@@ -385,9 +389,11 @@ class Endpoints:
         )
         if services is not None:
             yield from services.metrics()
-        if self._owner is not None:
-            yield from self._group.services.metrics()
-            yield from self._owner.replica.application.metrics()
+
+    def _application_metrics(self, taken: Container[str]) -> Iterator[Metric]:
+        services = self._group.services
+        yield from usable(services.metrics(), taken, services.failures, "metrics")
+        yield from usable(self._replica.application.metrics(), taken, services.failures, "state_metrics")
 
     def _read(self) -> tuple[NodeStatus, Counts]:
         node, owner = self._node, self._owner

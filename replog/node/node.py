@@ -126,7 +126,7 @@ class Node(EmbeddedAccess):
         self._draw_timeout = draw_timeout
         self._services = services
         self._observers = tuple(observers)
-        self._group = Group(cluster, config, state_machine, clock, partial(NodeContext, self))
+        self._group = Group(cluster, config, state_machine, clock, partial(NodeContext, self, self))
         self._exporter = Exporter(self._group, state_machine)
         self._shipper = Shipper(self._group, self._exporter) if config.backup_to else None
         self._host: Host | None = None
@@ -153,8 +153,9 @@ class Node(EmbeddedAccess):
         application has its own handler.
 
         Raises a `StorageError` for a problem with the directory, `ApplicationOutdated` if this code
-        cannot replay the log as it was first applied, and `PortTaken` if an address cannot be
-        bound. Everything that was opened is then closed again.
+        cannot replay the log as it was first applied, `PortTaken` if an address cannot be bound,
+        and `StateMachineFailed` if a service fails to start. Everything that was opened is then
+        closed again.
         """
         if self._start_is_over is not None:
             raise RuntimeError(f"{self.config.node_id}: a node can be started only once; create a new Node")
@@ -192,6 +193,7 @@ class Node(EmbeddedAccess):
             raise
         if not replica.core.last_index:
             _check_is_initial_member(self.cluster, self.config)
+        await self._group.services.lifecycles.start()
         services = self._services(self) if self._services is not None else None
         self._join_service = joins = JoinService(self._group, self._joiner, host.audit)
         self._endpoints = endpoints = Endpoints(
@@ -219,7 +221,7 @@ class Node(EmbeddedAccess):
         await endpoints.start(owner)
         self._group.start()
         self._joiner.start()
-        self._group.services.start()
+        self._group.services.lifecycles.run(lambda: owner.has_ended)
         if self._shipper is not None:
             self._shipper.start()
         on_sigterm.stop_on_sigterm(self.stop, self._group.loop_affinity.leave_to_parent)
@@ -252,7 +254,7 @@ class Node(EmbeddedAccess):
                 await self._shipper.stop()
             if self._group.is_running:
                 await operations.hand_over(self._group)
-                await self._group.services.drain()
+                await self._group.services.lifecycles.drain()
                 await self._replog_finish_calls()
                 await operations.let_writes_finish(self._group)
             async with AsyncExitStack() as steps:  # runs in reverse order, even if a step fails
@@ -268,7 +270,7 @@ class Node(EmbeddedAccess):
                     steps.push_async_callback(self._host.stop)
                 if self._endpoints is not None:
                     steps.push_async_callback(self._endpoints.stop)
-                steps.push_async_callback(self._group.services.stop)
+                steps.push_async_callback(self._group.services.lifecycles.stop)
                 steps.push_async_callback(self._group.end)
         finally:
             on_sigterm.forget(self.stop)
@@ -643,9 +645,9 @@ class Node(EmbeddedAccess):
         if self._group.owner is None or self._endpoints is None or self._stop is not None:
             return "not running"
         reason = not_ready_reason(self._group.owner, self._endpoints.transport)
-        return (
-            "; ".join(filter(None, (reason, self._joiner.waiting_for))) if reason else self._joiner.awaited_promotion()
-        )
+        if reason:
+            return "; ".join(filter(None, (reason, self._joiner.waiting_for)))
+        return self._joiner.awaited_promotion() or self._group.services.not_ready_reason()
 
     @property
     def is_leader(self) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, Protocol, TypeVar
 
 from replog.config import ClusterConfig, NodeConfig
@@ -13,6 +13,7 @@ from replog.node.driver.commit_waiters import CommitWaiters
 from replog.node.gate import Gate
 from replog.node.group import Group
 from replog.replica.audit.trust import Use
+from replog.replica.effects import Result
 from replog.service.built_in import BuiltInContext
 from replog.service.deadlines import within
 from replog.service.requests import Requests
@@ -20,15 +21,19 @@ from replog.types import Consistency, Index, NodeId, Term
 from replog.validation.arguments import check_timeout
 
 _T = TypeVar("_T")
+FORWARDED_POLL_SECONDS: Final = 0.05
+"""The pause before a long poll that a peer answers, since that does not wait for a change."""
 _RETRY_SECONDS: Final = 0.01
 _RECHECK_SECONDS: Final = 1.0
 """A wait checks its condition at least this often, since it may depend on more than the state."""
 
 
 class NodeCalls(Protocol):
-    """What the endpoints use of `replog.node.node.Node`."""
+    """What services and the endpoints use of `replog.node.node.Node`."""
 
     async def propose(self, command: bytes, *, timeout: float | None = None) -> bytes: ...
+
+    async def propose_many(self, commands: Sequence[bytes], *, timeout: float | None = None) -> list[Result]: ...
 
     async def query(
         self,
@@ -42,8 +47,9 @@ class NodeCalls(Protocol):
 
 
 class NodeContext(BuiltInContext):
-    def __init__(self, node: Requests, group: Group) -> None:
+    def __init__(self, node: NodeCalls, requests: Requests, group: Group) -> None:
         self._node = node
+        self._requests = requests
         self._group = group
 
     @property
@@ -65,6 +71,9 @@ class NodeContext(BuiltInContext):
     async def propose(self, command: bytes, *, timeout: float | None = None) -> bytes:
         return await self._paced(self._node.propose(command, timeout=timeout))
 
+    async def propose_many(self, commands: Sequence[bytes], *, timeout: float | None = None) -> list[Result]:
+        return await self._paced(self._node.propose_many(commands, timeout=timeout))
+
     async def query(
         self,
         request: bytes,
@@ -73,6 +82,11 @@ class NodeContext(BuiltInContext):
         timeout: float | None = None,
     ) -> bytes:
         return await self._paced(self._node.query(request, consistency, max_age, timeout))
+
+    async def long_poll(self, request: bytes, *, timeout: float | None = None) -> bytes:
+        if self._group.forwarded_reads.are_needed():
+            await asyncio.sleep(FORWARDED_POLL_SECONDS)
+        return await self._paced(self._node.long_poll(request, timeout=timeout))
 
     async def read_barrier(self, *, timeout: float | None = None) -> Index:
         await self._paced(within(timeout, self._group.reads.confirm_state(), reads=True))
@@ -108,7 +122,7 @@ class NodeContext(BuiltInContext):
 
     @property
     def requests(self) -> Requests:
-        return self._node
+        return self._requests
 
     @property
     def cluster(self) -> ClusterConfig:

@@ -43,6 +43,7 @@ from replog.net.certificates import Certificates
 from replog.net.scheduling import loop_factory
 from replog.node.endpoints import check_host
 from replog.node.node import Node
+from replog.server import event_loop
 from replog.server.audit_file import audit_to
 from replog.server.busy_poll import BusyPoller
 from replog.server.config_file import Configuration, ProcessConfig, unknown_variables
@@ -185,15 +186,18 @@ def run(
     for notice in old_settings.notices(configuration.node, configuration.process.app):
         print_always(logging.WARNING, "warning", notice)
     audit_file = configuration.process.audit_file or join(configuration.node.directory, "audit.log")
-    with audit_to(audit_file), asyncio.Runner(loop_factory=loop_factory()) as runner:
+    runner, code = asyncio.Runner(loop_factory=loop_factory()), EXIT_FAILED
+    with audit_to(audit_file):
         try:
             with exporting_traces(configuration):
-                return runner.run(_serve(configuration, make, control, reload))
+                code = event_loop.run_to_end(runner, _serve(configuration, make, control, reload))
         except (CallerError, OperatorError, OSError) as error:
             print_error(error)
-            return EXIT_REFUSED
+            code = EXIT_REFUSED
         finally:
             SIGNAL.uninstall()
+            event_loop.close(runner, code)
+    return code
 
 
 def print_error(error: Exception) -> None:

@@ -21,14 +21,14 @@ from replog._exports import lazy
 if TYPE_CHECKING:
     from replog.security.identity import ClientRole
     from replog.service.http import HttpError, Request, Route
-    from replog.service.interface import HasServices, Service, ServiceContext
+    from replog.service.interface import HasLifecycle, HasServices, Service, ServiceContext
 else:  # clients use `check`, `leases` and `requests`, and need none of these
     __getattr__, __dir__ = lazy(
         __name__,
         {
             "http": ["ClientRole", "HttpError", "Request", "Route"],
-            "interface": ["HasServices", "Service", "ServiceContext"],
+            "interface": ["HasLifecycle", "HasServices", "Service", "ServiceContext"],
         },
     )
 
-__all__ = ["ClientRole", "HasServices", "HttpError", "Request", "Route", "Service", "ServiceContext"]
+__all__ = ["ClientRole", "HasLifecycle", "HasServices", "HttpError", "Request", "Route", "Service", "ServiceContext"]

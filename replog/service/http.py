@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Protocol, TypeVar
 
 from replog.security.identity import ClientRole
+from replog.text.escaping import readable
 from replog.types import Consistency
 
 _T = TypeVar("_T")
@@ -108,6 +109,9 @@ class Route:
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "role", ClientRole(self.role))
+        label: object = self.operation
+        if not (isinstance(label, str) and label.isascii()):  # a bad label would fail every scrape
+            object.__setattr__(self, "operation", readable(label))
         for name in ("methods", "parameters", "overridable"):
             if isinstance(only := getattr(self, name), str):  # a tuple without its comma
                 object.__setattr__(self, name, (only,))

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from replog.security.identity import ClientRole
 from replog.service.http import Request, Route
-from replog.types import Consistency, Index, NodeId, Term
+from replog.types import CommandError, Consistency, Index, NodeId, Term
 
 if TYPE_CHECKING:
     from prometheus_client.metrics_core import Metric
@@ -44,6 +44,12 @@ class ServiceContext(Protocol):
         """Commit a command, as `Node.propose` does."""
         ...
 
+    async def propose_many(
+        self, commands: Sequence[bytes], *, timeout: float | None = None
+    ) -> list[bytes | CommandError]:
+        """Commit commands as one batch, as `Node.propose_many` does."""
+        ...
+
     async def query(
         self,
         request: bytes,
@@ -52,6 +58,10 @@ class ServiceContext(Protocol):
         timeout: float | None = None,
     ) -> bytes:
         """Query the state machine, as `Node.query` does."""
+        ...
+
+    async def long_poll(self, request: bytes, *, timeout: float | None = None) -> bytes:
+        """Run a query that waits for a condition first, as `Node.long_poll` does."""
         ...
 
     async def read_barrier(self, *, timeout: float | None = None) -> Index:
@@ -141,6 +151,31 @@ class Service:
         Return True for the next page of a cursor that only this node has.
         """
         return False
+
+
+class HasLifecycle:
+    """A mixin for a `Service` that prepares before its node serves. Every method is optional."""
+
+    async def start(self) -> None:
+        """Acquire what the service needs. An exception fails the start of the node.
+
+        The node has not contacted its peers yet, so it cannot propose or query. The call is
+        cancelled after 30 seconds: do longer work in `run`, and report it in `not_ready_reason`.
+        """
+
+    def not_ready_reason(self) -> str:
+        """Return why this service cannot serve yet, or an empty text if it can.
+
+        `/readyz` fails while there is a reason, so a rolling deployment waits at this node. The
+        node calls this several times per second, and never during a restore.
+        """
+        return ""
+
+    async def stop(self) -> None:
+        """Release what a successful `start` has acquired. It is cancelled after two seconds.
+
+        The node has cancelled `run`, and can no longer propose or query.
+        """
 
 
 class HasServices(ABC):

@@ -2,57 +2,56 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
 from inspect import ismethod, unwrap
 from threading import get_ident
 from types import FunctionType, MethodType
-from typing import Any, Final, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
-from replog.errors import DiskFull, NodeStopped, OutcomeUnknown, TryElsewhere, TryLater
-from replog.net.scheduling import Tasks
-from replog.node.attachment.roles import RequestRoles, overrides
+from replog.errors import StateMachineFailed
+from replog.node.attachment.containment import attempt
+from replog.node.attachment.lifecycle import Lifecycles
+from replog.node.attachment.roles import RequestRoles
 from replog.node.driver.owner import Owner
 from replog.replica.application.failures import Failures
-from replog.service import HasServices, Request, Route, Service, ServiceContext
+from replog.service import HasLifecycle, HasServices, Request, Route, Service, ServiceContext
 from replog.service.built_in import BuiltInService
 from replog.statemachine import StateMachine
+from replog.text.escaping import readable
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog.node")
 
 _S = TypeVar("_S")
-DRAIN_SECONDS_MAX: Final = 8.0
-"""`replog up` allows 15 s for the whole stop."""
-_CANCEL_SECONDS_MAX: Final = 1.0
-_BACKOFF_SECONDS_MIN: Final = 0.25
-_BACKOFF_SECONDS_MAX: Final = 10.0
-_OUTAGES: Final = (TryLater, TryElsewhere, OutcomeUnknown, DiskFull, NodeStopped)
-"""These errors come from the state of the cluster, so they do not count as a service's failures."""
 
 
 class AttachedServices:
-    """Use it on the node's event loop. Other threads may call `conditions` and `metrics`."""
+    """Use it on the node's event loop. Any thread may ask for conditions, readiness and metrics."""
 
     def __init__(self, machine: StateMachine, context: ServiceContext, failures: Failures) -> None:
-        self._all = _services_of(machine, context)
+        with _without_exit("node_services"):
+            self._all = _services_of(machine, context)
+        self.lifecycles = Lifecycles(self._all, failures)
         self.failures = failures
         self.built_in = self.find(BuiltInService) or BuiltInService(context)
         self.roles = RequestRoles(self._all, failures)
         self.resources: dict[str, Callable[[Request], Route | None]] = {}
         for service in self._all:
-            for name, resource in service.routes().items():
+            with _without_exit("routes"):
+                routes = service.routes()
+            for name, resource in routes.items():
                 if not name or "/" in name or name in self.resources:
                     raise ValueError(f"{type(service).__name__}.routes: {name!r} is not one unused segment of a path")
                 self.resources[name] = resource
         self._conditions: dict[str, str] = {}
+        self._not_ready_reason = "the services are starting"
         self._owner: Owner | None = None
         self._thread = 0
-        self._tasks = Tasks()
 
     def find(self, kind: type[_S]) -> _S | None:
         return next((each for each in self._all if isinstance(each, kind)), None)
@@ -61,76 +60,71 @@ class AttachedServices:
         self._owner, self._thread = owner, get_ident()
         self.built_in.connect()
 
-    def start(self) -> None:
-        for service in self._all:
-            if overrides(service, "run"):
-                self._tasks.start(self._keep_running(service), "replog-service")
+    def omit_lifecycles(self) -> None:
+        """For a node that only replays a log, while the real one holds the services' resources."""
+        self._all = [each for each in self._all if not isinstance(each, HasLifecycle)]
+        self.lifecycles = Lifecycles(self._all, self.failures)
 
-    async def drain(self) -> None:
-        draining = [
-            self._tasks.start(self._succeeds("drain", each.drain), "replog-drain")
-            for each in self._all
-            if overrides(each, "drain")
-        ]
-        if draining:
-            for overdue in (await asyncio.wait(draining, timeout=DRAIN_SECONDS_MAX))[1]:
-                overdue.cancel()
-                self.failures.add("drain", None, f"it was cancelled after {DRAIN_SECONDS_MAX:g} s")
-
-    async def stop(self) -> None:
-        for task in (tasks := [*self._tasks]):
-            task.cancel()
-        if tasks and (await asyncio.wait(tasks, timeout=_CANCEL_SECONDS_MAX))[1]:
-            self.failures.add("run", None, "it has ignored its cancellation, and the node stops without it")
+    def _may_read_state(self) -> bool:
+        if (owner := self._owner) is None or get_ident() != self._thread:
+            return False
+        return not owner.has_ended and owner.replica.state.snapshots.has_state
 
     def conditions(self) -> dict[str, str]:
         """The services' conditions now, or the last ones while their state must not be read."""
-        owner = self._owner
-        if owner and get_ident() == self._thread and not owner.has_ended and owner.replica.state.snapshots.has_state:
+        if self._may_read_state():
             found: dict[str, str] = {}
             for service in self._all:
-                try:
-                    found |= {str(kind): str(text or "") for kind, text in service.conditions().items()}
-                except Exception as error:  # noqa: BLE001 - the status must stay available
-                    self.failures.add("conditions", None, error)
+                found |= attempt(self.failures, "conditions", partial(_conditions_of, service), dict[str, str]())
             self._conditions = found
         return self._conditions
 
+    def not_ready_reason(self) -> str:
+        """Why a service is not ready now, or the last reason while its state must not be read."""
+        if (services := [each for each in self._all if isinstance(each, HasLifecycle)]) and self._may_read_state():
+            self._not_ready_reason = "; ".join(filter(None, map(self._reason_of, services)))
+        return self._not_ready_reason if services else ""
+
+    def _reason_of(self, service: HasLifecycle) -> str:
+        failed = "not_ready_reason has failed; see the node's log"
+        reason = attempt(self.failures, "not_ready_reason", lambda: readable(service.not_ready_reason() or ""), failed)
+        return reason and f"{type(service).__name__}: {reason}"
+
     def metrics(self) -> list[Metric]:
-        found: list[Metric] = []
-        for service in self._all:
-            try:
-                for each in cast("Iterable[Metric | Collector]", service.metrics()):
-                    found += [each] if isinstance(each, Metric) else each.collect()  # such as a Counter
-            except Exception as error:  # noqa: BLE001 - the other metrics must stay available
-                self.failures.add("metrics", None, error)
-        return found
+        return [
+            family
+            for service in self._all
+            for family in attempt(self.failures, "metrics", partial(_metrics_of, service), list[Metric]())
+        ]
 
     def continues_read(self, request: bytes) -> bool:
-        with suppress(Exception):  # the client repeats the query at a node that can report the error
-            return any(each.continues_read(request) for each in self._all)
-        return False
+        return attempt(
+            self.failures, "continues_read", lambda: any(each.continues_read(request) for each in self._all), False
+        )
 
-    async def _keep_running(self, service: Service) -> None:
-        assert self._owner is not None
-        clock, pause = asyncio.get_running_loop().time, 0.0
-        began = clock()
-        while not await self._succeeds("run", service.run) and not self._owner.has_ended:
-            was_healthy = clock() - began > _BACKOFF_SECONDS_MAX
-            pause = _BACKOFF_SECONDS_MIN if was_healthy or not pause else min(2 * pause, _BACKOFF_SECONDS_MAX)
-            await asyncio.sleep(pause)
-            began = clock()
 
-    async def _succeeds(self, hook: str, work: Callable[[], Awaitable[None]]) -> bool:
-        try:
-            await work()
-        except (Exception, asyncio.CancelledError) as error:  # the latter may come from a child task
-            if (task := asyncio.current_task()) is not None and task.cancelling():
-                raise asyncio.CancelledError from error
-            if not isinstance(error, _OUTAGES):
-                self.failures.add(hook, None, error)
-            return False
-        return True
+def _conditions_of(service: Service) -> dict[str, str]:
+    return {_encodable(kind): _encodable(text or "") for kind, text in service.conditions().items()}
+
+
+def _encodable(value: object) -> str:
+    return str(value).encode(errors="backslashreplace").decode()
+
+
+def _metrics_of(service: Service) -> list[Metric]:
+    found: list[Metric] = []
+    for each in cast("Iterable[Metric | Collector]", service.metrics()):
+        found += [each] if isinstance(each, Metric) else each.collect()  # such as a Counter
+    return found
+
+
+@contextmanager
+def _without_exit(hook: str) -> Iterator[None]:
+    """A `SystemExit` would end the process without a message, and perhaps with the code 0."""
+    try:
+        yield
+    except SystemExit as error:
+        raise StateMachineFailed(hook, None, f"SystemExit: {readable(error)}") from error
 
 
 def _services_of(machine: StateMachine, context: ServiceContext) -> Sequence[Service]:

@@ -11,6 +11,7 @@ from replog.replica.application.failures import Failures
 from replog.security.identity import ClientRole
 from replog.service import Service
 from replog.service.built_in import BuiltInService
+from replog.system.interrupts import reraise_if_interrupt
 
 ForAdmins = Callable[[Sequence[bytes]], str]
 """Returns the names of the commands in a batch that need an admin; empty if none does."""
@@ -74,7 +75,8 @@ class RequestRoles:
         try:
             role = classify(request)
             return role if type(role) is ClientRole else ClientRole(role)
-        except Exception as error:  # noqa: BLE001 - a client's bad request must fail alone
+        except BaseException as error:  # noqa: BLE001 - a client's bad request must fail alone
+            reraise_if_interrupt(error)
             self._failures.add(hook, None, error)
             return None
 
@@ -83,7 +85,8 @@ class RequestRoles:
         try:
             name, target = service.describe_command(command)
             return str(name)[:_NAME_CHARACTERS_MAX] or "admin command", str(target or "")
-        except Exception as error:  # noqa: BLE001 - the command is authorized and audited all the same
+        except BaseException as error:  # noqa: BLE001 - the command is authorized and audited all the same
+            reraise_if_interrupt(error)
             self._failures.add("describe_command", None, error)
             return "admin command", ""
 

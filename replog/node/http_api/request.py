@@ -23,7 +23,7 @@ from replog.net.http1 import ANSWER_SECONDS_MAX, HttpRequest
 from replog.node.handlers.proposals import audit_summary
 from replog.node.handlers.session import Shared
 from replog.node.http_api.idempotency import numbers_for, propose_once
-from replog.node.service_context import NodeCalls
+from replog.node.service_context import FORWARDED_POLL_SECONDS, NodeCalls
 from replog.node.staleness import has_caught_up
 from replog.service.deadlines import within
 from replog.service.http import Request, Route, converted, seconds_in, wrong_argument
@@ -32,7 +32,6 @@ from replog.validation.arguments import check_bytes
 
 SECONDS_MAX: Final = ANSWER_SECONDS_MAX - 5
 """The default and the longest timeout. The listener gives up shortly afterwards."""
-_POLL_SECONDS: Final = 0.05
 _INVITING_A_RETRY: Final = (TryLater, TryElsewhere, DiskFull, NodeStopped)
 
 
@@ -175,7 +174,7 @@ class ServedRequest(Request):
         try:
             await self._before_reading(request)
             if self._shared.group.forwarded_reads.are_needed():
-                await asyncio.sleep(_POLL_SECONDS)  # a forwarded poll does not wait for a change
+                await asyncio.sleep(FORWARDED_POLL_SECONDS)
             return await self._answered(partial(self._node.long_poll, request))
         except _INVITING_A_RETRY as error:
             self._fail(error)

@@ -22,6 +22,7 @@ from replog import errors
 from replog.config import KIB
 from replog.net.http1 import Handle, HttpRequest, Response
 from replog.net.http1.messages import FROM_WEB_PAGE
+from replog.node.attachment.containment import reraise_unless_failure
 from replog.node.handlers.request_metrics import RequestCounts
 from replog.node.handlers.session import Shared
 from replog.node.http_api.event_source import EVENT_STREAM, error_event, for_event_source
@@ -82,7 +83,8 @@ class HttpApi:
                 _check_get(http)
             self._authorize(http, route.role)
             body, code = await self._run(request, route), ""
-        except Exception as error:  # noqa: BLE001 - a route may raise anything
+        except BaseException as error:  # noqa: BLE001 - a route may raise anything
+            reraise_unless_failure(error)
             if isinstance(error, errors.Busy):
                 self._shared.answers.count_refused()
             failure = self._translated(error)
@@ -150,12 +152,13 @@ class HttpApi:
                         async for part in parts:
                             yield part
                     await shared.reading_time.wait()  # the generator itself may never wait
-        except Exception as error:  # noqa: BLE001 - a route may raise anything
+        except BaseException as error:  # noqa: BLE001 - a route may raise anything
+            reraise_unless_failure(error)
             yield error_event(_failure(self._translated(error)))
         finally:
             shared.charge_read(client, -_REQUEST_BYTES)
 
-    def _translated(self, error: Exception) -> HttpError:
+    def _translated(self, error: BaseException) -> HttpError:
         if isinstance(error, HttpError):
             return error
         if isinstance(error, errors.CommandFailed | errors.QueryFailed):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from itertools import accumulate
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
@@ -30,8 +30,13 @@ class NodeCollector(Collector):
         read: Callable[[], tuple[NodeStatus, Counts]],
         more: Callable[[], Iterable[Metric]] = tuple,
         conditions: Callable[[], Iterable[str]] = tuple,
+        of_application: Callable[[Container[str]], Iterable[Metric]] | None = None,
     ) -> None:
-        """`more` yields the services' metrics, and `conditions` the kinds of their warnings."""
+        """`more` yields the protocols' metrics, and `conditions` the kinds of the warnings.
+
+        `of_application` gets the names of all other metrics, and yields those of the application.
+        """
+        self._of_application = of_application
         self._conditions = conditions
         self._more = more
         self._registry = registry
@@ -63,6 +68,11 @@ class NodeCollector(Collector):
         return iter(())
 
     def collect(self) -> Iterator[Metric]:
+        yield from (own := [*self._own_metrics()])
+        if self._of_application is not None:
+            yield from self._of_application({each.name for each in own})
+
+    def _own_metrics(self) -> Iterator[Metric]:
         status, counts = self._read()
         info = GaugeMetricFamily(
             "replog_node_info",

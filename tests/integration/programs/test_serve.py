@@ -135,3 +135,62 @@ async def test_the_threads_share_one_heap_unless_the_operator_has_chosen(setting
         _, said = process.communicate(timeout=20)
 
     assert len({line for line in said.splitlines() if line.startswith("Arena ")}) == (2 if setting else 1), said
+
+
+WITH_SERVICE = (
+    TALLY
+    + """
+import asyncio, sys, time
+from replog.service import HasLifecycle, HasServices, Service
+
+class Served(Tally, HasServices):
+    def node_services(self, context):
+        return [Mine(context)]
+"""
+)
+STUBBORN = """
+class Mine(Service):
+    async def run(self):
+        async def leave():
+            sys.exit(0)
+
+        self.tasks = [asyncio.create_task(each) for each in (leave(), asyncio.to_thread(time.sleep, 3600))]
+        while True:
+            try:
+                await asyncio.sleep(3600)
+            except BaseException:
+                pass
+"""
+FAILING = """
+class Mine(Service, HasLifecycle):
+    async def start(self):
+        open("licence.key")
+"""
+
+
+async def test_a_service_neither_ends_the_process_nor_keeps_it_alive(tmp_path: Path) -> None:
+    (tmp_path / "app.py").write_text(WITH_SERVICE + STUBBORN)
+    port = free_ports(1)[0]
+
+    with serve(tmp_path, "app:Served", port) as process:
+        try:
+            async with ReplogClient([f"127.0.0.1:{port}"]) as client:
+                assert await client.propose(b"3", timeout=40) == b"3"
+            process.send_signal(signal.SIGTERM)
+            _, said = process.communicate(timeout=60)
+        finally:
+            process.kill()
+
+    assert process.returncode == 0, said
+    assert "has called sys.exit" in said
+    assert "run: it has ignored its cancellation" in said
+
+
+def test_a_service_that_fails_to_start_is_named(tmp_path: Path) -> None:
+    (tmp_path / "app.py").write_text(WITH_SERVICE + FAILING)
+
+    with serve(tmp_path, "app:Served", free_ports(1)[0]) as process:
+        _, said = process.communicate(timeout=60)
+
+    assert process.returncode == 2
+    assert said.splitlines()[-1].startswith("replog: the state machine failed in Mine.start: FileNotFoundError")

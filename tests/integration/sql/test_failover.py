@@ -182,7 +182,7 @@ def test_the_report_of_idle_connections_leaves_the_lock_with_an_open_transaction
 
 @pytest.mark.long
 def test_a_planned_stop_lets_readers_finish_while_the_next_leader_writes(cluster, monkeypatch):
-    monkeypatch.setattr("replog.node.attachment.attached.DRAIN_SECONDS_MAX", 10 * AMPLE_SECONDS)
+    monkeypatch.setattr("replog.node.attachment.lifecycle.DRAIN_SECONDS_MAX", 10 * AMPLE_SECONDS)
     monkeypatch.setattr(snapshots, "_CHECKPOINT_SECONDS_MAX", AMPLE_SECONDS)
     writer, report, old = (
         cluster.connect(isolation_level=None),
@@ -203,7 +203,7 @@ def test_a_planned_stop_lets_readers_finish_while_the_next_leader_writes(cluster
 
 @pytest.mark.long
 def test_a_slow_cursor_outlasts_a_planned_stop_although_other_rows_change(cluster, monkeypatch):
-    monkeypatch.setattr("replog.node.attachment.attached.DRAIN_SECONDS_MAX", 10 * AMPLE_SECONDS)
+    monkeypatch.setattr("replog.node.attachment.lifecycle.DRAIN_SECONDS_MAX", 10 * AMPLE_SECONDS)
     writer, old = cluster.connect(isolation_level=None), cluster.leader()
     writer.executemany(INSERT, [["row"]] * 149)
     opened, fetch = [], results.RemoteResult.rows
