@@ -13,7 +13,15 @@ from google.protobuf.message import DecodeError, Message
 
 from replog.client.old_status import completed
 from replog.config import MIB, check_address
-from replog.errors import MalformedMessage, OutcomeUnknown, PeerRefused, PermissionDenied, ReplogError, Unavailable
+from replog.errors import (
+    MalformedMessage,
+    OutcomeUnknown,
+    PeerRefused,
+    PermissionDenied,
+    ReplogError,
+    Unavailable,
+    WrongService,
+)
 from replog.filesystem import StrPath
 from replog.net.certificates import HTTP2, Certificates
 from replog.net.dial import CertificateRejected, ConnectFailed, diagnose_certificates
@@ -38,6 +46,10 @@ class Unreachable(Unavailable):
 _MESSAGE_BYTES_MAX: Final = 16 * MIB
 
 Kind = pb.MemberChange.Kind
+
+
+class _NoEventLog(WrongService, OutcomeUnknown):
+    """The outcome is known. The second base class is what release 0.17 raised."""
 
 
 class AdminClient:
@@ -177,9 +189,18 @@ class AdminClient:
         """Delete `streams` of the event log, and erase all deleted records on all members.
 
         It reads the whole log, so give the client a long `timeout`. Returns a summary, which names
-        the backups that still hold the records. Raises `Unavailable` if a member has not finished.
+        the backups that still hold the records. Raises `Unavailable` if a member has not finished,
+        and `WrongService` if the cluster hosts no event log.
         """
-        return await self._do(methods.ERASE, pb.EraseRequest(streams=streams))
+        reply = pb.AdminReply()
+        try:
+            await self._ask(methods.ERASE, pb.EraseRequest(streams=streams), reply, harmless=False)
+        except OutcomeUnknown:
+            # The protocol has no code for this refusal, which precedes any change.
+            if reply.failure.kind == "ConfigError" and reply.failure.message.startswith("the cluster's state machine"):
+                raise _NoEventLog(f"nothing was erased or deleted; {reply.failure.message}") from None
+            raise
+        return reply.message
 
     async def create_backup(
         self,
