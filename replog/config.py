@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, fields
 from datetime import date
 from ipaddress import ip_address
 from pathlib import PurePath
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from replog.cluster_version import NEWEST_VERSION, VERSION_2
 from replog.deprecated import settings as old_settings
@@ -283,6 +283,14 @@ def _check_deprecated(name: str, found: object) -> None:
             check_flag(name, found)
 
 
+class AppSources(NamedTuple):
+    """What `replog serve` knows about an application's settings besides the values in its file."""
+
+    path: str | None
+    variables: Mapping[str, str]
+    """The environment variables that begin with ``REPLOG_APP_``."""
+
+
 @old_settings.of_node_config(_check_deprecated)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
@@ -304,6 +312,12 @@ class NodeConfig:
     """A separate `host:port` to listen on for peer traffic. If empty, peers use `bind_address`.
 
     If set, peers are not served at `bind_address`, and `advertise_address` refers to this listener.
+    """
+    service_bind_address: str = ""
+    """The `host:port` at which a service with a port of its own (`HasPort`) listens.
+
+    If empty, it is the service's `default_port` on the host of `bind_address`, or any free port if
+    that has port 0. It has no effect without such a service.
     """
     join: Sequence[str] = ()
     """Seed addresses (`host:port`) at which a node with an empty directory finds its cluster.
@@ -515,6 +529,9 @@ class NodeConfig:
     confirms that it restarts from its initial value. Remove the setting once the rollback is
     complete.
     """
+    app_settings: Mapping[str, object] = field(default_factory=dict, repr=False, hash=False)
+    """The settings of the application's services, as in the section `[app]` of the file."""
+    _app_sources: AppSources | None = field(default=None, repr=False, compare=False)
     _deprecated: tuple[tuple[str, object], ...] = field(default=(), repr=False, compare=False)
     """The deprecated settings that were given (`replog.deprecated.settings`), with their values."""
 
@@ -529,6 +546,11 @@ class NodeConfig:
             check_address("advertise_address", self.advertise_address)
         if self.peer_bind_address:
             check_address("peer_bind_address", self.peer_bind_address)
+        if self.service_bind_address:
+            check_address("service_bind_address", self.service_bind_address)
+        if not isinstance(self.app_settings, Mapping):
+            raise ConfigError("app_settings", self.app_settings, "values by name, as {'cache_bytes': 4096}")
+        object.__setattr__(self, "app_settings", dict(self.app_settings))  # defensive copy
         for each in fields(NodeConfig):
             if type(each.default) is bool:
                 check_flag(each.name, getattr(self, each.name))
@@ -610,7 +632,7 @@ class NodeConfig:
 
     def check_plain_text(self) -> None:
         """Raise `ConfigError` if the node would serve plaintext on a non-loopback address."""
-        for name in ("bind_address", "peer_bind_address"):
+        for name in ("bind_address", "peer_bind_address", "service_bind_address"):
             address = getattr(self, name)
             if address and not (is_loopback(address) or self.certificate_files or self.insecure_anywhere):
                 raise ConfigError(

@@ -145,7 +145,7 @@ def settings_of(section: str, values: Any) -> Iterator[tuple[str, str]]:
         and isinstance(following.value, ast.Constant)
     }
     for field in dataclasses.fields(values):
-        if not field.name.startswith("_"):
+        if field.repr:
             facts = f"Section `[{section}]` · variable `{config_file.PREFIX}{field.name.upper()}` · {_default(field)}"
             description = _described(f"the setting {section}.{field.name}", docstrings.get(field.name))
             yield field.name, f"### `{field.name}`\n\n{facts}\n\n{description}"

@@ -12,7 +12,8 @@ from replog.cli.groups import Commands
 from replog.cli.output import JSON_OPTION, print_result, say
 from replog.deprecated.settings import with_former_keys
 from replog.server.config_file import effective_values, load, render
-from replog.server.process import check, ignored_variables
+from replog.server.process import UNKNOWN_VARIABLE, check, ignored_variables
+from replog.validation import app_settings
 
 app = Commands(name="config", help="Check a node's configuration.")
 
@@ -46,8 +47,10 @@ def check_command(
     if file is not None and config_file not in (None, file):
         raise typer.BadParameter("pass either FILE or --config, not both")
     configuration = load(config_file if file is None else file, os.environ)
-    check(configuration, reads_certificates=not skip_certificates)
-    for warning in ignored_variables(configuration):
+    of_app = check(configuration, reads_certificates=not skip_certificates)
+    for warning in (*ignored_variables(configuration), *map(UNKNOWN_VARIABLE.format, of_app.unknown_variables())):
         say(f"warning: {warning}", stderr=True)
     settings = effective_values(configuration)
+    if app_values := of_app.effective_values():
+        settings[app_settings.SECTION] = app_values
     print_result(as_json, with_former_keys(settings), *render(settings).splitlines())

@@ -131,6 +131,8 @@ def _isolated(target: Configuration, directory: Path) -> Configuration:
         code_version=target.node.code_version,
         discard=target.node.discard,
         cluster_version_max=target.node.cluster_version_max,
+        app_settings=target.node.app_settings,
+        _app_sources=target.node._app_sources,
         preallocate=False,
         disk_reserve_for_state=False,
     )
@@ -236,7 +238,7 @@ async def _replay(directory: Path, config: str | None) -> None:
     except ConfigError as error:  # the application cannot be loaded
         (directory / _REFUSED).write_text(str(error), encoding="utf-8")
         return
-    node._group.services.omit_lifecycles()
+    node._group.services.omit_resources()
     # The node's own watchdog is silent, because logging is disabled.
     Watchdog(
         "the trial",

@@ -44,8 +44,8 @@ _ACCEPTS_PER_ITERATION: Final = 16
 """Connections accepted per loop iteration, so that a reconnect storm does not block the loop."""
 _PORT_TRIES: Final = 16
 
-MakeHttp2 = Callable[[ConnectionSlot], asyncio.Protocol]
-"""Creates the protocol of one HTTP/2 connection."""
+MakeProtocol = Callable[[ConnectionSlot], asyncio.Protocol]
+"""Creates the protocol of one connection, whose client has been authenticated."""
 
 _LAST_STEPS: Final = 4
 """Loop iterations for a connection that has just arrived to be accepted, aborted and closed."""
@@ -61,7 +61,7 @@ class Listener:
         *,
         handle: Handle,
         upgrades: Mapping[str, Upgrade],
-        http2: MakeHttp2 | None,
+        http2: MakeProtocol | None,
         certificates: Certificates | None = None,
         slots: ConnectionSlots | None = None,
         audit: AuditLog | None = None,
@@ -82,49 +82,58 @@ class Listener:
         self._next_end = math.inf
         """No certificate of an open connection expires before this time."""
         self._handshakes = HandshakeQueue()
-        self._address = ""
-        self._servers: list[asyncio.Server] = []
+        self._servers: list[tuple[asyncio.Server, str]] = []
+        """Each with the address that was asked for."""
         self.is_stopping = False
         self.caller = TRUSTED if certificates is None else ANONYMOUS
         """The identity of a connection before it has presented a certificate."""
 
-    async def bind(self, address: str) -> str:
-        """Bind `address`, and return it with the actual port. Raises `PortTaken`."""
-        self._address = address
+    async def bind(self, address: str, only: MakeProtocol | None = None) -> str:
+        """Bind `address`, and return it with the actual port. Raises `PortTaken`.
+
+        With `only`, the address serves that one protocol, in which the server may speak first. All
+        addresses of a listener share its certificates and its connection limit.
+        """
         host, _, port_text = address.rpartition(":")
         port, names = int(port_text), _names(host)
         for tries_left in reversed(range(_PORT_TRIES if port == 0 and len(names) > 1 else 1)):
             try:
-                return f"{host}:{await self._bind_all(names, port)}"
+                return f"{host}:{await self._bind_all(address, names, port, only)}"
             except OSError as error:
-                self._close_servers()
                 # A port that is free for one name of the host may be taken for another one.
                 if error.errno != errno.EADDRINUSE or not tries_left:
                     raise PortTaken(address, _reason(error)) from None
         raise AssertionError("unreachable")
 
-    async def _bind_all(self, names: tuple[str, ...], port: int) -> int:
+    async def _bind_all(self, address: str, names: tuple[str, ...], port: int, only: MakeProtocol | None) -> int:
         """The same port for each name."""
-        for name in names:
-            server = await asyncio.get_running_loop().create_server(
-                lambda: _ProtocolDetector(self),
-                name,
-                port,
-                backlog=_ACCEPTS_PER_ITERATION,
-                reuse_address=platform.REUSE_ADDRESS,
-                start_serving=False,
-            )
-            self._servers.append(server)
-            port = server.sockets[0].getsockname()[1]
+        bound: list[asyncio.Server] = []
+        try:
+            for name in names:
+                server = await asyncio.get_running_loop().create_server(
+                    lambda: _ProtocolDetector(self) if only is None else _OneProtocol(self, only),
+                    name,
+                    port,
+                    backlog=_ACCEPTS_PER_ITERATION,
+                    reuse_address=platform.REUSE_ADDRESS,
+                    start_serving=False,
+                )
+                bound.append(server)
+                port = server.sockets[0].getsockname()[1]
+        except BaseException:
+            for server in bound:
+                server.close()
+            raise
+        self._servers += [(server, address) for server in bound]
         return port
 
     async def start(self) -> None:
         """Start accepting connections. Raises `PortTaken` if another socket has listened first."""
-        try:
-            for server in self._servers:
+        for server, address in self._servers:
+            try:
                 await server.start_serving()
-        except OSError as error:
-            raise PortTaken(self._address, _reason(error)) from None
+            except OSError as error:
+                raise PortTaken(address, _reason(error)) from None
         for taken in self._sockets():
             with taken.dup() as same:
                 same.listen(_BACKLOG)
@@ -184,14 +193,26 @@ class Listener:
 
     def _sockets(self) -> list[Any]:
         """The listening sockets, except simulated ones, which have no descriptor."""
-        return [taken for server in self._servers for taken in server.sockets if taken.fileno() >= 0]
+        return [taken for server, _ in self._servers for taken in server.sockets if taken.fileno() >= 0]
 
     def _close_servers(self) -> None:
-        for server in self._servers:
+        for server, _ in self._servers:
             server.close()
         self._servers.clear()
 
     # -- for its connections ----------------------------------------------------------------------
+
+    def admit(self, transport: asyncio.Transport) -> ConnectionSlot | None:
+        """Give a new connection its slot, or abort it."""
+        peer = _format_address(transport.get_extra_info("peername"))
+        slot = None if self.is_stopping else self.slots.take(transport, peer, self.caller)
+        if slot is None:
+            transport.abort()
+        return slot
+
+    def protocol_around(self, only: MakeProtocol, slot: ConnectionSlot) -> asyncio.Protocol:
+        """The first protocol for a connection that speaks `only`."""
+        return only(slot) if self._certificates is None else self._tls(self._certificates, slot, only)
 
     def protocol_for(self, first: bytes, slot: ConnectionSlot, *, is_secure: bool) -> asyncio.Protocol | None:
         """The protocol for a connection that starts with `first`; None if more bytes are needed."""
@@ -200,14 +221,19 @@ class Listener:
             if first[0] != _TLS_HANDSHAKE:
                 self.slots.mark_anonymous(slot)
                 return Http1(self._handle, self._upgrades, slot)
-            context = certificates.for_server()
-            ready, failed = partial(self._secured, slot, certificates.trust), partial(self._not_secured, slot)
-            return TlsLayer(context, self._handshakes, ready, failed)
+            return self._tls(certificates, slot, None)
         if self._http2 is not None and PREFACE.startswith(first[: len(PREFACE)]):
             return self._http2(slot) if len(first) >= len(PREFACE) else None
         return Http1(self._handle, self._upgrades, slot)
 
-    def _secured(self, slot: ConnectionSlot, before: TrustStore, transport: TlsLayer) -> None:
+    def _tls(self, certificates: Certificates, slot: ConnectionSlot, only: MakeProtocol | None) -> TlsLayer:
+        context = certificates.for_server()
+        ready, failed = partial(self._secured, slot, certificates.trust, only), partial(self._not_secured, slot)
+        return TlsLayer(context, self._handshakes, ready, failed)
+
+    def _secured(
+        self, slot: ConnectionSlot, before: TrustStore, only: MakeProtocol | None, transport: TlsLayer
+    ) -> None:
         """Authenticate the client after the TLS handshake, and select the protocol."""
         tls = transport.get_extra_info("ssl_object")
         certificate = tls.getpeercert(binary_form=True)
@@ -216,7 +242,9 @@ class Listener:
         if slot.caller.identity is None:
             self.slots.mark_anonymous(slot)
         agreed = tls.selected_alpn_protocol()
-        if agreed == HTTP2 and self._http2 is not None:
+        if only is not None:
+            switch_protocol(transport, only(slot))
+        elif agreed == HTTP2 and self._http2 is not None:
             switch_protocol(transport, self._http2(slot))
         elif agreed == HTTP1:
             switch_protocol(transport, Http1(self._handle, self._upgrades, slot))
@@ -259,6 +287,18 @@ class Listener:
             slot.count_timeout()
 
 
+class _OneProtocol(asyncio.Protocol):
+    """Passes on a new connection to an address that serves only one protocol."""
+
+    def __init__(self, listener: Listener, only: MakeProtocol) -> None:
+        self._listener, self._only = listener, only
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        accepted = cast("asyncio.Transport", transport)  # uvloop's transports are not subclasses
+        if (slot := self._listener.admit(accepted)) is not None:
+            switch_protocol(accepted, self._listener.protocol_around(self._only, slot))
+
+
 class _ProtocolDetector(asyncio.Protocol):
     """Holds a connection until its first bytes reveal the protocol."""
 
@@ -274,13 +314,8 @@ class _ProtocolDetector(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)  # uvloop's transports are not subclasses
         if self._slot is None:
-            if self._listener.is_stopping:
-                self._transport.abort()  # accepted just before the stop
-                return
-            peer = _format_address(transport.get_extra_info("peername"))
-            self._slot = self._listener.slots.take(self._transport, peer, self._listener.caller)
+            self._slot = self._listener.admit(self._transport)
             if self._slot is None:
-                self._transport.abort()
                 return
         self._deadline = asyncio.get_running_loop().call_later(GREETING_SECONDS_MAX, self._slot.abort_on_timeout)
 

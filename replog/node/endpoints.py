@@ -45,6 +45,7 @@ from replog.node.observations import RepairLog
 from replog.node.pages import MonitoringPages
 from replog.node.recent_events import Condition, RecentEvents
 from replog.node.service_context import NodeCalls
+from replog.node.service_port.port import ServicePort
 from replog.node.status import NodeStatus
 from replog.node.status_page.view import StatusPage
 from replog.raft.events import LeaderChanged, MembershipChanged
@@ -197,6 +198,10 @@ class Endpoints:
             refusal=roles.refusal,
         )
         self.bound_http_address: str | None = None
+        self.bound_service_address = ""
+        """The address of the service's own port, if there is one."""
+        with_port = group.services.with_port
+        self.service_port = ServicePort(with_port, node, self._client_service.shared) if with_port is not None else None
         self._registry = registry
         self.collector: NodeCollector = NodeCollector(
             registry, self._read, self._service_metrics, group.conditions, self._application_metrics
@@ -232,6 +237,8 @@ class Endpoints:
             self._address_check = check_member_address(self._group.config, listed, peer_address)
         self._fit_to(owner.replica.space.memory)
         await self._host.start(owner)
+        if self.bound_service_address:
+            logger.info("%s: the service's port is %s", self._group.config.node_id, self.bound_service_address)
         if self.services is not None:
             self.services.start(self._audit)
         self._health = asyncio.get_running_loop().create_task(self._renew_health(), name="replog-health")
@@ -259,6 +266,8 @@ class Endpoints:
         self.bound_address = at = await host.bind(
             config.bind_address, allowed - of_peers, self._http_api.answer, upgrades, self._methods
         )
+        if (port := self.service_port) is not None:
+            self.bound_service_address = await host.listeners[0].bind(port.address(config), port.protocol)
         if config.peer_bind_address:
             upgrades = for_peers | roles.guard({CLIENT_PROTOCOL: self._client_service.upgrade_for_node})
             methods = GrpcMethods(
@@ -285,6 +294,8 @@ class Endpoints:
         await self.stalls.close()
         await cancel_and_wait(self._health)
         await cancel_and_wait(self._address_check)
+        if self.service_port is not None:
+            await self.service_port.close()
         if self._owner is not None:
             self.end_monitoring_streams()
             self._client_service.close()

@@ -44,6 +44,7 @@ from replog.service.deadlines import within
 from replog.statemachine import StateMachine
 from replog.transport.interface import PeerSender
 from replog.types import EntryId, Index, NodeId, SnapshotMeta, Time
+from replog.validation.app_settings import AppSettings
 
 _T = TypeVar("_T")
 
@@ -84,7 +85,9 @@ class Group:
         self.forwarded_reads = ForwardedReads(lambda address: self.peers.new_client([address], follow_leader=False))
         self.writes = Writes(self, self.peers)
         self.reads = Reads(self, self.forwarded_reads)
+        self.app_settings = AppSettings(config)
         self.services = AttachedServices(state_machine, service_context(self), self._failures)
+        self.app_settings.close()
 
     @cached_property
     def feed(self) -> ChangeFeed:

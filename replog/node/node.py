@@ -250,6 +250,8 @@ class Node(EmbeddedAccess):
             await self._joiner.stop()
             if self._group.is_running:
                 await operations.give_up_vote(self._group)
+            if self._endpoints is not None and self._endpoints.service_port is not None:
+                await self._endpoints.service_port.drain()
             if self._shipper is not None:
                 await self._shipper.stop()
             if self._group.is_running:

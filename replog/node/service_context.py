@@ -33,6 +33,8 @@ class NodeCalls(Protocol):
 
     async def propose(self, command: bytes, *, timeout: float | None = None) -> bytes: ...
 
+    def submit(self, command: bytes) -> asyncio.Future[bytes]: ...
+
     async def propose_many(self, commands: Sequence[bytes], *, timeout: float | None = None) -> list[Result]: ...
 
     async def query(
@@ -67,6 +69,9 @@ class NodeContext(BuiltInContext):
     @property
     def free_bytes(self) -> float:
         return self._group.started().replica.space.room_bytes
+
+    def settings(self, kind: type[_T]) -> _T:
+        return self._group.app_settings.read(kind)
 
     async def propose(self, command: bytes, *, timeout: float | None = None) -> bytes:
         return await self._paced(self._node.propose(command, timeout=timeout))

@@ -22,6 +22,8 @@
     [etcd]                             # the etcd API: every field of EtcdOptions
     quota_bytes = 8_589_934_592
 
+    [app]                              # the settings of the application's services
+
 A variable ``REPLOG_`` with the field's name in capitals overrides the file (``REPLOG_NODE_ID=n2``,
 ``REPLOG_INITIAL_MEMBERS=n1=10.0.0.1:7000,n2=...``), so a container needs no file at all. An
 empty variable clears a setting that may be empty, and otherwise counts as unset.
@@ -35,7 +37,6 @@ variables named after services; `unknown_variables` finds them for a warning.
 
 from __future__ import annotations
 
-import difflib
 import math
 import re
 import tomllib
@@ -46,7 +47,7 @@ from types import UnionType
 from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints
 from urllib.parse import urlsplit
 
-from replog.config import ClusterConfig, NodeConfig, check_choice, check_flag, check_range, check_whole
+from replog.config import AppSources, ClusterConfig, NodeConfig, check_choice, check_flag, check_range, check_whole
 from replog.deprecated import settings as old_settings
 from replog.errors import ConfigError
 from replog.kv.disk import CACHE_BYTES_DEFAULT, CACHE_BYTES_RANGE
@@ -54,7 +55,7 @@ from replog.kv.etcd.options import EtcdOptions
 from replog.server.state_machine import KEY_VALUE, SERVICES, check_machine
 from replog.system.permissions import writers_of_open
 from replog.text import decoding
-from replog.validation import parsing
+from replog.validation import app_settings, parsing
 
 PREFIX: Final = "REPLOG_"
 ONE_RECIPIENT: Final = PREFIX + "BACKUP_RECIPIENT"
@@ -231,16 +232,17 @@ def load(path: str | None, environment: Mapping[str, str]) -> Configuration:
     environment = _respelled(environment)
     document = _normalized(_read(path), f"{path}: ") if path is not None else {}
     for section, table in document.items():
-        if section not in _SECTIONS:
-            raise ConfigError(
-                f"{path}: [{section}]", section, _elsewhere(section) or _nearest(section, tuple(_SECTIONS))
-            )
+        if section not in _SECTIONS and not (section == app_settings.SECTION and isinstance(table, dict)):
+            allowed = _elsewhere(section) or parsing.nearest(section, (*_SECTIONS, app_settings.SECTION))
+            raise ConfigError(f"{path}: [{section}]", section, allowed)
         if not isinstance(table, dict):
             raise ConfigError(f"{path}: {section}", table, f"a table [{section}]")
         document[section] = _normalized(table, f"{path}: {section}.")
+    of_app = AppSources(path, app_settings.variables_in(environment))
     environment = {name: text for name, text in environment.items() if _is_set(name, text)}
     cluster = _section("cluster", ClusterConfig, document, path, environment)
     node = _section("node", NodeConfig, document, path, environment)
+    node = replace(node, app_settings=document.get(app_settings.SECTION, {}), _app_sources=of_app)
     node.check_seeds(cluster)
     listed = cluster.initial_members.get(node.node_id)
 
@@ -276,9 +278,9 @@ def known_variables(environment: Mapping[str, str]) -> list[str]:
 
 
 def unknown_variables(environment: Mapping[str, str]) -> list[str]:
-    """Variables that begin with ``REPLOG_`` and name no field."""
+    """Variables that begin with ``REPLOG_`` and name no field, except the application's."""
     mine = {name for name in environment if name.startswith(PREFIX)} & _respelled(environment).keys()
-    return sorted(mine - {*known_variables(environment), *_NOT_FIELDS})
+    return sorted(mine - {*known_variables(environment), *_NOT_FIELDS, *app_settings.variables_in(environment)})
 
 
 def _respelled(environment: Mapping[str, str]) -> Mapping[str, str]:
@@ -365,7 +367,7 @@ def _section(
     for field_name, value in document.get(name, {}).items():
         source = f"{path}: {name}.{field_name}"
         if field_name not in kinds:
-            raise ConfigError(source, field_name, _elsewhere(field_name) or _nearest(field_name, current))
+            raise ConfigError(source, field_name, _elsewhere(field_name) or parsing.nearest(field_name, current))
         values[field_name], sources[field_name] = value, source
     for field_name in kinds:
         variable = PREFIX + field_name.upper()
@@ -390,7 +392,7 @@ def _field_kinds(section_type: type) -> dict[str, type]:
         name: get_args(hint)[0] if get_origin(hint) is UnionType else hint
         for name, hint in get_type_hints(section_type).items()
     }
-    names = [field.name for field in fields(section_type) if not field.name.startswith("_")]
+    names = [field.name for field in fields(section_type) if field.repr]  # the others are not in this section
     kinds = {name: get_origin(hints[name]) or hints[name] for name in names}
     return kinds | old_settings.KINDS if section_type is NodeConfig else kinds
 
@@ -422,11 +424,6 @@ def _parse(source: str, name: str, kind: type, value: object) -> object:
         return ""
     by_name = (parser for pattern, parser in _PARSERS.items() if re.fullmatch(pattern, name))
     return (next(by_name, None) or _PARSERS_BY_TYPE[kind])(source, value)
-
-
-def _nearest(name: str, known: tuple[str, ...]) -> str:
-    near = difflib.get_close_matches(name, known, n=1)
-    return (f"{near[0]} (nearest), or one of " if near else "one of ") + ", ".join(known)
 
 
 def render(configuration: Mapping[str, Mapping[str, object]]) -> str:

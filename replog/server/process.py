@@ -60,10 +60,12 @@ from replog.system.memory import MemoryMeter, share_one_heap
 from replog.system.memory_budget import fitted_bytes
 from replog.text.escaping import quote
 from replog.text.loggers import named_logger
+from replog.validation.app_settings import AppSettings
 from replog.version import __version__
 
 EXIT_FAILED = 1
 EXIT_REFUSED = 2
+UNKNOWN_VARIABLE: Final = "ignoring unknown environment variable {}"
 _DESCRIPTORS_MAX: Final = 100_000
 _NOT_A_MEMBER: Final = (
     "%s: not a member of a cluster yet: add it with `replog member add-learner %s %s`, or restart it with seed"
@@ -140,7 +142,7 @@ def _may_have_data(directory: str) -> bool:
         return not isinstance(error, FileNotFoundError)
 
 
-def check(configuration: Configuration, *, reads_certificates: bool = True) -> None:
+def check(configuration: Configuration, *, reads_certificates: bool = True) -> AppSettings:
     """Raise the `ConfigError` that would stop the node from starting, without starting it.
 
     Without `reads_certificates`, this is not the node's machine. So neither the backup's
@@ -153,15 +155,15 @@ def check(configuration: Configuration, *, reads_certificates: bool = True) -> N
             parse_location("backup_to", node.backup_to)
         cluster = replace(configuration.cluster, initial_members={})
         configuration = replace(configuration, cluster=cluster, node=replace(node, backup_to=""))
-    _prepare(configuration, make_node, is_local=reads_certificates)
+    prepared = _prepare(configuration, make_node, is_local=reads_certificates)
     if reads_certificates and node.certificate_files is not None:
         Certificates(node.certificate_files, node=node.node_id)  # a starting node does this itself
+    return prepared._group.app_settings
 
 
 def ignored_variables(configuration: Configuration) -> Iterator[str]:
     """A warning for each environment variable that looks like a setting, but is none."""
-    for variable in unknown_variables(os.environ):
-        yield f"ignoring unknown environment variable {variable}"
+    yield from map(UNKNOWN_VARIABLE.format, unknown_variables(os.environ))
     if configuration.process.app == KEY_VALUE:  # another application may read etcd's variables itself
         yield from etcd_warnings(os.environ)
 
@@ -212,6 +214,8 @@ async def _serve(configuration: Configuration, make: MakeNode, control: Control 
     if reload is not None:
         platform.on_signals(loop, ("SIGHUP",), lambda _: hangup.set())
     node = _prepare(configuration, make)
+    for variable in node._group.app_settings.unknown_variables():
+        logger.warning("%s", UNKNOWN_VARIABLE.format(variable))
     if node._group.served_modules:
         SIGNAL.install()
     async with node:
@@ -291,6 +295,8 @@ def _write_ready_file(configuration: Configuration, node: Node) -> None:
     }
     if node._endpoints is not None and node._endpoints.bound_http_address:
         content["http_address"] = node._endpoints.bound_http_address
+    if node._endpoints is not None and node._endpoints.bound_service_address:
+        content["service_address"] = node._endpoints.bound_service_address
     write_atomically(path, json.dumps(content) + "\n")
 
 

@@ -69,6 +69,8 @@ class Reloader:
                     deferred.append(f"{section}.{name}")
             if changes:
                 running = replace(running, **{section: replace(getattr(running, section), **changes)})
+        used, given = running.node.app_settings, loaded.node.app_settings
+        deferred += [f"app.{name}" for name in {**used, **given} if used.get(name) != given.get(name)]
         self._running = running
         configure_log(running)
         replica = self._node._group.started().replica

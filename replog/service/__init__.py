@@ -1,7 +1,8 @@
 """Services: what a state machine needs of its node beyond commands and queries.
 
-A `Service` adds HTTP routes, roles, warnings, background work and a drain. A state machine with the
-mixin `HasServices` gets its services on every node that hosts it, embedded or served::
+A `Service` adds HTTP routes, roles, warnings, background work and a drain, and with mixins a start,
+a stop and a port. A state machine with the mixin `HasServices` gets its services on every node
+that hosts it, embedded or served::
 
     class Store(replog.StateMachine, HasServices):
         def node_services(self, context):
@@ -22,13 +23,26 @@ if TYPE_CHECKING:
     from replog.security.identity import ClientRole
     from replog.service.http import HttpError, Request, Route
     from replog.service.interface import HasLifecycle, HasServices, Service, ServiceContext
+    from replog.service.port import Connection, HasPort
 else:  # clients use `check`, `leases` and `requests`, and need none of these
     __getattr__, __dir__ = lazy(
         __name__,
         {
             "http": ["ClientRole", "HttpError", "Request", "Route"],
             "interface": ["HasLifecycle", "HasServices", "Service", "ServiceContext"],
+            "port": ["Connection", "HasPort"],
         },
     )
 
-__all__ = ["ClientRole", "HasLifecycle", "HasServices", "HttpError", "Request", "Route", "Service", "ServiceContext"]
+__all__ = [
+    "ClientRole",
+    "Connection",
+    "HasLifecycle",
+    "HasPort",
+    "HasServices",
+    "HttpError",
+    "Request",
+    "Route",
+    "Service",
+    "ServiceContext",
+]

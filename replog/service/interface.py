@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from replog.security.identity import ClientRole
 from replog.service.http import Request, Route
@@ -12,6 +12,8 @@ from replog.types import CommandError, Consistency, Index, NodeId, Term
 
 if TYPE_CHECKING:
     from prometheus_client.metrics_core import Metric
+
+_T = TypeVar("_T")
 
 
 class ServiceContext(Protocol):
@@ -38,6 +40,15 @@ class ServiceContext(Protocol):
     @property
     def free_bytes(self) -> float:
         """How much the state may grow before this node refuses writes; infinity if unknown."""
+        ...
+
+    def settings(self, kind: type[_T]) -> _T:
+        """Return an instance of the dataclass `kind`, with the values that this node was given.
+
+        They come from the section `[app]` of its file and the variables `REPLOG_APP_NAME`, or from
+        `NodeConfig.app_settings`. Call this in `node_services` or a service's constructor, so that
+        `replog config check` finds a wrong value or name. Raises `ConfigError`.
+        """
         ...
 
     async def propose(self, command: bytes, *, timeout: float | None = None) -> bytes:

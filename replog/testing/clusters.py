@@ -166,7 +166,7 @@ class Cluster:
         """A node only logs these failures, so a test would pass beside them."""
         for name, node in self.nodes.items():
             for hook, (_, failure) in node._group.services.failures.by_hook.items():
-                if hook in ("run", "route", "conditions", "metrics", "not_ready_reason"):
+                if hook in ("run", "route", "conditions", "metrics", "not_ready_reason", "serve"):
                     raise StateMachineFault("service", f"{name}: {failure}")
 
     async def _check_agreement(self) -> None:

@@ -7,10 +7,11 @@ Ranges are checked where the value is used.
 
 from __future__ import annotations
 
+import difflib
 import math
 import os
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from fractions import Fraction
 from ipaddress import IPv6Address
 from typing import Final
@@ -90,6 +91,12 @@ def choice(source: str, value: object, choices: Iterable[str], aliases: Mapping[
     raise ConfigError(source, value, allowed)
 
 
+def nearest(name: str, known: Sequence[str]) -> str:
+    """What is allowed in place of the unknown `name`, for a `ConfigError`."""
+    near = difflib.get_close_matches(name, known, n=1)
+    return (f"{near[0]} (nearest), or one of " if near else "one of ") + ", ".join(known)
+
+
 def _folded(word: str) -> str:
     return re.sub("[-_ ]", "", word.lower())
 
@@ -133,6 +140,10 @@ def integer(source: str, value: object, unit: str = "") -> int:
     """A count. `unit` may follow it, as ``%`` does in ``10%``."""
     allowed = f"an integer ({unit})" if unit else "an integer"
     return _whole(source, value, _quantity(source, value, {unit: 1}, unit, allowed), allowed)
+
+
+def number(source: str, value: object) -> float:
+    return float(_quantity(source, value, {"": 1}, "", "a number"))
 
 
 def size(source: str, value: object, unit: str = "b") -> int:
@@ -189,19 +200,19 @@ def _quantity(
     if _TERM.sub("", text) or not (len(terms) == 1 or is_sum):
         raise ConfigError(source, value, allowed)
     total = Fraction()
-    for number, name in terms:
+    for digits, name in terms:
         if name and name.lower() not in units:
             raise ConfigError(source, value, f"{allowed}; {name!r} is not a unit of this setting")
-        total += Fraction(number.replace("_", "")) * units[name.lower() or unit]
+        total += Fraction(digits.replace("_", "")) * units[name.lower() or unit]
     return sign * total / units[unit]
 
 
-def _whole(source: str, value: object, number: Fraction, allowed: str) -> int:
+def _whole(source: str, value: object, amount: Fraction, allowed: str) -> int:
     if isinstance(value, str) and re.fullmatch(r"[1-9]\d{0,2}\.\d{3}", trim(value)):
         raise ConfigError(source, value, f"{allowed}; the dot could separate thousands or decimals: leave it out")
-    if number.denominator != 1:
+    if amount.denominator != 1:
         raise ConfigError(source, value, f"{allowed}, without a fraction")
-    return int(number)
+    return int(amount)
 
 
 # -- addresses ------------------------------------------------------------------------------------

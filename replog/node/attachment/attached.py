@@ -19,7 +19,7 @@ from replog.node.attachment.lifecycle import Lifecycles
 from replog.node.attachment.roles import RequestRoles
 from replog.node.driver.owner import Owner
 from replog.replica.application.failures import Failures
-from replog.service import HasLifecycle, HasServices, Request, Route, Service, ServiceContext
+from replog.service import HasLifecycle, HasPort, HasServices, Request, Route, Service, ServiceContext
 from replog.service.built_in import BuiltInService
 from replog.statemachine import StateMachine
 from replog.text.escaping import readable
@@ -38,6 +38,7 @@ class AttachedServices:
             self._all = _services_of(machine, context)
         self.lifecycles = Lifecycles(self._all, failures)
         self.failures = failures
+        self.with_port = _service_with_port(self._all)
         self.built_in = self.find(BuiltInService) or BuiltInService(context)
         self.roles = RequestRoles(self._all, failures)
         self.resources: dict[str, Callable[[Request], Route | None]] = {}
@@ -60,9 +61,10 @@ class AttachedServices:
         self._owner, self._thread = owner, get_ident()
         self.built_in.connect()
 
-    def omit_lifecycles(self) -> None:
+    def omit_resources(self) -> None:
         """For a node that only replays a log, while the real one holds the services' resources."""
-        self._all = [each for each in self._all if not isinstance(each, HasLifecycle)]
+        self._all = [each for each in self._all if not isinstance(each, HasLifecycle | HasPort)]
+        self.with_port = None
         self.lifecycles = Lifecycles(self._all, self.failures)
 
     def _may_read_state(self) -> bool:
@@ -125,6 +127,17 @@ def _without_exit(hook: str) -> Iterator[None]:
         yield
     except SystemExit as error:
         raise StateMachineFailed(hook, None, f"SystemExit: {readable(error)}") from error
+
+
+def _service_with_port(services: Sequence[Service]) -> HasPort | None:
+    found = [each for each in services if isinstance(each, HasPort)]
+    if len(found) > 1:
+        names = " and ".join(type(each).__name__ for each in found)
+        raise TypeError(f"only one service may have a port, but {names} do")
+    for each in found:
+        if type(port := getattr(each, "default_port", None)) is not int or not 0 < port <= 65535:
+            raise TypeError(f"{type(each).__name__}.default_port must be a number from 1 to 65535, not {port!r:.40}")
+    return next(iter(found), None)
 
 
 def _services_of(machine: StateMachine, context: ServiceContext) -> Sequence[Service]:

@@ -27,6 +27,7 @@ from replog.security.identity import ClientRole
 from replog.types import NodeId
 
 STATUS_PAGE: Final = "/"
+SERVICE_PORT: Final = "connect to the service's port"
 
 
 def in_session(request: str) -> str:
@@ -47,6 +48,7 @@ NEEDS: Final[Mapping[str, Need]] = {
     PEER_PROTOCOL: "to be a node",
     CLIENT_PROTOCOL: ClientRole.READER,
     CLOCK_PROTOCOL: ClientRole.READER,
+    SERVICE_PORT: ClientRole.READER,
     # Calls
     SESSION: ClientRole.READER,
     in_session("hello"): ClientRole.READER,

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import count
 from typing import Final, NoReturn
@@ -13,18 +12,16 @@ from replog.errors import (
     DiskFull,
     NodeStopped,
     OutcomeUnknown,
-    PermissionDenied,
     ReplogError,
     TryElsewhere,
     TryLater,
-    Unavailable,
 )
 from replog.net.http1 import ANSWER_SECONDS_MAX, HttpRequest
+from replog.node.handlers.client_access import ClientAccess
 from replog.node.handlers.proposals import audit_summary
 from replog.node.handlers.session import Shared
 from replog.node.http_api.idempotency import numbers_for, propose_once
-from replog.node.service_context import FORWARDED_POLL_SECONDS, NodeCalls
-from replog.node.staleness import has_caught_up
+from replog.node.service_context import NodeCalls
 from replog.service.deadlines import within
 from replog.service.http import Request, Route, converted, seconds_in, wrong_argument
 from replog.types import Consistency
@@ -70,7 +67,7 @@ def _parameters_in(query: str) -> tuple[dict[str, str], set[str]]:
 
 
 class ServedRequest(Request):
-    """Applies the checks of the native protocol, so a route cannot exceed its client's rights."""
+    """Adds idempotency keys and truthful statuses to the calls of `ClientAccess`."""
 
     def __init__(self, node: NodeCalls, shared: Shared, http: HttpRequest, segments: Sequence[str]) -> None:
         self.http = http
@@ -85,7 +82,8 @@ class ServedRequest(Request):
         self._positions = count()
         self._unanswered: dict[bytes, list[int]] = {}
         self._has_committed = False
-        self._node, self._shared, self._roles = node, shared, shared.roles
+        self._node, self._shared = node, shared
+        self._access = ClientAccess(node, shared, http.caller, http.peer)
 
     @property
     def parameters(self) -> dict[str, str]:
@@ -111,16 +109,10 @@ class ServedRequest(Request):
         check_bytes("command", command)
         if self.method == "GET":
             raise RuntimeError("a GET must not propose, since any web page can make a browser send one; use POST")
-        roles, caller, peer = self._roles, self.http.caller, self.http.peer
-        if roles.is_bound(caller) and not has_caught_up(self._shared.group):
-            raise Unavailable("this node is catching up, and cannot check permissions yet")
-        if refusal := roles.refusal_to_propose(caller, peer, [command]):
-            raise PermissionDenied(refusal)
-        if caller.is_trusted or roles.for_admins is None or not (names := roles.for_admins([command])):
+        if (audit := self._access.authorize(command)) is None:
             return await self._commit(command, timeout, content)
-        audit = roles.authorize_admin(caller, peer, names, [command])
         try:
-            with roles.audit.serving(peer, caller):
+            with self._access.as_client():
                 result = await self._commit(command, timeout, content)
         except BaseException as error:
             audit(audit_summary(error))
@@ -164,50 +156,19 @@ class ServedRequest(Request):
         max_age: float | None = None,
         timeout: float | None = None,
     ) -> bytes:
-        try:
-            await self._before_reading(request)
-            return await self._answered(partial(self._node.query, request, consistency, max_age, timeout))
-        except _INVITING_A_RETRY as error:
-            self._fail(error)
+        return await self._answered(self._access.query(request, consistency, max_age, timeout))
 
     async def long_poll(self, request: bytes) -> bytes:
-        try:
-            await self._before_reading(request)
-            if self._shared.group.forwarded_reads.are_needed():
-                await asyncio.sleep(FORWARDED_POLL_SECONDS)
-            return await self._answered(partial(self._node.long_poll, request))
-        except _INVITING_A_RETRY as error:
-            self._fail(error)
+        return await self._answered(self._access.long_poll(request))
 
-    async def _before_reading(self, request: bytes) -> None:
-        if refusal := self._roles.refusal_to_query(self.http.caller, self.http.peer, [request]):
-            raise PermissionDenied(refusal)
-        if not self._shared.group.forwarded_reads.are_needed():
-            self._shared.group.gate.admit()  # the client would rather try another node than wait
-        await self._shared.query_time.wait()
-
-    async def _answered(self, read: Callable[[], Awaitable[bytes]]) -> bytes:
-        """Check the permissions in the state that has produced the response."""
+    async def _answered(self, read: Awaitable[bytes]) -> bytes:
         try:
-            response = await self._across_election(read)
+            return await read
         except Exception as error:
             self.query_error = None if isinstance(error, ReplogError) else error
+            if isinstance(error, _INVITING_A_RETRY):
+                self._fail(error)
             raise
-        caller = self.http.caller
-        if self._roles.is_bound(caller) and (refusal := self._roles.refusal_by_state(caller, self.http.peer, "query")):
-            raise PermissionDenied(refusal)
-        return response
-
-    async def _across_election(self, read: Callable[[], Awaitable[bytes]]) -> bytes:
-        """Repeat a read that has lost its leader, since every other node would refuse it too."""
-        core = self._shared.group.started().replica.core
-        leader, term = core.leader, core.term
-        try:
-            return await read()
-        except Unavailable:
-            if leader in (None, self._shared.node_id) or (leader, term) == (core.leader, core.term):
-                raise
-        return await read()
 
     def _fail(self, error: Exception) -> NoReturn:
         """Once a command is committed, no status may tell the client that a retry is safe."""

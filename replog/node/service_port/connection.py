@@ -1,0 +1,202 @@
+"""`ServedConnection`: the implementation of `replog.service.Connection`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable
+from functools import partial
+from inspect import isawaitable
+from typing import Final
+
+from replog.client.requests import CONSISTENCIES
+from replog.config import MIB, check_choice
+from replog.errors import PermissionDenied
+from replog.net.scheduling import Tasks
+from replog.net.slots import ConnectionSlot
+from replog.node.attachment.containment import OUTAGES, is_cancelling, reraise_unless_failure
+from replog.node.handlers.session import Shared
+from replog.node.service_context import NodeCalls
+from replog.node.service_port.calls import Call, OrderedCalls
+from replog.node.service_port.stream import ByteStream
+from replog.replica.application.failures import wrong_type
+from replog.service import Connection, HasPort
+from replog.types import Consistency
+from replog.validation.arguments import check_bytes
+
+_REPLIES_MAX: Final = 1024
+_PENDING_BYTES_MAX: Final = 8 * MIB
+"""Beyond these numbers of unfinished replies, and of bytes in them and in calls, `send` waits."""
+_NO_FAILURES: Final = (*OUTAGES, PermissionDenied, EOFError)
+"""These end a connection without a fault of the service."""
+
+
+class ServedConnection(Connection):
+    """Runs `HasPort.serve` for one client, and sends its replies in order.
+
+    The connection closes when `serve` has ended and all replies are sent, or at the first reply
+    that has failed, since the client would take the next one for it.
+    """
+
+    def __init__(self, service: HasPort, node: NodeCalls, shared: Shared, slot: ConnectionSlot, tasks: Tasks) -> None:
+        self.user = slot.caller.identity.name if slot.caller.identity is not None else ""
+        self.stream = ByteStream(slot, shared.answers, self)
+        self._loop = asyncio.get_running_loop()
+        self.closed: asyncio.Future[None] = self._loop.create_future()
+        self._service, self._slot, self._tasks = service, slot, tasks
+        self._failures = shared.group.services.failures
+        self._calls = OrderedCalls(node, shared, slot)
+        self._serving: asyncio.Task[None] | None = None
+        self._replies: deque[bytes | asyncio.Task[bytes | None]] = deque()
+        """A task's result is None if its reply has failed."""
+        self._ready_bytes = 0
+        """The size of the replies that were given as bytes, and still wait for their turn."""
+        self._room = asyncio.Event()
+        self._will_flush = False
+
+    # -- for the service --------------------------------------------------------------------------
+
+    async def read(self, size: int | None = None) -> bytes:
+        return await self.stream.read(size)
+
+    async def read_until(self, separator: bytes) -> bytes:
+        return await self.stream.read_until(separator)
+
+    async def send(self, reply: bytes | Awaitable[bytes]) -> None:
+        if self.closed.done():
+            _discard(reply)
+            await asyncio.sleep(0)  # a loop that swallows the error must not starve the node
+            raise EOFError("the connection is closed")
+        if isawaitable(reply):
+            self._replies.append(task := self._loop.create_task(self._finish(reply)))
+            task.add_done_callback(partial(self._finished, reply))
+        else:
+            check_bytes("reply", reply)
+            self._replies.append(bytes(reply))
+            self._ready_bytes += len(reply)
+            self._flush_soon()
+        self._slot.hold()
+        while self._is_congested():
+            self._room.clear()
+            await self._room.wait()
+
+    def propose(self, command: bytes) -> asyncio.Future[bytes]:
+        check_bytes("command", command)
+        return self._add(self._calls.command(bytes(command)))
+
+    def query(
+        self, request: bytes, consistency: Consistency = "linearizable", max_age: float | None = None
+    ) -> asyncio.Future[bytes]:
+        check_bytes("request", request)
+        check_choice("consistency", consistency, CONSISTENCIES)
+        return self._add(self._calls.query(bytes(request), consistency, max_age))
+
+    def long_poll(self, request: bytes) -> asyncio.Future[bytes]:
+        check_bytes("request", request)
+        return self._add(self._calls.long_poll(bytes(request)))
+
+    def _add(self, call: Call) -> asyncio.Future[bytes]:
+        if asyncio.current_task(self._loop) is self._serving:
+            # The tasks of earlier replies may not have begun. Their calls must come first.
+            self._loop.call_soon(self._calls.add, call)
+            call.future.add_done_callback(lambda _: self._flush_soon())
+            self._slot.hold()
+        else:
+            self._calls.add(call)
+        return call.future
+
+    # -- for the stream ---------------------------------------------------------------------------
+
+    def on_open(self) -> None:
+        self._slot.drain_with(self.stream.end_input)
+        self._serving = self._tasks.start(self._serve(), "replog-service-connection")
+        self._serving.add_done_callback(lambda _: self._flush_soon())
+
+    def on_room(self) -> None:
+        self._room.set()
+
+    def on_lost(self) -> None:
+        if self.closed.done():
+            return
+        self.closed.set_result(None)
+        self._slot.drained()
+        self._calls.close()
+        for each in (self._serving, *self._replies):
+            if isinstance(each, asyncio.Task):
+                each.cancel()
+        self._replies.clear()
+        self._room.set()
+
+    def close(self) -> None:
+        """Send the replies that are ready, and give up the others."""
+        if not self.closed.done():
+            self.stream.close()
+            self.on_lost()
+
+    # -- replies ----------------------------------------------------------------------------------
+
+    async def _serve(self) -> None:
+        try:
+            await self._service.serve(self)
+        except BaseException as error:  # noqa: BLE001 - it must end only this connection
+            self._record(error)
+
+    async def _finish(self, reply: Awaitable[object]) -> bytes | None:
+        try:
+            if isinstance(data := await reply, bytes):
+                return data
+            self._failures.add("serve", None, wrong_type("a reply", data))
+        except BaseException as error:  # noqa: BLE001 - it must end only this connection
+            self._record(error)
+        return None
+
+    def _record(self, error: BaseException) -> None:
+        reraise_unless_failure(error)
+        if not isinstance(error, _NO_FAILURES) and not is_cancelling():
+            self._failures.add("serve", None, error)
+
+    def _finished(self, reply: Awaitable[bytes], task: asyncio.Task[bytes | None]) -> None:
+        if task.cancelled():
+            _discard(reply)
+        self._flush_soon()
+
+    def _is_congested(self) -> bool:
+        is_large = self._calls.size_bytes + self._ready_bytes >= _PENDING_BYTES_MAX
+        return self.stream.is_full or len(self._replies) >= (1 if is_large else _REPLIES_MAX)
+
+    def _flush_soon(self) -> None:
+        """The replies that end in one iteration of the loop share one write."""
+        if not self._will_flush:
+            self._will_flush = True
+            self._loop.call_soon(self._flush)
+
+    def _flush(self) -> None:
+        self._will_flush = False
+        if self.closed.done():
+            return
+        parts, has_failed = list[bytes](), False
+        while self._replies and not has_failed:
+            if isinstance(first := self._replies[0], bytes):
+                self._ready_bytes -= len(first)
+                parts.append(first)
+            elif not first.done():
+                break
+            elif first.cancelled() or (data := first.result()) is None:
+                has_failed = True
+            else:
+                parts.append(data)
+            self._replies.popleft()
+        if parts:
+            self.stream.write(b"".join(parts))
+        self._room.set()
+        assert self._serving is not None
+        if has_failed or (self._serving.done() and not self._replies):
+            self.close()
+        elif not self._replies and not self._calls.size_bytes:
+            self._slot.release()
+
+
+def _discard(reply: object) -> None:
+    """Python would warn of a coroutine that has never begun."""
+    if asyncio.iscoroutine(reply):
+        reply.close()
