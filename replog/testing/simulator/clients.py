@@ -42,6 +42,7 @@ _ATTEMPT_SECONDS: Final = (0.09, 0.9)
 """How long it waits before it tries another node."""
 _PIPELINING_CLIENT: Final = -1
 _PIPELINED_MAX: Final = 4
+_GIVEN_UP_SHARE: Final = 0.05
 
 _Failure = BaseException | Numbers | Refusal
 """Why an attempt has no result. `Numbers`: those that a node assigned before it was deposed."""
@@ -168,7 +169,7 @@ class SimulatedClients:
         sessions = self._sessions[request.client % len(self._sessions)]
         until_us = clock.now_us + _RETRY_US_MAX
         if is_pipelined := request.client == _PIPELINING_CLIENT:
-            sessions, until_us = self._ordered_sessions, random.choice((until_us, clock.now_us + 1))
+            sessions = self._ordered_sessions
         batch, maybe_appended = NumberedBatch(sessions, given), given is not None
         if is_pipelined:
             self._pipelined.append(batch)
@@ -178,6 +179,10 @@ class SimulatedClients:
             numbers = Numbers(propose.session, propose.first_number, propose.opens, propose.settled, propose.drawn)
             if is_pipelined:
                 numbers = self._in_order(request, batch, numbers)
+                if random.random() < _GIVEN_UP_SHARE:  # while its request is still on the way
+                    self._send(request, node, numbers, random.randrange(200 * MILLISECOND))
+                    batch.abandon()
+                    break
             if random.random() < self._duplicate_share:
                 self._send(request, self._any_node(), numbers, random.randrange(self._duplicate_us_max))
             match await self._attempt(request, node, numbers, random.uniform(*_ATTEMPT_SECONDS)):
