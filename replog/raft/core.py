@@ -517,6 +517,10 @@ class RaftCore:
         """
         leader.on_snapshot_sent(self._s, target, index)
 
+    def snapshot_replaced(self, target: NodeId, index: Index) -> None:
+        """Report that `target` may have got another node's snapshot at `index`, and probe there."""
+        leader.on_snapshot_replaced(self._s, target, index)
+
     def snapshot_failed(self, target: NodeId) -> None:
         """Report that a snapshot did not reach `target`. It is retried after the next heartbeat
         reply.

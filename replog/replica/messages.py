@@ -30,6 +30,8 @@ class SnapshotChunk(PeerMessage, frozen=True, kw_only=True):
     """The first command in the snapshot that was applied late and is not verified; 0 for none."""
     compressed: bytes = b""
     """If it is not empty, the transport sends this in place of `data`."""
+    log_from: Index = 0
+    """The first index of the leader's log; 0 unless both nodes support cluster version 16."""
 
 
 class SnapshotChunkReply(PeerMessage, frozen=True, kw_only=True):
@@ -40,6 +42,8 @@ class SnapshotChunkReply(PeerMessage, frozen=True, kw_only=True):
     next_offset: int
     refused: str = ""
     """The reason if the receiver rejects the snapshot, which aborts the transfer."""
+    is_resuming: bool = False
+    """To a leader: this snapshot, of `next_offset` bytes, is on its way from its first sender."""
 
 
 class FileRequest(PeerMessage, frozen=True, kw_only=True):
@@ -75,6 +79,8 @@ class SnapshotRequest(PeerMessage, frozen=True, kw_only=True):
 
     snapshot_index: Index
     """The minimum snapshot index. A node without such a snapshot takes one."""
+    resumes: bool = False
+    """Only the snapshot at that very index is wanted (`replog.replica.snapshots.resumption`)."""
 
 
 _Index = Annotated[int, Meta(ge=0)]

@@ -351,6 +351,7 @@ class Replica:
             case SnapshotChunk():
                 yield from self.receiver.receive(message)
             case SnapshotChunkReply():
+                self.receiver.resumption.on_reply(message)
                 yield from self.state.snapshots.streams.on_reply(message)
             case SnapshotRequest():
                 yield from self.state.snapshots.supplier.on_request(message)

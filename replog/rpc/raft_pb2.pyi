@@ -321,7 +321,7 @@ class ReadIndexReply(_message.Message):
     def __init__(self, context: _Optional[int] = ..., read_index: _Optional[int] = ...) -> None: ...
 
 class SnapshotChunk(_message.Message):
-    __slots__ = ("meta", "offset", "data", "checksum", "body_checksum", "done", "requested", "late_from", "compressed")
+    __slots__ = ("meta", "offset", "data", "checksum", "body_checksum", "done", "requested", "late_from", "compressed", "log_from")
     META_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
@@ -331,6 +331,7 @@ class SnapshotChunk(_message.Message):
     REQUESTED_FIELD_NUMBER: _ClassVar[int]
     LATE_FROM_FIELD_NUMBER: _ClassVar[int]
     COMPRESSED_FIELD_NUMBER: _ClassVar[int]
+    LOG_FROM_FIELD_NUMBER: _ClassVar[int]
     meta: SnapshotMeta
     offset: int
     data: bytes
@@ -340,19 +341,22 @@ class SnapshotChunk(_message.Message):
     requested: bool
     late_from: int
     compressed: bytes
-    def __init__(self, meta: _Optional[_Union[SnapshotMeta, _Mapping]] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ..., checksum: _Optional[int] = ..., body_checksum: _Optional[int] = ..., done: bool = ..., requested: bool = ..., late_from: _Optional[int] = ..., compressed: _Optional[bytes] = ...) -> None: ...
+    log_from: int
+    def __init__(self, meta: _Optional[_Union[SnapshotMeta, _Mapping]] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ..., checksum: _Optional[int] = ..., body_checksum: _Optional[int] = ..., done: bool = ..., requested: bool = ..., late_from: _Optional[int] = ..., compressed: _Optional[bytes] = ..., log_from: _Optional[int] = ...) -> None: ...
 
 class SnapshotChunkReply(_message.Message):
-    __slots__ = ("snapshot_index", "snapshot_term", "next_offset", "refused")
+    __slots__ = ("snapshot_index", "snapshot_term", "next_offset", "refused", "is_resuming")
     SNAPSHOT_INDEX_FIELD_NUMBER: _ClassVar[int]
     SNAPSHOT_TERM_FIELD_NUMBER: _ClassVar[int]
     NEXT_OFFSET_FIELD_NUMBER: _ClassVar[int]
     REFUSED_FIELD_NUMBER: _ClassVar[int]
+    IS_RESUMING_FIELD_NUMBER: _ClassVar[int]
     snapshot_index: int
     snapshot_term: int
     next_offset: int
     refused: str
-    def __init__(self, snapshot_index: _Optional[int] = ..., snapshot_term: _Optional[int] = ..., next_offset: _Optional[int] = ..., refused: _Optional[str] = ...) -> None: ...
+    is_resuming: bool
+    def __init__(self, snapshot_index: _Optional[int] = ..., snapshot_term: _Optional[int] = ..., next_offset: _Optional[int] = ..., refused: _Optional[str] = ..., is_resuming: bool = ...) -> None: ...
 
 class FileRequest(_message.Message):
     __slots__ = ("context", "name", "sha256", "offset", "size_bytes", "may_compress")
@@ -385,10 +389,12 @@ class FileReply(_message.Message):
     def __init__(self, context: _Optional[int] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ..., is_last: bool = ..., compressed: _Optional[bytes] = ...) -> None: ...
 
 class SnapshotRequest(_message.Message):
-    __slots__ = ("snapshot_index",)
+    __slots__ = ("snapshot_index", "resumes")
     SNAPSHOT_INDEX_FIELD_NUMBER: _ClassVar[int]
+    RESUMES_FIELD_NUMBER: _ClassVar[int]
     snapshot_index: int
-    def __init__(self, snapshot_index: _Optional[int] = ...) -> None: ...
+    resumes: bool
+    def __init__(self, snapshot_index: _Optional[int] = ..., resumes: bool = ...) -> None: ...
 
 class StateDigest(_message.Message):
     __slots__ = ("index", "digest", "report")

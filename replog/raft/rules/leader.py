@@ -218,6 +218,14 @@ def on_snapshot_sent(state: State, target: NodeId, index: Index) -> None:
         peer.paused = True
 
 
+def on_snapshot_replaced(state: State, target: NodeId, index: Index) -> None:
+    """See `RaftCore.snapshot_replaced`. If the probe fails, the leader offers its own again."""
+    peer = state.peers.get(target)
+    if peer is not None and peer.state is SNAPSHOT:
+        change_progress(state, peer, "snapshot sent", probe_from=min(index, state.log.last_index) + 1)
+        peer.paused = True
+
+
 def on_snapshot_failed(state: State, target: NodeId) -> None:
     """See `RaftCore.snapshot_failed`."""
     peer = state.peers.get(target)

@@ -154,8 +154,9 @@ class CorruptionRepair:
             self._replies.append(message)
         self._schedule()
 
-    def snapshot_arrived(self, meta: SnapshotMeta) -> None:
-        if self._requester.corrupt_index:
+    def snapshot_arrived(self, meta: SnapshotMeta, *, is_wanted: bool) -> None:
+        """Adopt a snapshot that no leader has sent, if it `is_wanted` or replaces corrupt files."""
+        if is_wanted or self._requester.corrupt_index:
             self._arrived = meta
             self._schedule()
 

@@ -18,6 +18,7 @@ from replog.replica.disk_space import SpaceGuard
 from replog.replica.effects import Effect, KeepState, Send, on_disk
 from replog.replica.messages import SnapshotChunk, SnapshotChunkReply
 from replog.replica.repair.coordinator import CorruptionRepair
+from replog.replica.snapshots.resumption import Resumption
 from replog.replica.state import ReplicatedState
 from replog.storage.data_directory import data_directory_of
 from replog.storage.replaced import Reason, ReplacedStates
@@ -46,11 +47,19 @@ class IncomingSnapshots:
         self._space = space
         self._corruption = corruption
         self._deliver = deliver
+        self.resumption = Resumption(context, state.snapshots.streams)
 
     def receive(self, chunk: SnapshotChunk) -> Iterator[Effect]:
         core, state = self._core, self._state
         if state.restoring.error is None and not self._guard.accepts(chunk):
             return  # the sender repeats it
+        # A repair chooses its own donor. A custom storage installs only its leader's snapshots.
+        may_resume = state.repair.wrong_since is None and not state.requester.corrupt_index and self.kept is not None
+        if not may_resume:
+            self.resumption.reset()
+        elif self.resumption.ignores(chunk):
+            return
+        is_resumed = self.resumption.is_resumed(chunk)
         # A diverged state accepts any snapshot that is newer than the local ones, even if it is
         # older than the commit index.
         behind = core.committed_index if state.repair.wrong_since is None else state.snapshots.stored.index
@@ -61,13 +70,15 @@ class IncomingSnapshots:
             reply, is_complete = self._after_files(chunk, reply)
         if reply is not None:
             state.requester.received(chunk, reply.next_offset)
+            if may_resume:
+                self.resumption.stored(chunk, reply.next_offset)
             yield Send([reply])
         if not (chunk.requested or chunk.offset) and chunk.meta.index <= core.committed_index:
             # This node has caught up from another peer. Unless the core acknowledges its commit
             # index, the leader offers the same snapshot forever.
             yield from self._install(chunk)
         if is_complete:
-            yield from self._on_arrival(chunk)
+            yield from self._on_arrival(chunk, is_resumed=is_resumed)
 
     def _after_files(self, last: SnapshotChunk, reply: SnapshotChunkReply) -> tuple[SnapshotChunkReply, bool]:
         """The reply for a complete body that lists files, and whether those are complete too."""
@@ -85,7 +96,7 @@ class IncomingSnapshots:
             InstallSnapshot(source=chunk.source, target=chunk.target, term=chunk.term, meta=chunk.meta)
         )
 
-    def _on_arrival(self, last: SnapshotChunk) -> Iterator[Effect]:
+    def _on_arrival(self, last: SnapshotChunk, *, is_resumed: bool) -> Iterator[Effect]:
         core, state, meta = self._core, self._state, last.meta
         is_install = not last.requested and meta.index > core.committed_index
         is_repair = not is_install and state.repair.wrong_since is not None
@@ -98,7 +109,7 @@ class IncomingSnapshots:
         elif is_repair:
             yield from state.replace_diverged(meta)
         else:
-            self._corruption.snapshot_arrived(meta)
+            self._corruption.snapshot_arrived(meta, is_wanted=is_resumed)
 
     def _can_repair(self, meta: SnapshotMeta) -> bool:
         core, state = self._core, self._state

@@ -13,10 +13,11 @@ from replog.raft.messages import InstallSnapshot
 from replog.replica.apply import Applier
 from replog.replica.audit.trust import StateTrust
 from replog.replica.context import ReplicaContext
-from replog.replica.effects import Effect
-from replog.replica.messages import SnapshotRequest, StateReport
+from replog.replica.effects import Effect, Send
+from replog.replica.messages import SnapshotChunkReply, SnapshotRequest, StateReport
 from replog.replica.snapshots.transfer import SnapshotStreams
 from replog.replica.stored_snapshots import StoredSnapshots
+from replog.storage.data_directory import data_directory_of
 from replog.types import Index, NodeId, SnapshotMeta
 
 
@@ -106,8 +107,29 @@ class SnapshotSupplier:
             yield from self.on_request(request)
 
     def on_request(self, request: SnapshotRequest) -> Iterator[Effect]:
-        yield from self._take_for(request)
-        yield from self._streams.on_request(request)
+        if request.resumes:
+            yield from self._resume_transfer(request)
+        else:
+            yield from self._take_for(request)
+            yield from self._streams.on_request(request)
+
+    def _resume_transfer(self, request: SnapshotRequest) -> Iterator[Effect]:
+        if request.term != self._core.term:
+            return  # the request is repeated
+        directory = data_directory_of(self._storage)
+        if (reads := self._streams.resume(request, directory.snapshots() if directory else ())) is not None:
+            yield from reads
+            return
+        refusal = SnapshotChunkReply(
+            source=request.target,
+            target=request.source,
+            term=request.term,
+            snapshot_index=request.snapshot_index,
+            snapshot_term=0,
+            next_offset=0,
+            refused="the sender no longer has that snapshot",
+        )
+        yield Send([refusal])
 
     def _take_for(self, request: SnapshotRequest) -> Iterator[Effect]:
         """Take a snapshot if the newest one is of no use to the peer."""

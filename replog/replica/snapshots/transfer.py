@@ -10,7 +10,8 @@ A leader sees that when a later heartbeat is answered first, and any other sende
 no longer reports that data is arriving.
 
 The leader sends snapshots on its own initiative. Any node also sends one on request to a diverged
-peer (`replog.replica.audit.quarantine`), for as long as the requests continue.
+peer (`replog.replica.audit.quarantine`), for as long as the requests continue. A transfer outlasts
+its leader's term in the same way (`replog.replica.snapshots.resumption`).
 
 The cores see only the outcome: `snapshot_sent` or `snapshot_failed` on the sender, and an
 `InstallSnapshot` on the receiver once the body is verified.
@@ -25,7 +26,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import BinaryIO, Final, Literal, Protocol
 
-from replog.cluster_version import VERSION_14
+from msgspec.structs import replace
+
+from replog.cluster_version import VERSION_14, VERSION_16
 from replog.config import KIB, MIB, NodeConfig
 from replog.errors import DiskFull, MalformedMessage, ReplogError, StorageError
 from replog.raft.messages import InstallSnapshot
@@ -48,6 +51,11 @@ _GIVE_UP_TICKS: Final = 3_000
 """A transfer is aborted after this long without a reply."""
 _REQUEST_TICKS: Final = 100
 """A requested transfer stops unless the request is repeated within this time."""
+NOTICE_TICKS: Final = 10
+"""The interval at which a receiver tells its leader that it resumes another transfer."""
+_NOTICES_MISSED: Final = 4
+_PAUSE_TICKS: Final = 500
+"""A transfer of an ended term keeps its file open for this long, in case it is resumed."""
 _KEEP_TICKS: Final = 3_000
 """The longest that compaction is held back while a receiver installs a small snapshot."""
 _INSTALL_BYTES_PER_SECOND: Final = 256 * KIB
@@ -135,6 +143,10 @@ class SnapshotStreams:
         self._standing = standing
         self._tick_seconds = context.cluster.tick_ms / 1000
         self._sending: dict[NodeId, _Sending] = {}
+        self._paused: dict[NodeId, _Sending] = {}
+        """The transfers whose term has ended. Their files may be deleted, but are still open."""
+        self._resuming: dict[NodeId, tuple[Index, int]] = {}
+        """The peers that resume another node's transfer: its index, and their last notice."""
         self._installing: dict[NodeId, tuple[Index, int]] = {}
         """Peers that are installing a snapshot: its index, and the tick when they are due."""
         self._refusals: dict[NodeId, Backoff] = {}
@@ -160,7 +172,7 @@ class SnapshotStreams:
     @property
     def indexes(self) -> list[Index]:
         """The indexes of the snapshots that are being sent."""
-        return [sending.meta.index for sending in self._sending.values()]
+        return [sending.meta.index for sending in (*self._sending.values(), *self._paused.values())]
 
     def keep_behind(self) -> Index:
         """The highest index that may be compacted.
@@ -180,6 +192,8 @@ class SnapshotStreams:
 
     def stop_waiting(self) -> None:
         """End the extra time for large snapshots, because the disk is running short."""
+        for target in sorted(self._paused):
+            self._close_paused(target)
         self._installing = {node: (index, min(due, self.now_ticks)) for node, (index, due) in self._installing.items()}
 
     def is_sending(self, target: NodeId) -> bool:
@@ -206,6 +220,8 @@ class SnapshotStreams:
 
         `asked_tick` is as in `_Sending`. Raises `SnapshotCorrupt` or `StorageFailed`.
         """
+        if asked_tick is None:
+            self._resuming.pop(install.target, None)
         running = self._sending.get(install.target)
         if running is not None and (running.meta.index, running.meta.term) == (meta.index, meta.term):
             running.install, running.asked_tick = install, asked_tick
@@ -229,7 +245,7 @@ class SnapshotStreams:
                 if self.now_ticks - sending.resent_tick >= _GIVE_UP_TICKS // 2:
                     self._hand_over(target)
             if sending.install.term != self._core.term or not self._is_wanted(sending):
-                self._end(target)
+                self._pause(target)
                 continue
             is_pending = sending.done_sent or sending.is_unreadable or sending.is_reading
             if sending.next_offset == sending.acknowledged and not is_pending:
@@ -246,7 +262,63 @@ class SnapshotStreams:
             if self._may_retry(target):
                 self._unreported.remove(target)
                 self._core.snapshot_failed(target)
+        if self._paused or self._resuming:
+            self._end_waits()
         return reads
+
+    def _pause(self, target: NodeId) -> None:
+        self._close_paused(target)
+        self._paused[target] = sending = self._sending.pop(target)
+        sending.answered_tick = self.now_ticks
+
+    def _close_paused(self, target: NodeId) -> None:
+        if (sending := self._paused.pop(target, None)) is not None and not sending.is_reading:
+            sending.body.close()
+
+    def _end_waits(self) -> None:
+        for target, sending in sorted(self._paused.items()):
+            if self.now_ticks - sending.answered_tick >= _PAUSE_TICKS:
+                self._close_paused(target)
+        for target, (index, tick) in sorted(self._resuming.items()):
+            if self.now_ticks - tick >= _NOTICES_MISSED * NOTICE_TICKS:  # it has finished, or given up
+                del self._resuming[target]
+                self._core.snapshot_replaced(target, index)
+
+    def _on_notice(self, notice: SnapshotChunkReply) -> None:
+        """Stop sending to a peer that resumes another snapshot, and keep the log after that one."""
+        target, index = notice.source, notice.snapshot_index
+        if not self._core.is_leader or notice.term != self._core.term or index + 1 < self._storage.first_index:
+            return
+        if (sending := self._sending.get(target)) is not None and sending.asked_tick is None:
+            self._end(target)
+        self._resuming[target] = index, self.now_ticks
+        self._installing[target] = index, self.now_ticks + self._install_ticks(notice.next_offset)
+
+    def _install_ticks(self, size_bytes: int) -> int:
+        return int(size_bytes // _INSTALL_BYTES_PER_SECOND / self._tick_seconds)
+
+    def resume(self, request: SnapshotRequest, stored: Sequence[SnapshotMeta]) -> list[ReadAndSend] | None:
+        """Continue to send the snapshot that `request` names. None if it is no longer here."""
+        target, index = request.source, request.snapshot_index
+        if target in self._sending and self._sending[target].install.term < request.term:
+            self._pause(target)
+        if (running := self._sending.get(target)) is not None:
+            if running.asked_tick is not None and running.meta.index == index:
+                running.asked_tick = self.now_ticks
+            return []  # this node's own offer as the leader ends with the peer's notice
+        paused = self._paused.get(target)
+        if paused is not None and paused.meta.index == index and not paused.is_unreadable:
+            sending = self._sending[target] = self._paused.pop(target)
+            sending.install = replace(sending.install, term=request.term)
+            sending.asked_tick = sending.answered_tick = self.now_ticks
+            sending.resend_from(sending.acknowledged, self.now_ticks)
+            return self._fill(sending)
+        for meta in stored:
+            if meta.index == index and self.can_send(meta):
+                install = InstallSnapshot(source=self._config.node_id, target=target, term=request.term, meta=meta)
+                with suppress(StorageError):
+                    return self.begin(install, meta, asked_tick=self.now_ticks)
+        return None
 
     def _is_dropped(self, sending: _Sending) -> bool:
         """Whether the unacknowledged chunks must be sent again, by the module's rule."""
@@ -285,6 +357,8 @@ class SnapshotStreams:
     def close(self) -> None:
         for target in sorted(self._sending):
             self._end(target)
+        for target in sorted(self._paused):
+            self._close_paused(target)
 
     def _end(self, target: NodeId) -> None:
         sending = self._sending.pop(target, None)
@@ -313,9 +387,14 @@ class SnapshotStreams:
             body_checksum=sending.body_checksum,
             requested=sending.asked_tick is not None,
             late_from=late_from if late_from <= sending.meta.index else 0,
+            log_from=self._storage.first_index if self._may_be_resumed(sending) else 0,
         )
         read = partial(sending.read, offsets, make_chunk, compresses=self._should_compress(sending))
         return [ReadAndSend(read, partial(self._on_read, sending, len(offsets)))]
+
+    def _may_be_resumed(self, sending: _Sending) -> bool:
+        capabilities, target = self._capabilities, sending.install.target
+        return capabilities.supported_version() >= VERSION_16 and capabilities.knows_version(target, VERSION_16)
 
     def _should_compress(self, sending: _Sending) -> bool:
         """A link counts as slow until it has proved to be fast."""
@@ -327,7 +406,8 @@ class SnapshotStreams:
     def _on_read(self, sending: _Sending, count: int, chunks: Sequence[Message]) -> AfterRead:
         sending.is_reading, sending.resent_tick = False, self.now_ticks
         if self._sending.get(sending.install.target) is not sending:
-            sending.body.close()
+            if self._paused.get(sending.install.target) is not sending:
+                sending.body.close()
             return (), ()
         if len(chunks) < count:
             sending.is_unreadable = True
@@ -352,6 +432,9 @@ class SnapshotStreams:
         return True
 
     def on_reply(self, reply: SnapshotChunkReply) -> list[ReadAndSend]:
+        if reply.is_resuming:
+            self._on_notice(reply)
+            return []
         sending = self._sending.get(reply.source)
         if sending is None or (sending.meta.index, sending.meta.term) != (reply.snapshot_index, reply.snapshot_term):
             return []
@@ -369,8 +452,7 @@ class SnapshotStreams:
             self._end(reply.source)
             self._refusals.pop(reply.source, None)
             size_bytes = sending.meta.size_bytes + (self.pins.size_bytes(sending.meta) if self.pins else 0)
-            ticks = int(size_bytes // _INSTALL_BYTES_PER_SECOND / self._tick_seconds)
-            self._installing[reply.source] = (reply.snapshot_index, self.now_ticks + ticks)
+            self._installing[reply.source] = (reply.snapshot_index, self.now_ticks + self._install_ticks(size_bytes))
             if sending.asked_tick is None:
                 self._core.snapshot_sent(reply.source, reply.snapshot_index)
             return []
