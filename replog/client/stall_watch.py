@@ -100,9 +100,9 @@ class StallWatch:
                 self._thread.start()
             self._loop.call_soon_threadsafe(self._start, context=self._context)
 
-    async def prepare(self) -> None:
+    async def prepare(self, spent_seconds: float) -> None:
         self.watch(0)
-        while self.now() < self._prepared_at:  # noqa: ASYNC110 - the watch may be on another loop
+        while self.now() + spent_seconds < self._prepared_at:  # noqa: ASYNC110 - the watch may be on another loop
             await asyncio.sleep(_PREPARE_POLL_SECONDS)
 
     def seconds_since(self, time: float) -> float:

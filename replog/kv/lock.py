@@ -128,7 +128,7 @@ class _Contender(LeaseKeeper):
         self._lease_id = await self._client.grant(int(self._ttl))
         try:
             self.key = waiter_key(self._name, self._lease_id)
-            await self._watch_stalls(self._client.client)
+            await self._watch_stalls(self._client.client, loop.time() - sent)
             sent = await self._wait(sent)
         except BaseException as error:
             self._was_lost = isinstance(error, LeaseLost)

@@ -20,6 +20,7 @@ from replog.node.handlers.roles import Roles
 
 Reason = Callable[[], str]
 """Returns the reason for a failed check; empty if it passes."""
+_TEXT_FORMAT_0_0_4: Final = "text/plain; version=0.0.4; charset=utf-8"
 _METRICS_LINK: Final = b'<a href="metrics">metrics</a>'
 _METRICS_REFUSED: Final = b"<span>/metrics needs a client certificate</span>"
 """Replaces the status page's link for a browser on this machine that has no certificate."""
@@ -57,7 +58,7 @@ class MonitoringPages:
             return Response(405, b"method not allowed: use GET or HEAD\n", headers=(("allow", "GET, HEAD"),))
         match request.path:
             case "/metrics":
-                return self._metrics()
+                return self._metrics(request)
             case "/livez":
                 return self._health(request, self._alive())
             case "/readyz":
@@ -70,9 +71,12 @@ class MonitoringPages:
             case _:
                 return Response(404, ", ".join(["/metrics", "/livez", "/readyz", *self._more]).encode() + b"\n")
 
-    def _metrics(self) -> Response:
+    def _metrics(self, request: HttpRequest) -> Response:
+        """The text is valid in both versions of the format, so only its label depends on Accept."""
+        accepted = request.headers.get("accept", "").replace(" ", "")
+        content_type = CONTENT_TYPE_LATEST if "text/plain;version=1.0.0" in accepted else _TEXT_FORMAT_0_0_4
         try:
-            return Response(200, generate_latest(self._registry), CONTENT_TYPE_LATEST)
+            return Response(200, generate_latest(self._registry), content_type)
         except Exception as error:  # noqa: BLE001 - an application's collector may raise anything
             return Response(500, f"a collector failed: {type(error).__name__}: {error}\n".encode())
 

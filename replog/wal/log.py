@@ -45,6 +45,7 @@ from replog.errors import (
 from replog.filesystem import Bytes, File, FileSystem, OsFile, is_disk_full, join
 from replog.filesystem import Lock as DirectoryLock
 from replog.system import platform
+from replog.text.loggers import named_logger
 from replog.wal.append_fast import AppendPosition
 from replog.wal.fair_lock import FairLock
 from replog.wal.format import FRAME_OVERHEAD_BYTES_MAX, Codec
@@ -677,10 +678,14 @@ class Log:
     def truncate_before(self, sequence: int) -> None:
         """Remove the segments that hold only entries before `sequence`, except the last one.
 
-        Durable on return. Segments are removed oldest first, so a crash leaves no gap.
+        Durable on return. Segments are removed oldest first, so a crash leaves no gap. A
+        `sequence` beyond the end counts as the end, and is logged, since it is usually a mistake.
         """
         with self._shape_lock:
             self.check_usable()
+            if sequence > self.next_sequence:
+                text = "%s: truncate_before(%d) is beyond the end at %d, and removes all segments but the last"
+                named_logger("replog").warning(text, self.directory, sequence, self.next_sequence)
             with self._all_or_fail("truncate"):
                 for segment in self._set.take_before(sequence):
                     self._remove(segment.path)

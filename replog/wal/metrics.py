@@ -8,12 +8,14 @@ from __future__ import annotations
 
 from time import perf_counter
 from typing import Final, Protocol
+from weakref import WeakKeyDictionary
 
 from prometheus_client import REGISTRY, CollectorRegistry, Counter, Gauge, Histogram
 
 from replog.wal.recovery.apply import Recovery
 
 _BUCKETS: Final = tuple(0.0001 * 2**power for power in range(16))
+_REGISTERED: Final[WeakKeyDictionary[CollectorRegistry, dict[str, object]]] = WeakKeyDictionary()
 
 
 class ObservedLog(Protocol):
@@ -32,9 +34,23 @@ class ObservedLog(Protocol):
 
 
 class WalMetrics:
-    """A log's metrics in `registry`. Logs that share an instance share its counters."""
+    """A log's metrics in `registry`. All logs of one registry share its counters.
+
+    The gauges describe the log that was opened last.
+    """
 
     def __init__(self, registry: CollectorRegistry = REGISTRY) -> None:
+        try:
+            self._register(registry)
+        except ValueError:  # the names are taken
+            if (earlier := _REGISTERED.get(registry)) is None:
+                raise
+            vars(self).update(earlier)
+        else:
+            if registry is not None:
+                _REGISTERED[registry] = dict(vars(self))
+
+    def _register(self, registry: CollectorRegistry) -> None:
         self._append_entries = Counter("wal_append_entry_total", "Total number of entries appended.", registry=registry)
         self._append_bytes = Counter(
             "wal_append_entry_bytes_total", "Total number of bytes appended (excluding metadata).", registry=registry

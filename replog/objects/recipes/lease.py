@@ -77,7 +77,7 @@ class Holder(LeaseKeeper):
                 continue
             first, failure = False, None
             if token:
-                await self._watch_stalls(self._access)
+                await self._watch_stalls(self._access, clock() - sent)
                 if clock() - sent < self._ttl / 2:
                     return self._hold(token, sent)
                 continue  # the response was so late that the lock could expire immediately

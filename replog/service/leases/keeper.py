@@ -107,10 +107,10 @@ class LeaseKeeper(ABC):
     async def _leave(self, timeout: float) -> bool:
         """Leave the lock or its queue. Returns False if it was in neither. Raises `ReplogError`."""
 
-    async def _watch_stalls(self, access: HasStalls) -> None:
+    async def _watch_stalls(self, access: HasStalls, spent_seconds: float = 0.0) -> None:
         self._stalls = stalls = access._replog_stalls()
         if stalls is not None:
-            await stalls.prepare()
+            await stalls.prepare(spent_seconds)
 
     def _hold(self, token: int, sent: float) -> Lease:
         loop = asyncio.get_running_loop()

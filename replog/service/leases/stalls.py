@@ -16,8 +16,12 @@ class Stalls(Protocol):
         """Keep watching the cluster for at least `seconds`."""
         ...
 
-    async def prepare(self) -> None:
-        """Wait briefly until the watch has begun, because a stalled node accepts no connection."""
+    async def prepare(self, spent_seconds: float) -> None:
+        """Wait briefly until the watch has begun, because a stalled node accepts no connection.
+
+        The time that the caller has spent on its request counts. On a link that slow, the watch
+        could not connect in time anyway.
+        """
         ...
 
     def seconds_since(self, time: float) -> float:

@@ -13,6 +13,7 @@ from prometheus_client.registry import Collector
 
 from replog.errors import PortTaken
 from replog.net import http1, listener
+from replog.net.http1 import HttpRequest
 from replog.node.pages import MonitoringPages
 from tests.integration.door import Door
 
@@ -242,3 +243,12 @@ async def test_a_wrong_method_is_told_the_allowed_ones() -> None:
 
     assert response.startswith(b"HTTP/1.1 405")
     assert b"allow: GET, HEAD\r\n" in response
+
+
+@pytest.mark.parametrize("accept", ["", "*/*", "text/plain; version=0.0.4"])
+async def test_metrics_are_labelled_with_a_version_that_the_scraper_accepts(accept: str) -> None:
+    pages = MonitoringPages(CollectorRegistry(), alive=str, ready=str)
+
+    response = pages._metrics(HttpRequest(method="GET", path="/metrics", headers={"accept": accept}))
+
+    assert "version=0.0.4" in response.content_type

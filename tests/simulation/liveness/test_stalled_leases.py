@@ -305,3 +305,19 @@ async def contenders_meet_random_faults(seed):
 @pytest.mark.parametrize("seed", range(3))
 def test_two_leases_are_never_true_together(seed):
     run(contenders_meet_random_faults(seed), seed=seed)
+
+
+@virtual
+async def test_the_first_lock_on_a_slow_link_takes_no_longer_than_the_next():
+    async with running() as (cluster, names, (client, _)):
+        for name in names:
+            for source, target in (("c1", name), (name, "c1")):
+                cluster.network.link(source, target).change(latency_seconds=0.1)
+        await on(cluster, "c1", client.call(Work().crunch, 0))
+        clock, waits = asyncio.get_running_loop().time, []
+        for _ in range(2):
+            began = clock()
+            async with client.lock("report"):
+                waits.append(clock() - began)
+
+        assert waits[0] == pytest.approx(waits[1], abs=0.02)

@@ -47,3 +47,14 @@ def test_nothing_is_registered_unless_it_is_asked_for() -> None:
     wal.open("log", SMALL, fs=system).close()
 
     assert not [metric.name for metric in REGISTRY.collect() if metric.name.startswith("wal_")]
+
+
+def test_logs_with_separate_metrics_share_the_counters_of_one_registry() -> None:
+    registry = CollectorRegistry()
+
+    for _ in range(2):
+        system = MemoryFileSystem({path(0): segment(0, [b"old"])})
+        with wal.open("log", SMALL, metrics=WalMetrics(registry), fs=system) as log:
+            log.append(b"x")
+
+    assert registry.get_sample_value("wal_append_entry_total") == 2

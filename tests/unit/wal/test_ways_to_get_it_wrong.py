@@ -304,3 +304,14 @@ def test_16_reading_is_a_call_a_block_and_seeking_does_not_scan() -> None:
         system.preads.clear()
         assert again.read(39_000) == b"%0100d" % 39_000
         assert sum(count for _, _, count in system.preads) < 40_000
+
+
+def test_a_truncation_beyond_the_end_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+    log = new_log(MemoryFileSystem(), SMALL)
+    log.append_many([b"x"] * 3)
+
+    log.truncate_before(log.next_sequence)
+    assert not caplog.records
+    log.truncate_before(log.next_sequence + 1)
+
+    assert "is beyond the end at 3" in caplog.text
