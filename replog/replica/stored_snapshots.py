@@ -12,6 +12,8 @@ class StoredSnapshots:
         self.meta = meta
         """The newest durable snapshot."""
         self.is_writing = False
+        self.is_flushing = False
+        """A flush of a `DiskStateMachine` runs beside that snapshot, or without one."""
         self._lost: SnapshotMeta | None = None
 
     @property
@@ -35,6 +37,12 @@ class StoredSnapshots:
 
     def end_write(self) -> None:
         self.is_writing = False
+
+    def begin_flush(self) -> None:
+        self.is_flushing = True
+
+    def end_flush(self) -> None:
+        self.is_flushing = False
 
     def add(self, meta: SnapshotMeta) -> None:
         """A snapshot that this node has written or received has become durable."""

@@ -104,7 +104,7 @@ class OwnPoints:
         provisional = self._provisional
         self._digester.step(is_urgent=self._verification.is_held or provisional.is_awaited)
         if provisional.is_awaited and self._trust.has_only_results and provisional.whole_digest.is_opaque is None:
-            provisional.whole_digest.get()
+            provisional.whole_digest.get(may_flush=False)
         # A state that was stored inside a long command already has the effects of its time.
         is_fresh = fresh_tick is not None and fresh_tick > self._loaded_tick
         if is_fresh or self._applier.applied_index != self._loaded_index:

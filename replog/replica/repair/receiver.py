@@ -23,7 +23,7 @@ from replog.replica.state import ReplicatedState
 from replog.storage.data_directory import data_directory_of
 from replog.storage.replaced import Reason, ReplacedStates
 from replog.text.loggers import named_logger
-from replog.types import SnapshotMeta
+from replog.types import NodeId, SnapshotMeta
 
 logger = named_logger("replog")
 
@@ -47,6 +47,7 @@ class IncomingSnapshots:
         self._space = space
         self._corruption = corruption
         self._deliver = deliver
+        self._announced: tuple[NodeId, SnapshotMeta] | None = None
         self.resumption = Resumption(context, state.snapshots.streams)
 
     def receive(self, chunk: SnapshotChunk) -> Iterator[Effect]:
@@ -69,6 +70,8 @@ class IncomingSnapshots:
         if reply is not None and is_complete and chunk.meta.needs_files:
             reply, is_complete = self._after_files(chunk, reply)
         if reply is not None:
+            if reply.next_offset and self._announced != (chunk.source, chunk.meta):
+                self._announce(chunk)
             state.requester.received(chunk, reply.next_offset)
             if may_resume:
                 self.resumption.stored(chunk, reply.next_offset)
@@ -79,6 +82,17 @@ class IncomingSnapshots:
             yield from self._install(chunk)
         if is_complete:
             yield from self._on_arrival(chunk, is_resumed=is_resumed)
+
+    def _announce(self, chunk: SnapshotChunk) -> None:
+        self._announced, repair = (chunk.source, chunk.meta), self._state.repair
+        if repair.wrong_since is not None:
+            reason = "other code has built this node's state" if repair.is_for_rollout else "its state has diverged"
+        elif self._state.requester.corrupt_index:
+            reason = "its own files are corrupt or missing"
+        else:
+            reason = "the entries that it lacks are compacted"
+        text = "%s: receives the snapshot at index %d from %s (%d bytes), because %s"
+        logger.info(text, self._node_id, chunk.meta.index, chunk.source, chunk.meta.size_bytes, reason)
 
     def _after_files(self, last: SnapshotChunk, reply: SnapshotChunkReply) -> tuple[SnapshotChunkReply, bool]:
         """The reply for a complete body that lists files, and whether those are complete too."""

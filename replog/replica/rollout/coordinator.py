@@ -238,6 +238,9 @@ class Rollout:
             has_exact_peer=any(each.decides for each in exact.values()),
             has_waiting_reads=bool(state.reads.highest_index),
         )
+        # An exact node asks for no reports, and may become provisional before the next tick.
+        has_unheard_peers = not provisional.is_provisional or bool(self._unheard_voters(peers))
+        provisional.observe_copies(has_exact_copy=bool(exact), has_unheard_peers=has_unheard_peers)
         self._trust.tick()
         self._choose_reader(exact)
         self._limit_wait_for_restart(peers)
@@ -265,7 +268,7 @@ class Rollout:
             blocked = leader.blocked
             is_comparable = state.quarantine.has_usable_state and not provisional.differs
             if is_comparable and leader.switching_at == self._applier.applied_index:
-                provisional.whole_digest.get()  # beside the leader's, which halves the pause
+                provisional.digest_for_switch()  # beside the leader's, which halves the pause
         if blocked and not state.quarantine.blocked:
             logger.error("%s: %s", self._node_id, blocked)
         state.quarantine.block(blocked)
@@ -579,7 +582,7 @@ class Rollout:
             known = hosts.after_switch(switch.version, {**peers, self._node_id: own}, provisional.record)
             switch = replace(switch, hosts=known)
         if with_digest:
-            if (parts := provisional.whole_digest.get()) is None:
+            if (parts := provisional.digest_for_switch()) is None:
                 return
             error = provisional.whole_digest.snapshot_error
             if error is not None and self._trust.decides and switch.version != provisional.record.version:

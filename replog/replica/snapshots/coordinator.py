@@ -71,8 +71,6 @@ class Snapshots:
         """Waiters that arrived during a write, and need the next snapshot."""
         self._writing: AfterFlush | None = None
         """The full snapshot of a `DiskStateMachine` that is being written."""
-        self._is_flushing = False
-        """A flush runs beside that snapshot, or without one."""
         self._is_postponed = False
         """A snapshot was wanted during a flush. It precedes the next flush, or it could starve."""
         self._flush_error: Exception | None = None
@@ -125,12 +123,12 @@ class Snapshots:
     def take_due(self) -> Iterator[Effect]:
         """Begin the snapshot that the schedule has found due."""
         if not self.stored.is_writing and self._is_flush_enough:
-            if not self._is_flushing and self._trust.allows(Use.STORE):
+            if not self.stored.is_flushing and self._trust.allows(Use.STORE):
                 yield from self._flush_meanwhile()
         elif not self.stored.is_writing:
             self.schedule.scheduled()
             yield from self.take()
-        elif self._writing is not None and self._writing.is_flushed and not self._is_flushing:
+        elif self._writing is not None and self._writing.is_flushed and not self.stored.is_flushing:
             yield from self._flush_meanwhile()
 
     @property
@@ -162,12 +160,13 @@ class Snapshots:
         except StateMachineFailed as error:
             self._flush_error = error
         else:
-            self._is_flushing = True
+            self.stored.begin_flush()
             yield Flush(flush)
 
     def on_flushed(self, error: Exception | None) -> None:
         """The outcome of a `Flush`, for the next tick. Call it on the replica's thread."""
-        self._is_flushing, self._flush_error = False, error
+        self.stored.end_flush()
+        self._flush_error = error
 
     def take_soon(self, *, may_be_empty: bool = True) -> Iterator[Effect]:
         """As `take`, but not during the backoff after a failure."""
@@ -188,7 +187,7 @@ class Snapshots:
         """Begin a snapshot of the state, unless one is being written or there is nothing new."""
         if self.stored.is_writing:
             return
-        if self._is_flushing:
+        if self.stored.is_flushing:
             self._is_postponed |= not is_early
             return
         index = self._applier.applied_index
@@ -307,7 +306,7 @@ class Snapshots:
         for failure in (error, self._flush_error):
             if isinstance(failure, LocalFailure):
                 raise failure
-        if self._is_flushing:  # the next checkpoint must not overlap it
+        if self.stored.is_flushing:  # the next checkpoint must not overlap it
             self._finished = (meta, error)
             return
         self._writing = self._flush_error = self._finished = None
@@ -356,7 +355,7 @@ class Snapshots:
                 self.schedule.flush_failed()
             if self._finished is not None:
                 yield from self.on_done(*self._finished)
-            if self._is_postponed and not self._is_flushing:
+            if self._is_postponed and not self.stored.is_flushing:
                 yield from self._take_postponed()
             if self._quarantine.reason() is None:
                 self._application.hooks.steps._run_background_step()

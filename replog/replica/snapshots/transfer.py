@@ -232,6 +232,8 @@ class SnapshotStreams:
         body, checksum, now = self._storage.open_snapshot(meta), self._storage.snapshot_checksum(meta), self.now_ticks
         sending = _Sending(install, meta, body, checksum, answered_tick=now, resent_tick=now, asked_tick=asked_tick)
         self._sending[install.target] = sending
+        text = "%s: sends its snapshot at index %d to %s (%d bytes)"
+        logger.info(text, self._config.node_id, meta.index, install.target, meta.size_bytes)
         return self._fill(sending)
 
     def tick(self) -> list[ReadAndSend]:
@@ -451,6 +453,8 @@ class SnapshotStreams:
         if reply.next_offset >= sending.meta.size_bytes and sending.done_sent:
             self._end(reply.source)
             self._refusals.pop(reply.source, None)
+            text = "%s: has sent its snapshot at index %d to %s"
+            logger.info(text, self._config.node_id, reply.snapshot_index, reply.source)
             size_bytes = sending.meta.size_bytes + (self.pins.size_bytes(sending.meta) if self.pins else 0)
             self._installing[reply.source] = (reply.snapshot_index, self.now_ticks + self._install_ticks(size_bytes))
             if sending.asked_tick is None:

@@ -21,6 +21,7 @@ from replog.replica.messages import Point
 from replog.replica.sessions.code import CodeRecord, CodeSwitch
 from replog.replica.sessions.tally import Tally
 from replog.replica.stored_snapshots import StoredSnapshots
+from replog.statemachine.digests import Parts
 from replog.text.loggers import named_logger
 from replog.types import Index, NodeId, Term
 
@@ -35,10 +36,12 @@ class ProvisionalState:
         self, context: ReplicaContext, applier: Applier, records: AuditRecords, stored: StoredSnapshots
     ) -> None:
         is_periodic = bool(context.config.snapshot_entries or context.config.snapshot_bytes)
-        self.whole_digest = WholeDigest(context.agenda, applier, stored, has_periodic_snapshots=is_periodic)
+        self.whole_digest = WholeDigest(context, applier, stored, has_periodic_snapshots=is_periodic)
         self.now_ticks = 0
         self.has_exact_peer = False
         """A running peer has the exact state, so this node may store a provisional one."""
+        self._has_exact_copy: bool | None = False
+        """A running peer has the exact state, even if it no longer decides. None: not known yet."""
         self.is_awaited = False
         """Whether a local read is waiting for the next comparison with a peer."""
         self.compared_index: Index = 0
@@ -103,6 +106,19 @@ class ProvisionalState:
         self.has_exact_peer = has_exact_peer
         self.is_awaited = self.is_provisional and not self.differs and has_waiting_reads
 
+    def observe_copies(self, *, has_exact_copy: bool, has_unheard_peers: bool) -> None:
+        self._has_exact_copy = None if has_unheard_peers and not has_exact_copy else has_exact_copy
+
+    def digest_for_switch(self) -> Parts | None:
+        """See `WholeDigest.get`. A provisional state is flushed only while an exact one exists.
+
+        The flush ends this node's chance to replay its log with the previous code.
+        """
+        may_flush = not self.is_provisional or self._has_exact_copy
+        parts = self.whole_digest.get(may_flush=bool(may_flush))
+        # The leader's switch can arrive before its first report.
+        return None if may_flush is None and not parts and self.whole_digest.needs_flush else parts
+
     def note_own_switch(self, term: Term, index: Index) -> None:
         self.authored = term, index
 
@@ -148,7 +164,7 @@ class ProvisionalState:
             return Match.DIFFERENT
         if not switch.parts:
             return Match.UNKNOWN
-        if (parts := self.whole_digest.get()) is None:
+        if (parts := self.digest_for_switch()) is None:
             return None
         if has_other_results and parts == EMPTY_SNAPSHOT:
             # Either both states are empty, or `snapshot` is a stub and must not be installed.

@@ -2,8 +2,11 @@
 
 The periodic digests may be samples, and a custom state machine need not have one. Neither can show
 that two versions of the code have built the same state, which takes evidence that covers all that a
-command can observe. The *strict* parts supply it. For a custom state machine in memory they are the
-bytes of a snapshot. Strict parts can differ between equal states, which only costs a transfer.
+command can observe. The *strict* parts supply it. For a custom state machine they are the bytes of
+a snapshot. Strict parts can differ between equal states, which only costs a transfer.
+
+The snapshot of a `DiskStateMachine` must follow a flush, so it is used only in place of a missing
+`state_digest`, and only if the node may store its state.
 """
 
 from __future__ import annotations
@@ -11,14 +14,15 @@ from __future__ import annotations
 import dis
 from collections.abc import Generator, Iterator
 from enum import Enum, auto
+from functools import partial
 from io import BufferedWriter, RawIOBase
 from typing import Any, BinaryIO, Final, cast
 from zlib import crc32
 
-from replog.cluster_version import VERSION_14
-from replog.errors import StateMachineFailed
-from replog.replica.agenda import Agenda
+from replog.cluster_version import VERSION_14, VERSION_16
+from replog.errors import LocalFailure, StateMachineFailed
 from replog.replica.apply import Applier
+from replog.replica.context import ReplicaContext
 from replog.replica.effects import Compute, Effect
 from replog.replica.inputs import Inputs
 from replog.replica.stored_snapshots import StoredSnapshots
@@ -60,7 +64,7 @@ class WholeDigest:
     """The digest of the current state. It is discarded when an entry is applied."""
 
     def __init__(
-        self, agenda: Agenda, applier: Applier, stored: StoredSnapshots, *, has_periodic_snapshots: bool
+        self, context: ReplicaContext, applier: Applier, stored: StoredSnapshots, *, has_periodic_snapshots: bool
     ) -> None:
         self.snapshot_error: StateMachineFailed | None = None
         """Why the last digested state cannot be stored, unless the program relies on its log."""
@@ -71,7 +75,9 @@ class WholeDigest:
         """A thread reads a snapshot of the state machine, so no other may be taken."""
         self.is_opaque: bool | None = None
         """The state machine has snapshots, but no digest. None until the first `get` has ended."""
-        self._agenda = agenda
+        self._agenda = context.agenda
+        self._core = context.core
+        self._may_flush = False
         self._stored = stored
         self._applier = applier
         self._application = applier.application
@@ -87,9 +93,21 @@ class WholeDigest:
     def _position(self) -> tuple[Index, Time]:
         return self._applier.applied_index, self._application.sessions.time
 
-    def get(self) -> Parts | None:
+    @property
+    def needs_flush(self) -> bool:
+        """Whether the state has no digest but that of a snapshot, which must follow a flush.
+
+        A `HasStateFiles` is not worth it, since its transfer skips the files that are equal.
+        """
+        application = self._application
+        has_snapshot = application.disk_machine is not None and application.checkpoints.files is None
+        return has_snapshot and bool(self.is_opaque) and application.cluster_version >= VERSION_16
+
+    def get(self, *, may_flush: bool) -> Parts | None:
         """Return the parts, which are empty if the state has no digest; or None until then."""
-        if self._begun_at != self._position:
+        was_denied = may_flush and not self._may_flush and self._parts == {} and self.needs_flush
+        if self._begun_at != self._position or was_denied:
+            self._may_flush = may_flush
             self._begun_at, self._parts, self.snapshot_error = self._position, None, None
             self._steps = self._application.digest(self._applier.applied_index, None)
             self._agenda.after_writes.add(self._step)
@@ -122,33 +140,49 @@ class WholeDigest:
         # the same, since its snapshot would need a checkpoint.
         is_enough = bool(parts) and (application.is_built_in or application.is_durable or not is_strict)
         if is_enough or application.disk_machine is not None:
-            self._parts, self.is_opaque = parts, not parts
-        else:
-            self._without_snapshot = parts
-            yield from self._digest_snapshot(inputs)
+            self.is_opaque = not parts
+            if not (self._may_flush and self.needs_flush):
+                self._parts = parts
+                return
+        self._without_snapshot = parts
+        yield from self._digest_snapshot(inputs)
 
     def _digest_snapshot(self, _inputs: Inputs) -> Iterator[Effect]:
         if not self.is_busy or self._steps is not None:
             return
-        if self.is_writing or self._stored.is_writing:
+        if self.is_writing or self._stored.is_writing or self._stored.is_flushing:
             self._agenda.on_tick.add(self._digest_snapshot)
             return
+        application, index = self._application, self._applier.applied_index
+        is_on_disk, term = application.disk_machine is not None, self._core.term_at(index)
+        if is_on_disk and not term:  # no checkpoint is possible before the first entry
+            self._parts = {}
+            return
         try:
-            write = self._application.saver.state_writer(self._applier.applied_index)
+            flush = application.checkpoints.checkpoint(index, term) if is_on_disk and term else None
+            write = application.saver.state_writer(index)
         except StateMachineFailed as error:
             self._snapshot_failed(error)
             return
         begun_at, sink, errors = self._begun_at, _ChecksumSink(), list[StateMachineFailed]()
+        disk_failures = list[LocalFailure]()
 
         def work() -> None:
             try:
+                if flush is not None:
+                    flush()
                 with BufferedWriter(sink) as buffered:
                     write(cast("BinaryIO", buffered))
             except StateMachineFailed as error:
                 errors.append(error)
+            except LocalFailure as error:
+                disk_failures.append(error)
 
         def done() -> None:
-            self.is_writing, self.is_opaque = False, bool(sink.checksum) and not errors
+            if disk_failures:  # `is_writing` stays set, since no further flush may follow
+                self._agenda.after_writes.add(partial(_stop_node, disk_failures[0]))
+                return
+            self.is_writing, self.is_opaque = False, is_on_disk or (bool(sink.checksum) and not errors)
             if self._begun_at is begun_at and errors:
                 self._snapshot_failed(errors[0])
             elif self._begun_at is begun_at:
@@ -158,6 +192,9 @@ class WholeDigest:
         yield Compute(work, done)
 
     def _snapshot_failed(self, error: StateMachineFailed) -> None:
+        if self._application.disk_machine is not None:  # the states stay uncompared, as without a flush
+            self._parts = {}
+            return
         is_stub = error.__cause__ is None or isinstance(error.__cause__, NotImplementedError)
         if self._stored.meta is None:
             # The program has always replayed its log. To wait for a snapshot protects nothing if
@@ -166,6 +203,10 @@ class WholeDigest:
         if self._application.is_built_in or (self._has_periodic_snapshots and not is_stub):
             self.snapshot_error = error
         self._parts, self.is_opaque = self._without_snapshot | _NO_SNAPSHOT, False
+
+
+def _stop_node(error: LocalFailure, _inputs: Inputs) -> Iterator[Effect]:
+    raise error
 
 
 def _never_returns(function: object) -> bool:
