@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import signal
 import subprocess
@@ -79,7 +80,9 @@ class EtcdCluster:
             self.start(name)
 
     def pause(self, name: str) -> None:
+        """Wait until all threads have stopped, since they could acknowledge a write meanwhile."""
         self.processes[name].send_signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, self.processes[name].pid, os.WSTOPPED)
 
     def kill(self, *names: str) -> None:
         """Send SIGKILL, and wait until the processes have ended."""
