@@ -128,7 +128,8 @@ def test_a_partition_delays_a_timer_by_the_time_in_which_no_write_commits(partit
             await cluster.nodes[leader].propose(b"10000")
             due = loop.time() + 10
             await asyncio.sleep(9.9)
-            cluster.cut(leader)
+            for name in cluster.names:  # the followers too, or they would elect a leader meanwhile
+                cluster.cut(name)
             began = loop.time()
             loop.call_later(partition_seconds, cluster.heal)
             writes = [asyncio.create_task(commit_a_write(node)) for node in nodes]
