@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
+from dataclasses import replace
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Annotated, Final
@@ -25,12 +26,15 @@ from replog.deploy.hosts.ssh import machines_from
 from replog.deploy.project_name import create_backup_directory, name_generated_project
 from replog.deploy.scaffold import SAMPLE, Choices, Deployment
 from replog.errors import CallerError, ConfigError
+from replog.server.declared_port import declared_port
 from replog.server.local_files import taken_port
+from replog.server.local_ports import SERVICE_PORT_OFFSET
 from replog.server.services import HostedApp, service_of, split_services
 from replog.server.state_machine import KEY_VALUE, MACHINE_HELP, module_names
 from replog.text.escaping import quote
 
 _PAGE_PORT: Final = 7080
+_FIRST_SERVICE_VARIABLE: Final = layout.SERVICE_PORT_VARIABLE.format(1)
 _BOTH: Final = "replog init {0} && replog init {0} {1}"
 
 app = Commands()
@@ -79,6 +83,7 @@ def init(
             raise ConfigError("MACHINE", name, "one line without $ or #, which Compose would interpret")
     host = Host()
     deployments = _plan(host, split_services("MACHINE", machine or ([SAMPLE] if sample else [])))
+    deployments = [replace(each, port=declared_port(each.app)) for each in deployments]
     former = {each.home: layout.app_of(host, str(each.home)) for each in deployments}
     choices = Choices(sample=sample, systemd=systemd, monitoring=monitoring, helm=helm)
     files: dict[str, str] = {}
@@ -103,6 +108,8 @@ def init(
     lines = [f"{outcome:<9}{path}" for path, outcome in files.items()]
     for each, report in zip(deployments, reports, strict=True):
         lines += _describe(each, report)
+        if "service_addresses" in report:
+            lines.append(f"The service's own port will be at {report['service_addresses']}.")
         if (replaced := former[each.home]) and not service_of(each.app).continues(service_of(replaced)):
             lines.append(
                 f"This has replaced {replaced}. To run both, use: {_BOTH.format(quote(replaced), quote(each.app))}"
@@ -163,8 +170,10 @@ def _set_up_clone(
     home, local = str(deployment.home), str(deployment.home / env_file.FILE)
     before = host.read(local)
     name = name_generated_project(host, home)
-    if name != env_file.parse(before or "").get("COMPOSE_PROJECT_NAME"):
+    if is_new := name != env_file.parse(before or "").get("COMPOSE_PROJECT_NAME"):
         _avoid_taken_ports(host, home)
+    if _publishes_service_port(host, home) and (is_new or not _recorded_port(host, home, _FIRST_SERVICE_VARIABLE)):
+        _choose_service_ports(host, home)
     outcomes[local] = "created" if before is None else "kept" if before == host.read(local) else "extended"
     if backups := create_backup_directory(host, home):
         outcomes[backups] = "created"
@@ -174,7 +183,23 @@ def _set_up_clone(
         outcomes[path] = "created" if outcomes.get(path) == "created" else outcome
     endpoints, certificates = access_to(home)
     report = {"project": name, "service": deployment.service, "app": deployment.app, "directory": home}
+    if addresses := _service_addresses(host, deployment):
+        report["service_addresses"] = ",".join(addresses)
     return report | {"endpoint": endpoints[0], "certificates": certificates}
+
+
+def _service_addresses(host: Host, deployment: Deployment) -> list[str]:
+    """Where clients reach the service's own port. A node on a host uses that host's network."""
+    if (listed := inventory.read(deployment.home)) is not None:
+        return [f"{each.rpartition(':')[0]}:{deployment.port}" for each in listed.endpoints if deployment.port]
+    if not _publishes_service_port(host, home := str(deployment.home)):
+        return []
+    variables = map(layout.SERVICE_PORT_VARIABLE.format, (1, 2, 3))
+    return [f"127.0.0.1:{host.variable(name) or _recorded_port(host, home, name)}" for name in variables]
+
+
+def _publishes_service_port(host: Host, home: str) -> bool:
+    return _FIRST_SERVICE_VARIABLE in (host.read(f"{home}/{layout.generated_compose_file(host, home)}") or "")
 
 
 def _describe(deployment: Deployment, report: dict[str, str]) -> list[str]:
@@ -211,6 +236,10 @@ def _print_warnings(host: Host, deployments: list[Deployment], files: dict[str, 
                 f"the cluster of {each.app} on this machine keeps its backup location and its secrets, which are"
                 " also those of the hosts, until you run `replog compose move` or `replog compose up`"
             )
+        is_local = not (each.home / inventory.FILE).exists()
+        if each.port is not None and is_local and not _publishes_service_port(host, str(each.home)):
+            path = each.home / (layout.generated_compose_file(host, str(each.home)) or "compose.yaml")
+            print_warning(f"{path} does not publish the port of {each.app}; delete it, and repeat this command")
         for module in module_names(each.app):
             if doubt := _doubt_about(module, each.app):
                 print_warning(doubt)
@@ -236,16 +265,39 @@ def _local_paths(module: str) -> list[Path]:
 
 def _avoid_taken_ports(host: Host, home: str) -> None:
     """Record other ports if another cluster listens on this one's, or another service has them."""
-
-    def first_port(directory: str) -> int:
-        present = env_file.recorded(host, f"{directory}/{env_file.FILE}").get("REPLOG_PORT_1", "")
-        return int(present) if present.isdecimal() and int(present) < 60_000 else layout.FIRST_PORT
-
-    wanted = first_port(home)
-    others = [first_port(each) for each in layout.homes(host) if each != home and Path(each, env_file.FILE).is_file()]
-    unassigned = (port for port in range(wanted, wanted + 1000, 10) if all(abs(port - each) >= 5 for each in others))
-    first = next((port for port in unassigned if taken_port(port, len(FIVE)) is None), wanted)
-    if first != wanted:
+    wanted = _first_port(host, home)
+    others = [_first_port(host, each) for each in _other_homes(host, home)]
+    if (first := _free_ports_from(wanted, others)) != wanted:
         ports = {f"REPLOG_PORT_{number + 1}": str(first + number) for number in range(len(FIVE))}
         ports["REPLOG_PAGE_PORT"] = str(_PAGE_PORT + first - layout.FIRST_PORT)
         env_file.record(host, ports, path=f"{home}/{env_file.FILE}")
+
+
+def _choose_service_ports(host: Host, home: str) -> None:
+    """Record ports for the service's own protocol, which no listener or other service has."""
+    wanted = _first_port(host, home) + SERVICE_PORT_OFFSET
+    others = [_first_port(host, home)]
+    for each in _other_homes(host, home):
+        others += [_first_port(host, each), _recorded_port(host, each, _FIRST_SERVICE_VARIABLE)]
+    first = _free_ports_from(wanted, others)
+    ports = {layout.SERVICE_PORT_VARIABLE.format(number + 1): str(first + number) for number in range(len(FIVE))}
+    env_file.record(host, ports, path=f"{home}/{env_file.FILE}")
+
+
+def _free_ports_from(wanted: int, others: list[int]) -> int:
+    """Return the first of five free ports. Each of `others` begins five that are in use."""
+    unassigned = (port for port in range(wanted, wanted + 1000, 10) if all(abs(port - each) >= 5 for each in others))
+    return next((port for port in unassigned if taken_port(port, len(FIVE)) is None), wanted)
+
+
+def _other_homes(host: Host, home: str) -> list[str]:
+    return [each for each in layout.homes(host) if each != home and Path(each, env_file.FILE).is_file()]
+
+
+def _first_port(host: Host, home: str) -> int:
+    return port if 0 < (port := _recorded_port(host, home, "REPLOG_PORT_1")) < 60_000 else layout.FIRST_PORT
+
+
+def _recorded_port(host: Host, home: str, variable: str) -> int:
+    present = env_file.recorded(host, f"{home}/{env_file.FILE}").get(variable, "")
+    return int(present) if present.isdecimal() else 0

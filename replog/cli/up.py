@@ -7,8 +7,8 @@ import os
 import shutil
 import sys
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import ExitStack
+from collections.abc import Container, Mapping, Sequence
+from contextlib import ExitStack, suppress
 from itertools import chain
 from pathlib import Path
 from typing import Annotated, Any
@@ -43,8 +43,9 @@ from replog.restore import RestorePlan
 from replog.security.discovery import DIRECTORY_DEFAULT, SERVICES_DIRECTORY
 from replog.server.cluster_lock import lock_cluster
 from replog.server.config_file import known_variables, load
-from replog.server.local import CLUSTER_FILE, LocalCluster, NodeNotStarted
+from replog.server.local import CLUSTER_FILE, LocalCluster, LocalNode, NodeNotStarted
 from replog.server.local_files import change_app, taken_port
+from replog.server.local_ports import assign_service_ports
 from replog.server.services import is_loaded_state_machine, split_services
 from replog.server.state_machine import EVENTS, KEY_VALUE, MACHINE_HELP, SQL, check_machine, make_machine, split_list
 from replog.system import platform
@@ -184,7 +185,18 @@ async def run_up(
                 cluster.command += (f"--backup-to={location}",)
             cluster.command += tuple(flags)
             clusters[place] = cluster
+        own = [local for cluster in clusters.values() for local in cluster.nodes.values()]
+        assign_service_ports(own, [*own, *_other_nodes(directory, clusters)], is_beside=bool(port))
         return await _run(clusters)
+
+
+def _other_nodes(directory: str, running: Container[str]) -> list[LocalNode]:
+    """The nodes of the services that this run leaves out, whose ports must stay free for them."""
+    nodes: list[LocalNode] = []
+    for each in started_by_up(directory):
+        with suppress(ConfigError):
+            nodes += LocalCluster.open(each.directory).nodes.values() if each.directory not in running else ()
+    return nodes
 
 
 def _place_services(directory: str, names: Sequence[str]) -> dict[str, str]:
@@ -321,6 +333,8 @@ def _print_usage_hints(cluster: LocalCluster, directory: str) -> None:
     elif machine == KEY_VALUE:
         say(f"  {program} kv put greeting hello{where}")
         say(f"  {program} kv get greeting{where}")
+    if addresses := cluster.service_addresses():
+        say(f"  the service's own port: {', '.join(f'{node} at {address}' for node, address in addresses.items())}")
     say(f"  {program} status{where}")
     say(f"  in a browser: http://{first.address}/")
     if (tls := cluster.certificate_files) is not None:

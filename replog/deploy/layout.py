@@ -29,6 +29,9 @@ SUBDIRECTORY: Final = f"{HOME_PREFIX}cluster"
 """The home of a project's first service, if that cannot be the project's own directory."""
 BACKUPS_VARIABLE: Final = "REPLOG_BACKUP_VOLUME"
 FIRST_PORT: Final = 7001
+FIRST_SERVICE_PORT: Final = 8001
+SERVICE_PORT_VARIABLE: Final = "REPLOG_SERVICE_PORT_{}"
+"""With a node's number, this names the host's port for a service that has a port of its own."""
 
 
 def generated_compose_file(host: Host, directory: str = ".") -> str | None:

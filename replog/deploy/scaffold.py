@@ -25,6 +25,8 @@ _DISK_ENGINE: Final = """
 # The disk engine of the key-value store has no wheels for Python 3.15 and newer.
 RUN python3 -c "import sys; sys.exit(sys.version_info < (3, 15))" \\
  || /opt/replog/bin/pip install --find-links /wheels "$(echo /wheels/replog-[0-9]*.whl)[disk]\""""
+_SERVICE_PORT: Final = 7100
+"""Inside a container. It is fixed, so that the compose file survives a change of `default_port`."""
 _OTHER_DIRECTORIES: Final = ("backups", "chart", "cluster", "monitoring")
 _NAMES_LIBRARIES: Final = re.compile(r".*\.py|pyproject\.toml|requirements.*\.(txt|in)|Pipfile")
 
@@ -37,6 +39,8 @@ class Deployment:
     service: str
     app: str
     """What the nodes host."""
+    port: int | None = None
+    """The `default_port` of its service: 0 if it is not known, and None without such a service."""
     is_provisional: bool = False
     """The user has named no service, so the first one that they name replaces this default."""
 
@@ -171,6 +175,11 @@ def _render(template: str, deployment: Deployment) -> str:
         "python": "{}.{}".format(*sys.version_info),
         "disk": _DISK_ENGINE if deployment.app == "kv" else "",
     }
+    has_port = deployment.port is not None
+    values["service_address"] = f"\n  REPLOG_SERVICE_BIND_ADDRESS: 0.0.0.0:{_SERVICE_PORT}" if has_port else ""
+    for number in range(1, 6):
+        published = f"${{{layout.SERVICE_PORT_VARIABLE.format(number)}:-{layout.FIRST_SERVICE_PORT + number - 1}}}"
+        values[f"service_port_{number}"] = f', "127.0.0.1:{published}:{_SERVICE_PORT}"' if has_port else ""
     text = (_TEMPLATES / f"{template}.in").read_text(encoding="utf-8")
     return re.sub(r"@(\w+)@", lambda found: values[found[1]], text)
 
@@ -207,6 +216,8 @@ def _files(host: Host, deployment: Deployment, choices: Choices) -> Iterator[tup
         text = source.read_text(encoding="utf-8")
         if source.name == "values.yaml":
             text = text.replace("\napp: kv\n", f"\napp: {json.dumps(deployment.app)}\n")
+            if deployment.port is not None:
+                text = text.replace("  ownPort: null\n", f"  ownPort: {deployment.port or _SERVICE_PORT}\n")
         yield home / name, text
 
 

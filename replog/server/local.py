@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import os
 import signal
 import subprocess
@@ -36,6 +37,7 @@ from replog.server.local_files import (
 )
 from replog.system import platform
 from replog.types import NodeId
+from replog.validation import app_settings
 
 SERVE: Final = (sys.executable, "-m", "replog_program", "serve")
 """`replog serve`, with this interpreter."""
@@ -123,13 +125,14 @@ class LocalCluster:
         Path(local.ready_path).unlink(missing_ok=True)
         if node_id in self._processes:
             self._reap(node_id)  # one that ended by itself
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith("REPLOG_")}
         with open(local.log_path, "ab", opener=private) as log:
             self._processes[node_id] = subprocess.Popen(
                 [*self.command_prefixes.get(node_id, ()), *self.command, "--config", local.config_path],
                 stdin=subprocess.PIPE,
                 stdout=self.stdout,
                 stderr=log,
-                env={name: value for name, value in os.environ.items() if not name.startswith("REPLOG_")},
+                env=inherited | app_settings.variables_in(os.environ),
                 **platform.OWN_PROCESS_GROUP,  # Ctrl-C is for the launcher, which stops its nodes in order
             )
 
@@ -162,6 +165,12 @@ class LocalCluster:
     def is_serving(self, node_id: NodeId) -> bool:
         """Whether the process that was started last serves already."""
         return os.path.exists(self.node(node_id).ready_path)
+
+    def service_addresses(self) -> dict[NodeId, str]:
+        """The address of the service's own port on each node that serves one."""
+        serving = (local for name, local in self.nodes.items() if self.is_running(name) and self.is_serving(name))
+        reports = (json.loads(Path(local.ready_path).read_text(encoding="utf-8")) for local in serving)
+        return {each["node_id"]: each["service_address"] for each in reports if "service_address" in each}
 
     def kill(self, *node_ids: NodeId) -> None:
         """SIGKILL to each at nearly the same time. Returns when they are gone."""

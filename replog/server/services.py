@@ -95,14 +95,14 @@ def _leads_to_state_machine(dotted: str, seen: set[str]) -> bool:
             with suppress(ImportError):
                 found = getattr(importlib.import_module(module), name, None)
                 return isinstance(found, type) and issubclass(found, StateMachine)
-        elif (source := _source_of(module)) is not None:
+        elif (source := source_of(module)) is not None:
             origins = _origins(source, module, name, "".join(f".{word}" for word in rest))
             # The limit ends the search in a module that defines a name by its own attribute.
             return any(_leads_to_state_machine(origin, seen) for origin in origins if len(seen) < 1000)
     return False
 
 
-def _source_of(module: str) -> Path | None:
+def source_of(module: str) -> Path | None:
     names = [module.replace(".", "/") + suffix for suffix in ("/__init__.py", ".py")]
     paths = (Path(parent, name) for parent in (".", "src", *sys.path) for name in names)
     return next((path for path in paths if path.is_file()), None)

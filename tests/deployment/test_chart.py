@@ -435,3 +435,21 @@ def test_a_wrong_value_is_named(value, cause):
 
     assert done.returncode
     assert cause in done.stderr
+
+
+def test_the_port_and_the_settings_of_a_service_reach_its_nodes(tmp_path):
+    def exposed(manifests):
+        (container,) = manifests["StatefulSet", "db-replog"]["spec"]["template"]["spec"]["containers"]
+        address = [each["value"] for each in container["env"] if each["name"] == "REPLOG_SERVICE_BIND_ADDRESS"]
+        return manifests["Service", "db-replog"]["spec"]["ports"][1:], container["ports"][1:], address
+
+    manifests = render("--set=service.ownPort=6379,service.ownNodePort=30379,config.app.data_dir=mine")
+
+    assert exposed(manifests) == (
+        [{"name": "own", "port": 6379, "targetPort": "own", "nodePort": 30379}],
+        [{"name": "own", "containerPort": 7100}],
+        ["0.0.0.0:7100"],
+    )
+    assert configuration(manifests, "db-replog-0", tmp_path).node.app_settings == {"data_dir": "mine"}
+    assert exposed(render()) == exposed(render("--set=service=null")) == ([], [], [])
+    assert "must differ" in helm("--set=service.ownPort=7000").stderr

@@ -22,6 +22,7 @@ maintenance: false
 # The configuration file, by section. For example:
 #   node: {snapshot_entries: 100000, backup_recipients: [age1...]}
 #   etcd: {quota_bytes: 4GiB}
+#   app: {region: eu}
 config: {}
 
 tls:
@@ -40,6 +41,9 @@ service:
   type: ClusterIP
   port: 7000
   nodePort: null
+  # If the application has a service with a port of its own (HasPort), this number exposes it.
+  ownPort: null
+  ownNodePort: null
   externalTrafficPolicy: ""
   loadBalancerClass: ""
   loadBalancerSourceRanges: []

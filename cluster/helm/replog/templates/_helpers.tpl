@@ -56,7 +56,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | 
 {{- $managed := list "node_id" "data_dir" "bind_address" "peer_bind_address" "advertise_address" "initial_members" "join" "expected_size" "certificates" "tls_certificate" "tls_key" "tls_ca" "tls_authority" "app" "backup_to" -}}
 {{- range $section, $settings := .Values.config -}}
 {{- range $name, $_ := $settings -}}
-{{- if has ($name | lower | replace "-" "_") $managed -}}
+{{- if and (ne $section "app") (has ($name | lower | replace "-" "_") $managed) -}}
 {{- fail (printf "config.%s.%s is set by the chart; see values.yaml for the value that controls it" $section $name) -}}
 {{- end -}}
 {{- end -}}

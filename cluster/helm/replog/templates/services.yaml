@@ -42,3 +42,14 @@ spec:
       {{- with $service.nodePort }}
       nodePort: {{ . }}
       {{- end }}
+    {{- with $service.ownPort }}
+    {{- if eq (int .) (int ($service.port | default 7000)) }}
+    {{- fail "service.ownPort must differ from service.port" }}
+    {{- end }}
+    - name: own
+      port: {{ . }}
+      targetPort: own
+      {{- with $service.ownNodePort }}
+      nodePort: {{ . }}
+      {{- end }}
+    {{- end }}

@@ -1,5 +1,6 @@
 {{- $name := include "replog.name" . }}
 {{- $isIPv6 := eq (.Values.ipFamily | default "") "IPv6" }}
+{{- $hasOwnPort := (.Values.service | default dict).ownPort }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -47,6 +48,9 @@ spec:
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: REPLOG_BIND_ADDRESS, value: {{ $isIPv6 | ternary "[::]:7000" "0.0.0.0:7000" | quote }}}
+            {{- if $hasOwnPort }}
+            - {name: REPLOG_SERVICE_BIND_ADDRESS, value: {{ $isIPv6 | ternary "[::]:7100" "0.0.0.0:7100" | quote }}}
+            {{- end }}
             - {name: REPLOG_DATA_DIR, value: /var/lib/replog/data}
             - {name: REPLOG_CERTIFICATES, value: /certificates/$(POD_NAME)}
             # For `kubectl exec POD -- replog ...`.
@@ -55,7 +59,7 @@ spec:
           {{- with .Values.backup.existingSecret }}
           envFrom: [{secretRef: {name: {{ quote . }}}}]
           {{- end }}
-          ports: [{name: replog, containerPort: 7000}]
+          ports: [{name: replog, containerPort: 7000}{{ if $hasOwnPort }}, {name: own, containerPort: 7100}{{ end }}]
           startupProbe:
             httpGet: {path: /livez, port: replog}
             periodSeconds: 2
