@@ -243,7 +243,7 @@ def _is_error(value: object) -> bool:
 def _with_subclasses(error: type[Exception]) -> Iterator[type[Exception]]:
     yield error
     for subclass in sorted(error.__subclasses__(), key=_retryable_first):
-        if subclass.__module__.startswith("replog."):
+        if subclass.__module__.startswith("replog.") and not subclass.__name__.startswith("_"):
             yield from _with_subclasses(subclass)
 
 

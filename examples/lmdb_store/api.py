@@ -16,7 +16,7 @@ class StoreApi(Service):
         return {"store": route}
 
     def command_role(self, command: bytes) -> ClientRole:
-        is_for_writers = json.loads(command)[0] in ("put", "delete")
+        is_for_writers = json.loads(command)[0] in ("put", "add", "expire", "delete")
         return ClientRole.WRITER if is_for_writers else ClientRole.ADMIN
 
     def describe_command(self, command: bytes) -> tuple[str, str]:

@@ -3,6 +3,7 @@
 Commands and queries are JSON arrays:
 
     ["put", KEY, VALUE, TTL_MS]   ["delete", KEY]   ["limit", KEYS_MAX]
+    ["add", KEY, NUMBER]          ["expire", KEY, TTL_MS]
     ["get", KEY]                  ["changes", AFTER_REVISION]
 """
 
@@ -13,6 +14,7 @@ from typing import Any, BinaryIO
 
 from api import StoreApi
 from prometheus_client.core import GaugeMetricFamily
+from resp import RedisApi
 from table import RECORD, Table, TableSnapshot
 
 import replog
@@ -36,7 +38,7 @@ class Store(replog.DiskStateMachine, replog.LongPolling, replog.HasMetrics, HasS
         self.deadlines: list[tuple[int, str]] = []  # a heap, which may hold outdated items
 
     def node_services(self, context: ServiceContext) -> list[Service]:
-        return [StoreApi(context, lambda: self.counters["keys_max"] - self.counters["keys"])]
+        return [StoreApi(context, lambda: self.counters["keys_max"] - self.counters["keys"]), RedisApi(context)]
 
     def read(self, row: str) -> Any:
         return json.loads(self.table.get(row.encode()) or b"null")
@@ -47,22 +49,37 @@ class Store(replog.DiskStateMachine, replog.LongPolling, replog.HasMetrics, HasS
     # -- commands --
 
     def apply(self, entry: replog.Entry) -> bytes:
+        result: dict[str, int] = {}
         match json.loads(entry.payload):
             case ["put", str(key), str(value), int(ttl_ms)] if 0 <= ttl_ms < 2**40:
-                if len(value.encode()) > VALUE_BYTES_MAX:
-                    raise ValueError(f"a value may have up to {VALUE_BYTES_MAX} bytes")
-                is_new = self.read(f"key/{checked(key)}") is None
-                if is_new and self.counters["keys"] >= self.counters["keys_max"]:
-                    raise ValueError("the store is full")
-                self.change(key, value, entry.time + ttl_ms if ttl_ms else None)
+                self.put(checked(key), value, entry.time + ttl_ms if ttl_ms else None)
+            case ["add", str(key), int(step)]:
+                present = self.read(f"key/{checked(key)}")
+                result["value"] = (0 if present is None else int(present)) + step
+                if not -(2**63) <= result["value"] < 2**63:
+                    raise ValueError("a counter has 64 bits")
+                self.put(key, str(result["value"]), self.read(f"ttl/{key}"))
+            case ["expire", str(key), int(ttl_ms)] if ttl_ms < 2**40:
+                present = self.read(f"key/{checked(key)}")
+                result["found"] = present is not None
+                if present is not None:
+                    self.change(key, present if ttl_ms > 0 else None, entry.time + ttl_ms if ttl_ms > 0 else None)
             case ["delete", str(key)]:
-                self.change(checked(key), None)
+                result["found"] = self.read(f"key/{checked(key)}") is not None
+                self.change(key, None)
             case ["limit", int(keys_max)] if keys_max >= 0:
                 self.counters["keys_max"] = keys_max
                 self.write("counters", self.counters)
             case _:
-                raise ValueError("expected put, delete or limit, with its arguments")
-        return json.dumps({"revision": self.counters["revision"]}).encode()
+                raise ValueError("expected put, add, expire, delete or limit, with its arguments")
+        return json.dumps({"revision": self.counters["revision"], **result}).encode()
+
+    def put(self, key: str, value: str, deadline: int | None) -> None:
+        if len(value.encode()) > VALUE_BYTES_MAX:
+            raise ValueError(f"a value may have up to {VALUE_BYTES_MAX} bytes")
+        if self.read(f"key/{key}") is None and self.counters["keys"] >= self.counters["keys_max"]:
+            raise ValueError("the store is full")
+        self.change(key, value, deadline)
 
     def change(self, key: str, value: str | None, deadline: int | None = None) -> None:
         self.counters["keys"] += (value is not None) - (self.read(f"key/{key}") is not None)

@@ -11,6 +11,7 @@ from replog.testing import check_state_machine, cluster
 def test_the_store_follows_the_rules() -> None:
     commands = [encode("put", "a", "1", 0), encode("put", "b", "2", 500), encode("delete", "a"), encode("limit", 1)]
     commands += [encode("put", "c", "3", 0), encode("put", "long" * 200, "4", 0)]  # both are refused
+    commands += [encode("add", "b", 5), encode("expire", "b", 900), encode("expire", "a", 1), encode("expire", "b", 0)]
     check_state_machine(Store, commands, queries=[encode("get", "a"), encode("get", "b"), encode("changes", 0)])
 
 

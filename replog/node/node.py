@@ -230,9 +230,10 @@ class Node(EmbeddedAccess):
         """Transfer leadership, finish the work in flight, and close everything.
 
         If the cluster has a standby, a voter first gives it its vote, for which it waits up to
-        three election timeouts. Services get up to eight seconds to drain, and then HTTP requests
-        and etcd's calls get one second. The writes that were forwarded to the leader then get one
-        second, and further ones are refused.
+        three election timeouts. The clients of a service's port get two seconds for their replies.
+        Services get up to eight seconds to drain, and then HTTP requests and etcd's calls get one
+        second. The writes that were forwarded to the leader then get one second, and further ones
+        are refused.
 
         Stopping twice is harmless. The shutdown completes even if the caller is cancelled.
         """

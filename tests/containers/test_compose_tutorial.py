@@ -21,6 +21,7 @@ from tests import ROOT
 from tests.containers import images
 from tests.containers.compose import FIVE, wait_for
 from tests.containers.guide import commands
+from tests.support.redis_writers import writing
 
 pytestmark = [pytest.mark.containers, pytest.mark.exhaustive, pytest.mark.timeout(2400)]
 
@@ -197,6 +198,8 @@ def test_the_store_of_its_own_tutorial(clones):
     clone = clones[0]
     shutil.copytree(ROOT / "examples/lmdb_store", clone.directory, dirs_exist_ok=True)
     write, start = commands("state-machines", "Deploy the example").strip().splitlines()
+    ports = free_ports(3)
+    clone.environment |= {f"REPLOG_SERVICE_PORT_{number}": str(port) for number, port in enumerate(ports, 1)}
 
     clone.shell(write)
     clone.prepare()
@@ -205,6 +208,25 @@ def test_the_store_of_its_own_tutorial(clones):
     assert '{"value": "ann", "revision": 1}' in clone.shell(
         commands("state-machines", "Deploy the example", position=1)
     )
+
+    store, protocol = clone.directory / "store.py", clone.directory / "resp.py"
+    with writing(ports, clone.directory / ".replog/client") as advance:
+        clone.shell(f"docker compose kill {(leader := clone.status()['leader'])}")
+        advance()
+        clone.shell(f"docker compose start {leader}")
+        store.write_text(store.read_text().replace("PAGE = 1000", "PAGE = 500"))
+        clone.shell("replog compose upgrade")
+        advance()
+
+        # A release that takes its service's port before the node does.
+        source, others = protocol.read_text(), clone.shell("docker compose ps --quiet node2 node3")
+        taking = "import socket, sys\ntaken = 'serve' in sys.argv and socket.create_server(('0.0.0.0', 7100))\n"
+        protocol.write_text(source + taking)
+        assert "node1 keeps stopping" in clone.shell("replog compose upgrade 2>&1 || true")
+        assert clone.shell("docker compose ps --quiet node2 node3") == others
+        advance()
+        protocol.write_text(source)
+        clone.shell("replog compose upgrade")
 
 
 def test_an_application_reaches_two_services(clones):

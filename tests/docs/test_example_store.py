@@ -24,7 +24,7 @@ def test_its_own_tests_pass():
 
 def test_the_manual_quotes_it():
     fragments = samples("docs/state-machines.md", "py") + samples("docs/reference/state-machines.md", "py")
-    of_other_classes = ("def long_poll_condition", "def start_query", "def state_files")
+    of_other_classes = ("def long_poll_condition", "def start_query", "def state_files", "import redis")
     quoted = [each for each in fragments if not each.startswith(of_other_classes)]
 
     assert quoted

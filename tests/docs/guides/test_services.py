@@ -159,7 +159,7 @@ def test_the_state_machine_is_served_and_passes_its_cluster_test():
 
 def test_the_example_store_answers_its_http_calls():
     shutil.copytree(ROOT / "examples" / "lmdb_store", ".", dirs_exist_ok=True)
-    *_, calls = samples("docs/state-machines.md", "sh")
+    (calls,) = [each for each in samples("docs/state-machines.md", "sh") if "curl" in each]
     calls = calls.replace(".replog/client", "data/certificates/client")
 
     with up("replog up store:Store --port 7001") as (addresses, _):

@@ -14,6 +14,7 @@ import json
 import logging
 import ssl
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -320,6 +321,7 @@ async def test_the_service_meets_the_contract(name, hosting, at, tmp_path, caplo
         config = NodeConfig(
             node_id=node_id, data_dir=str(tmp_path / node_id), bind_address=members[node_id], certificates=certificates
         )
+        config = replace(config, service_bind_address="127.0.0.1:0")
         if hosting == "embedded":
             return Node(cluster, config, make_machine(subject.app))
         process = ProcessConfig(app=subject.app)
