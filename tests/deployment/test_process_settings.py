@@ -53,12 +53,12 @@ async def test_sighup_applies_what_it_can_names_the_rest_and_ignores_a_broken_fi
     original = Path(local.config_path).read_text()
     edited = original.replace("[process]", '[process]\nlog_format = "JSON"').replace("tick_ms = 20", "tick_ms = 25")
 
-    news = await reload(cluster, "n1", edited + '[etcd]\nquota_bytes = "1 KiB"\n', "restart")
+    news = await reload(cluster, "n1", edited + '[etcd]\nquota_bytes = "1 KiB"\n[app]\nregion = "eu"\n', "restart")
 
     records = map(json.loads, news[news.index('{"time"') :].splitlines())  # text lines may precede the reload
     assert [(each["level"], each["message"]) for each in records if re.search("reload|restart", each["message"])] == [
         ("info", "reloaded the configuration: process.log_format = json, etcd.quota_bytes = 1024"),
-        ("warning", "these changes need a restart: cluster.tick_ms"),
+        ("warning", "these changes need a restart: cluster.tick_ms, app.region"),
     ]
     assert "replog_kv_quota_bytes 1024.0" in fetch(local, "/metrics")
 

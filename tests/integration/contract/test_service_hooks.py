@@ -2,13 +2,16 @@
 
 import asyncio
 import sys
+from contextlib import suppress
 
 import pytest
 from prometheus_client import generate_latest
 from prometheus_client.core import GaugeMetricFamily
 
 from replog.errors import ConfigError, StateMachineFailed
+from replog.server.state_machine import make_machine
 from replog.service import HasLifecycle, Route, Service
+from replog.testing import cluster as simulated
 from replog.testing import virtual_time
 from replog.testing.shell import VirtualCluster
 from replog.types import CommandError
@@ -233,3 +236,33 @@ async def test_the_context_proposes_batches_and_long_polls():
 
         assert (first, type(refused), second) == (b"1", CommandError, b"2")
         assert await context.long_poll(b"") == b"2"
+
+
+async def test_a_route_that_ignores_its_cancellation_does_not_hold_up_a_stop(tmp_path):
+    has_begun, may_end = asyncio.Event(), asyncio.Event()
+
+    async def stubborn(_):
+        has_begun.set()
+        while not may_end.is_set():
+            with suppress(asyncio.CancelledError):
+                await may_end.wait()
+
+    class Faulty(Service):
+        def routes(self):
+            return {"x": lambda _: Route(operation="x", role="reader", run=stubborn)}
+
+    authority = Authority(tmp_path)
+    async with nodes(1, authority=authority, make_machine=lambda: Lines(Faulty)) as cluster:
+        caller = Caller(cluster.nodes["n1"].bound_address, authority.client("anna"))
+        call = asyncio.create_task(caller.http("POST", "/v1/x"))
+        await has_begun.wait()
+    may_end.set()
+    await asyncio.gather(call, return_exceptions=True)
+
+
+@pytest.mark.parametrize("app", ["kv", "sql", "events"])
+def test_no_metric_of_a_built_in_service_is_omitted(app):
+    with simulated(lambda: make_machine(app), size=1) as cluster:
+        node = cluster.nodes["n1"]
+        assert f"replog_{app}_".encode() in generate_latest(node.registry)
+        assert not failures_of(node)
