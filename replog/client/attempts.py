@@ -26,7 +26,16 @@ from replog.client.nearest import ReadTarget
 from replog.client.pipeline import Pipeline, PipelinedCall
 from replog.client.retry import Retry, decide, pause_seconds_max
 from replog.client.sessions import SessionSource
-from replog.errors import Busy, ClientClosed, NotLeader, OutcomeUnknown, ReplogError, SessionExpired, Unavailable
+from replog.errors import (
+    Busy,
+    ClientClosed,
+    DiskFull,
+    NotLeader,
+    OutcomeUnknown,
+    ReplogError,
+    SessionExpired,
+    Unavailable,
+)
 from replog.net.backoff import jittered_backoff
 from replog.net.scheduling import Tasks, cancel_and_wait, sleep_unless
 from replog.types import MISSING_PREDECESSOR
@@ -112,6 +121,8 @@ class Attempts:
         """Handle a failed attempt: wake or start the call's retry task, or fail the call."""
         if isinstance(error, OutcomeUnknown):
             call.maybe_appended = True
+        elif isinstance(error, DiskFull) and isinstance(call, PipelinedCall) and call.refuse_appends(error):
+            error = Busy(MISSING_PREDECESSOR, 0, 0)  # the rest is sent again at once, in its place
         is_out_of_order = isinstance(error, Busy) and error.what == MISSING_PREDECESSOR
         if isinstance(call, PipelinedCall):
             if decide(error) is Retry.NO:  # the later batches need not be sent again for this

@@ -121,6 +121,7 @@ async def _poll(
     call.waits, call.may_block_node = waits, False  # watches and locks must move on from a stuck node
     if max_age is not None:
         call.consistency, call.staleness_max_ms = "stale", round(max_age * 1000)
+        call.is_stale_read = True
     future = call.add(request)
     attempts.begin(call)
     try:

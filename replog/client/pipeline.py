@@ -14,15 +14,25 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable, Iterator
-from itertools import count
+from itertools import compress, count
 from typing import TYPE_CHECKING, Final
 
 from replog.client.call import OnFailure
+from replog.client.futures import set_error
 from replog.client.requests import ProposeCall
 from replog.client.sessions import NumberedBatch
-from replog.errors import Busy, ClientClosed, DeadlineExceeded, OutcomeUnknown, ReplogError, SessionExpired, Unavailable
+from replog.errors import (
+    Busy,
+    ClientClosed,
+    DeadlineExceeded,
+    DiskFull,
+    OutcomeUnknown,
+    ReplogError,
+    SessionExpired,
+    Unavailable,
+)
 from replog.rpc import client_pb2 as pb
-from replog.types import MISSING_PREDECESSOR
+from replog.types import MISSING_PREDECESSOR, OrderedCommand
 
 if TYPE_CHECKING:
     from replog.client.connection import NodeConnection
@@ -107,6 +117,18 @@ class PipelinedCall(ProposeCall):
         if cause is not None and self.last_error is None and not self.in_flight:
             self.last_error = Unavailable(f"an earlier command waits: {cause}") if _is_doubt(cause) else cause
         return super().error_of_giving_up(reason, error)
+
+    def refuse_appends(self, error: DiskFull) -> bool:
+        """Fail each `OrderedCommand`, and return whether other commands are left to send again.
+
+        A full disk refuses a whole batch for one append, and would accept a consumer's commit.
+        """
+        appends = [isinstance(each, OrderedCommand) for each in self.items]
+        if self.whole is not None or self.maybe_appended or all(appends) or not any(appends):
+            return False
+        for future in compress(self.futures, appends):
+            set_error(future, error)
+        return self._keep(lambda item, _: not isinstance(item, OrderedCommand))
 
     def client_closed(self) -> None:
         if self.filler is not None and not self.round:  # it has waited for an earlier batch

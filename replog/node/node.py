@@ -320,13 +320,12 @@ class Node(EmbeddedAccess):
         if type(command) is not bytes:
             if isinstance(command, OrderedCommand):
                 self._group.writes.require_order(command.filler)
-                command = bytes(command)
             check_bytes("command", command)
         if timeout is not None:
             return await within(timeout, self.propose(command))
         inbox = self._group.running().inbox
         if len(command) <= inbox.command_bytes_max:  # the last turn has made all checks
-            return await inbox.add(command)
+            return await inbox.add(command if type(command) is bytes else bytes(command))
         return await self._group.writes.own.submit(command)
 
     def submit(self, command: bytes) -> asyncio.Future[bytes]:
@@ -346,8 +345,7 @@ class Node(EmbeddedAccess):
             return inbox.add(command)
         if isinstance(command, OrderedCommand):  # the `propose` of a subclass may have passed it on
             self._group.writes.require_order(command.filler)
-            command = bytes(command)
-        if type(command) is bytes:
+        if type(command) is bytes or isinstance(command, OrderedCommand):
             with suppress(ReplogError, RuntimeError):  # the future of `propose` gets the same error
                 return self._group.writes.own.submit(command)
         return asyncio.get_running_loop().create_task(self.propose(command))

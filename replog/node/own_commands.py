@@ -22,7 +22,7 @@ from replog.client.futures import set_error, set_result
 from replog.client.requests import BATCH_BYTES_MAX, BATCH_ITEMS_MAX
 from replog.errors import NotLeader, ReplogError
 from replog.net.scheduling import Tasks
-from replog.node.driver.inbox import OwnGroup
+from replog.node.driver.inbox import Inbox, OwnGroup
 from replog.node.driver.owner import Owner
 from replog.node.driver.waiters import error_of
 from replog.node.group_context import GroupContext
@@ -74,6 +74,10 @@ class _Request(OwnGroup):
 
     def done(self) -> bool:
         return self.future.done()
+
+    def enter(self, inbox: Inbox) -> None:
+        """The state machine must get plain bytes here too, and not an `OrderedCommand`."""
+        inbox.add_own_group([bytes(self.commands[0])] if self.is_single else self.commands, self)
 
     def set_result(self, results: list[Result]) -> None:
         if self.interrupted is not None and (lost := next((each for each in results if type(each) is Refusal), None)):
@@ -130,7 +134,7 @@ class OwnCommands:
             assert self._forwarding.client is not None
             return self._forwarding.client.submit(command)  # in a batch with those of other callers
         if is_renewing.get() and not self._is_forwarding and _leads(owner):
-            return owner.inbox.add(command)
+            return owner.inbox.add(bytes(command))
         return self._start(owner, [command], is_single=True)
 
     def submit_many(self, commands: list[bytes]) -> asyncio.Future[list[Result]]:
@@ -145,7 +149,7 @@ class OwnCommands:
             assert self._forwarding.client is not None
             _forward(request, self._forwarding.client)
         elif self._passing_on is None and not self._is_forwarding and _leads(owner) and not owner.inbox.is_full:
-            owner.inbox.add_own_group(commands, request)
+            request.enter(owner.inbox)
         else:
             self._waiting.append(request)
             self._begin_passing_on()
@@ -244,7 +248,7 @@ class OwnCommands:
         self._is_forwarding = False
         while self._waiting and not owner.inbox.is_full:
             if not (request := self._waiting.popleft()).done():
-                owner.inbox.add_own_group(request.commands, request)
+                request.enter(owner.inbox)
         if self._waiting:
             await owner.inbox.until_drained()
 

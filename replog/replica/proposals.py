@@ -73,6 +73,7 @@ class Proposals:
         if state.application.may_change and not _has_built_in_screen(state.application.state_machine):
             self.begin_screening()
         self._admission = admission
+        self._capabilities = context.capabilities
         self._clock_records = clock_records
         self._own = Numbers()
         """The next sequence numbers for local proposals in the current term."""
@@ -180,8 +181,11 @@ class Proposals:
         if self._core.is_leader and session == self._core.term and not self._has_given(numbers, len(payloads)):
             return MalformedMessage(f"session {session} belongs to the leader, which never issued {numbers.first}")
         highest = self._logged.highest(session, self._core.term)
-        is_ordered = numbers.is_ordered and self._core.is_leader and self._application.cluster_version >= VERSION_16
+        # A client relies on the check once any node has applied version 16, and this one may lag.
+        is_ordered = numbers.is_ordered and self._core.is_leader and self._is_order_logged
         has_gap = is_ordered and numbers.first - 1 > highest
+        if has_gap and self._application.cluster_version < VERSION_16:
+            return Busy(MISSING_PREDECESSOR, numbers.first - 1, highest)
         # A full disk causes a gap with each refusal. Neither the entry that would close the gap nor
         # the wait for the predecessor is of use to commands that are refused next.
         if has_gap and (no_space := self._lack_of_space(payloads)) is not None:
@@ -208,6 +212,10 @@ class Proposals:
         if numbers.settled and session in sessions:
             self._settled[session] = numbers.settled
         return numbers
+
+    @property
+    def _is_order_logged(self) -> bool:
+        return self._application.cluster_version >= VERSION_16 or self._capabilities.required_version() >= VERSION_16
 
     def _lack_of_space(self, payloads: Sequence[bytes]) -> ReplogError | None:
         """Predict the refusal of `_append` for lack of space, without framing the commands."""

@@ -7,6 +7,7 @@ import pytest
 
 import replog
 from replog.errors import Unavailable
+from replog.kv import KeyValueClient, KeyValueStore
 from replog.testing.shell import VirtualCluster
 from tests.unit.events.test_client import now, virtual
 
@@ -153,3 +154,21 @@ async def test_with_several_given_nodes_it_takes_the_next_when_one_fails():
             assert (await readers(cluster, client, 1))[0] == [middle]
             cluster.kill(middle)
             assert (await readers(cluster, client, 1))[0] == [near]
+
+
+@virtual
+async def test_a_watch_uses_the_given_node_too():
+    async with VirtualCluster(KeyValueStore) as cluster:
+        leader = await cluster.leader()
+        given = min(set(cluster.names) - {leader})
+        async with cluster.client([cluster.addresses[given]], follow_leader=False) as client:
+            store = KeyValueClient(client)
+            await store.put(b"key", b"first")
+            waiting = asyncio.ensure_future(anext(aiter(store.watch(b"key"))))
+            await asyncio.sleep(0.5)
+
+            assert [name for name, node in cluster.nodes.items() if node._group.owner.commit_waiters.is_there] == [
+                given
+            ]
+            await store.put(b"key", b"second")
+            await waiting

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from replog.errors import ClientClosed, DeadlineExceeded, OutcomeUnknown, ProposalTooLarge, Unavailable
+from replog.errors import ClientClosed, DeadlineExceeded, DiskFull, OutcomeUnknown, ProposalTooLarge, Unavailable
 from replog.events import EventLog, EventLogService, VersionConflict, protocol
 from replog.testing.shell import VirtualCluster, run
 from tests.unit.events.test_client import data_of, now, virtual
@@ -207,3 +207,23 @@ async def test_an_append_that_joins_a_waiting_batch_gets_its_whole_timeout():
         assert now() - began == pytest.approx(0.3, abs=0.01)
         cluster.heal()
         assert (await outcomes(*appends))[0] == 2
+
+
+@pytest.mark.parametrize("kind", ACCESSES)
+@pytest.mark.parametrize("version", [15, 16])
+@virtual
+async def test_a_full_disk_refuses_an_append_but_not_the_commit_beside_it(kind, version):
+    async with (
+        connected(kind, version=version) as (cluster, access),
+        EventLog(access).consumer("c", "first") as consumer,
+    ):
+        record = await anext(aiter(consumer))
+        for disk in cluster.disks.values():
+            disk.free_bytes = 40 << 20
+        await asyncio.sleep(3)
+        refusals = 0
+        while refusals < 10:  # the nodes free some space at first
+            refusals = refusals + 1 if await outcomes(start(access, bytes(200_000))) == [DiskFull] else 0
+            await asyncio.sleep(0.5 if refusals else 0)
+
+        assert await outcomes(start(access, bytes(200_000)), consumer.commit(record)) == [DiskFull, type(None)]

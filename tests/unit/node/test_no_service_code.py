@@ -2,7 +2,6 @@
 
 from tests import ROOT
 
-
 ABOUT_KINDS = ("node/machine_kind/", "node/embedded_objects.py")
 """These recognise a wrong state machine, and offer `Node.call`. No other code may branch on it."""
 

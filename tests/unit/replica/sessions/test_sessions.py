@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from replog.errors import MalformedMessage, OutcomeUnknown, SessionExpired
+from replog.errors import Busy, MalformedMessage, OutcomeUnknown, SessionExpired
 from replog.replica.sessions.format import SessionChange, SessionOperation
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, SESSION_MS_MAX, Limits, Sessions
 from replog.types import Entry, Numbers, Origin, Refusal, Term, Time
@@ -353,3 +353,17 @@ def test_a_leader_whose_wake_up_was_lost_wakes_the_state_machine_in_its_next_ter
     cluster.tick(60)
 
     assert commands_of(cluster) == [[b"a", b"woken"]] * 3
+
+
+def test_a_leader_checks_the_order_before_it_has_applied_the_cluster_version() -> None:
+    cluster, waiter = LocalCluster(), object()
+    leader = cluster.elect()
+    leader.replica.capabilities.raise_to(16)
+    assert leader.replica.application.cluster_version < 16
+
+    leader.inputs.groups.append(([b"second"], waiter, Numbers(CLIENT, 2, opens=True, is_ordered=True, after=1)))
+    cluster.stabilize()
+
+    assert isinstance(leader.failures[waiter], Busy)
+    assert propose(cluster, "n1", Numbers(CLIENT, 1, opens=True, is_ordered=True), b"first")
+    assert commands_of(cluster) == [[b"first"]] * 3
