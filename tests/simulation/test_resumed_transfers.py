@@ -117,6 +117,17 @@ async def the_sender_dies():
         assert scene.restored - killed < 2.3 * scene.half_seconds, "a voter that writes need has waited"
 
 
+async def the_sender_cannot_read():
+    async with half_sent() as scene:
+        await scene.cluster.nodes[scene.leader]._group.owner.snapshots._reading.acquire()
+        scene.cluster.network.link(scene.other, scene.receiver).change(bytes_per_second=1e9)
+        await scene.transfer()
+        stuck = now()
+        await until(lambda: scene.cluster.nodes[scene.receiver].state_machine.pairs, "it is restored")
+        scene.cluster.nodes[scene.leader]._group.owner.snapshots._reading.release()
+        assert now() - stuck < scene.half_seconds / 2, "a voter that writes need has waited"
+
+
 async def an_older_release_is_allowed():
     async with half_sent(cluster_version_max=15) as scene:
         await scene.transfer()
@@ -134,6 +145,7 @@ async def an_older_release_is_allowed():
         the_nodes_compact_meanwhile,
         the_new_leader_lacks_the_log,
         the_sender_dies,
+        the_sender_cannot_read,
         an_older_release_is_allowed,
     ],
 )
@@ -148,7 +160,8 @@ def test_the_follower_catches_up(scenario, seed):
         (the_leader_hands_over, edit(SnapshotStreams._may_be_resumed, "return", "return False and")),
         (the_nodes_compact_meanwhile, edit(SnapshotStreams._on_notice, "self._installing[target] =", "_ =")),
         (the_nodes_compact_meanwhile, edit(SnapshotStreams.resume, "paused is not None and", "False and")),
-        (the_sender_dies, edit(Resumption._is_worth_waiting, "partial.is_voter and", "False and")),
+        (the_sender_dies, edit(Resumption._is_worth_waiting, "if partial.is_voter:", "if False:")),
+        (the_sender_cannot_read, edit(Resumption._is_worth_waiting, "patience_ticks = min(", "_ = min(")),
     ],
 )
 def test_the_scenario_finds_its_mutant(scenario, mutant):

@@ -5,14 +5,15 @@ its log reaches back to the partly received snapshot, the receiver ignores the o
 former leader for the rest. It tells the new leader so, which keeps that log and sends nothing.
 
 The receiver gives up when the sender no longer has the file, or has been silent for as long as the
-received part has taken. Starting over then at most doubles the time that is lost. A voter does not
-wait for a sender that is disconnected, since writes may need this node in its place.
+received part has taken. Starting over then at most doubles the time that is lost. Writes may need a
+voter, so that waits only for a connected sender, and only as long as a few chunks usually take.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import Final
 
 from replog.cluster_version import VERSION_16
 from replog.replica.context import ReplicaContext
@@ -21,9 +22,12 @@ from replog.replica.inputs import Inputs
 from replog.replica.messages import Message, SnapshotChunk, SnapshotChunkReply, SnapshotRequest
 from replog.replica.snapshots.transfer import NOTICE_TICKS, SnapshotStreams
 from replog.text.loggers import named_logger
-from replog.types import NodeId, SnapshotMeta
+from replog.types import NodeId, SnapshotMeta, Term
 
 logger = named_logger("replog")
+
+_CHUNKS_AWAITED: Final = 8
+"""They arrive in bursts of a send window, and the new leader's offer shares the link."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -32,10 +36,13 @@ class _Partial:
 
     source: NodeId
     meta: SnapshotMeta
+    term: Term
     received_bytes: int
     progressed_tick: int
     spent_ticks: int = 0
     """The time that the received part has taken."""
+    chunks: int = 0
+    """The number of chunks that have arrived in that time."""
     is_resuming: bool = False
     """A leader has offered another snapshot, and this one is being requested from `source`."""
     is_voter: bool = False
@@ -48,6 +55,7 @@ class Resumption:
         self._agenda = context.agenda
         self._capabilities = context.capabilities
         self._streams = streams
+        self._election_ticks = context.cluster.election_timeout_ticks_max
         self._partial: _Partial | None = None
         self._given_up: tuple[NodeId, SnapshotMeta] | None = None
         """Late chunks of this transfer would discard what the leader has sent since."""
@@ -86,12 +94,18 @@ class Resumption:
             self._partial = None
         elif partial is not None and partial.meta == chunk.meta:
             if received_bytes > partial.received_bytes:
-                partial.spent_ticks += now_ticks - partial.progressed_tick
-                partial.progressed_tick = now_ticks
+                if chunk.term == partial.term:  # otherwise the time includes an election
+                    partial.spent_ticks += now_ticks - partial.progressed_tick
+                    partial.chunks += 1
+                partial.progressed_tick, partial.term = now_ticks, chunk.term
             partial.source, partial.received_bytes, partial.is_resuming = chunk.source, received_bytes, chunk.requested
         elif chunk.log_from and not chunk.meta.needs_files:  # the files of such a snapshot come from any member
             self._partial = _Partial(
-                source=chunk.source, meta=chunk.meta, received_bytes=received_bytes, progressed_tick=now_ticks
+                source=chunk.source,
+                meta=chunk.meta,
+                term=chunk.term,
+                received_bytes=received_bytes,
+                progressed_tick=now_ticks,
             )
         else:
             self._partial = None
@@ -113,9 +127,13 @@ class Resumption:
     def _is_worth_waiting(self, partial: _Partial) -> bool:
         if partial.meta.index <= self._core.committed_index:
             return False
-        if partial.is_voter and not self._capabilities.is_connected(partial.source):
-            return False
-        return self._streams.now_ticks - partial.progressed_tick < partial.spent_ticks
+        patience_ticks = partial.spent_ticks
+        if partial.is_voter:
+            if not self._capabilities.is_connected(partial.source):
+                return False
+            chunk_ticks = partial.spent_ticks // max(1, partial.chunks)
+            patience_ticks = min(patience_ticks, 2 * self._election_ticks + _CHUNKS_AWAITED * chunk_ticks)
+        return self._streams.now_ticks - partial.progressed_tick < patience_ticks
 
     def _ask(self, inputs: Inputs) -> Iterator[Send]:
         """Repeat the request to the sender, and the notice to the leader."""
