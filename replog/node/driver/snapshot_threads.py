@@ -43,6 +43,8 @@ class SnapshotThreads:
     async def _compute(self, effect: Compute) -> None:
         try:
             await asyncio.get_running_loop().run_in_executor(self._threads, effect.work)
+        except LocalFailure as error:  # `done` stops the node
+            self.local_failure = error
         finally:
             effect.done()
             self._inbox.wake()

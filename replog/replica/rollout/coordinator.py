@@ -105,6 +105,8 @@ class Rollout:
         """The furthest that a transfer has come, by the switch's index and the receiver."""
         self._stale_tick = 0
         """The last tick at which no leader had confirmed this node's state."""
+        self._exact_tick = 0
+        """The last tick at which the state was not provisional."""
         self._has_rejoined = False
         """Since its start, this node has been up to date with no switch due. See `unfinished`."""
         self._snapshot_due: Index = 0
@@ -238,9 +240,7 @@ class Rollout:
             has_exact_peer=any(each.decides for each in exact.values()),
             has_waiting_reads=bool(state.reads.highest_index),
         )
-        # An exact node asks for no reports, and may become provisional before the next tick.
-        has_unheard_peers = not provisional.is_provisional or bool(self._unheard_voters(peers))
-        provisional.observe_copies(has_exact_copy=bool(exact), has_unheard_peers=has_unheard_peers)
+        provisional.observe_copies(has_exact_copy=bool(exact), has_unheard_peers=self._awaits_reports(peers))
         self._trust.tick()
         self._choose_reader(exact)
         self._limit_wait_for_restart(peers)
@@ -275,6 +275,14 @@ class Rollout:
         self._fetcher.tick(now_ticks, peers, exact, self._recent_index)
         self._schedule_snapshot_for_restart()
         yield from state.snapshots.cover(self._snapshot_due)
+
+    def _awaits_reports(self, peers: _Reports) -> bool:
+        """Whether a report may yet show an exact peer. Only a provisional node asks for one."""
+        if not self._provisional.is_provisional:
+            self._exact_tick = self._now_ticks
+            return True
+        is_patient = self._now_ticks - self._exact_tick < self._trust.verification.patience_ticks
+        return is_patient and bool(self._unheard_voters(peers))
 
     def _schedule_snapshot_for_restart(self) -> None:
         """Until the next snapshot, a restart would need `discard` or `replog accept` once more."""

@@ -153,3 +153,19 @@ async def test_a_failed_flush_stops_its_node():
 def test_the_scenario_finds_its_mutant(scenario, mutant):
     with edited(mutant), pytest.raises(AssertionError):
         run(scenario(), seed=1)
+
+
+@virtual
+async def test_a_voter_that_sends_no_report_does_not_block_the_change_of_code():
+    async with Shops(Shop) as cluster:
+        leader, follower, silent = await cluster.by_role()
+        await cluster.order(cluster.nodes[leader])
+        await asyncio.sleep(3)
+        for name in cluster.names:
+            cluster.kill(name)
+        await cluster.deploy("refactored", leader, follower)
+        await cluster.leader()
+        await cluster.deploy("refactored", silent)
+        cluster.nodes[silent]._group.owner.replica.state.auditor.reporter.send = lambda *_, **__: ()
+
+        assert await asyncio.wait_for(cluster.order(cluster.nodes[leader]), 20) == 3

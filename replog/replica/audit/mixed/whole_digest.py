@@ -106,8 +106,8 @@ class WholeDigest:
     def get(self, *, may_flush: bool) -> Parts | None:
         """Return the parts, which are empty if the state has no digest; or None until then."""
         was_denied = may_flush and not self._may_flush and self._parts == {} and self.needs_flush
+        self._may_flush = may_flush  # the flush may have to wait, and the latest answer counts
         if self._begun_at != self._position or was_denied:
-            self._may_flush = may_flush
             self._begun_at, self._parts, self.snapshot_error = self._position, None, None
             self._steps = self._application.digest(self._applier.applied_index, None)
             self._agenda.after_writes.add(self._step)
@@ -155,7 +155,7 @@ class WholeDigest:
             return
         application, index = self._application, self._applier.applied_index
         is_on_disk, term = application.disk_machine is not None, self._core.term_at(index)
-        if is_on_disk and not term:  # no checkpoint is possible before the first entry
+        if is_on_disk and not (term and self._may_flush):
             self._parts = {}
             return
         try:
@@ -177,6 +177,7 @@ class WholeDigest:
                 errors.append(error)
             except LocalFailure as error:
                 disk_failures.append(error)
+                raise
 
         def done() -> None:
             if disk_failures:  # `is_writing` stays set, since no further flush may follow
