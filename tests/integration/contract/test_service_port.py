@@ -21,7 +21,7 @@ from replog.testing import virtual_time
 from replog.testing.shell import VirtualCluster
 from tests.integration.cluster_of_nodes import NodeCluster, nodes, until
 from tests.integration.contract.test_own_services import Lines
-from tests.integration.contract.test_service_hooks import Several, failures_of
+from tests.integration.contract.test_service_hooks import Several, failures_of, recording
 from tests.support.certificates import Authority
 
 
@@ -359,3 +359,17 @@ async def test_each_node_of_a_simulated_cluster_has_the_declared_port():
             assert node._endpoints.bound_service_address == f"{node.config.node_id}:22001"
             async with connected(node) as client:
                 assert await client.ask("propose a") == [str(count)]
+
+
+async def test_the_trial_of_a_restore_leaves_the_resources_to_the_real_node(tmp_path):
+    events = []
+    with socket.create_server(("127.0.0.1", port := free_ports(1)[0])):
+        config = NodeConfig(node_id="n1", data_dir=tmp_path, service_bind_address=f"127.0.0.1:{port}")
+        node = Node(
+            ClusterConfig(initial_members={"n1": "127.0.0.1:1"}), config, Several([Talk, recording(events, "a")])
+        )
+        node._group.services.omit_resources()
+        async with node:
+            await until(lambda: not node.not_ready_reason())
+
+    assert events == []
