@@ -124,8 +124,11 @@ async def restores_outlast_an_election_timeout():
             patch.setattr(SnapshotThreads, "restore", restore_slowly)
             patch.setattr(Pulses, "_send", lambda *_: None)  # as if `restore` were one C call that holds the GIL
             leader = await restart_the_followers(cluster)
+            node = cluster.nodes[leader]
+            await until(lambda: not node.is_leader, "the leader hands over")
+            assert node.term == term + 1, "the leader has lost its quorum"
             await cluster.ready()
-        assert cluster.nodes[leader].term == term + 1  # the handover
+        assert node.term == term + 1
 
 
 def test_the_followers_restore_in_turn_so_that_the_leader_keeps_its_quorum():
