@@ -320,6 +320,8 @@ class Node(EmbeddedAccess):
         if type(command) is not bytes:
             if isinstance(command, OrderedCommand):
                 self._group.writes.require_order(command.filler)
+                if timeout is not None:  # the `propose` of a subclass has already seen the append
+                    return await within(timeout, Node.propose(self, command))
             check_bytes("command", command)
         if timeout is not None:
             return await within(timeout, self.propose(command))
