@@ -192,13 +192,13 @@ def run(
     with audit_to(audit_file):
         try:
             with exporting_traces(configuration):
-                code = event_loop.run_to_end(runner, _serve(configuration, make, control, reload))
+                code = runner.run(_serve(configuration, make, control, reload))
         except (CallerError, OperatorError, OSError) as error:
             print_error(error)
             code = EXIT_REFUSED
         finally:
             SIGNAL.uninstall()
-            event_loop.close(runner, code)
+            event_loop.close(runner)
     return code
 
 

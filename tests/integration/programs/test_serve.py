@@ -149,17 +149,42 @@ class Served(Tally, HasServices):
 """
 )
 STUBBORN = """
+import atexit, threading
+from replog.server import event_loop
+
+event_loop._CLOSE_SECONDS_MAX = 2
+atexit.register(print, "atexit has run", file=sys.stderr)
+
+
+def upload():
+    while threading.main_thread().is_alive():
+        time.sleep(0.05)
+    print("the thread has finished", file=sys.stderr)
+
+
 class Mine(Service):
     async def run(self):
-        async def leave():
-            sys.exit(0)
-
-        self.tasks = [asyncio.create_task(each) for each in (leave(), asyncio.to_thread(time.sleep, 3600))]
+        self.task = asyncio.create_task(asyncio.to_thread(upload))
         while True:
             try:
                 await asyncio.sleep(3600)
             except BaseException:
                 pass
+"""
+TIDY = """
+class Mine(Service):
+    async def run(self):
+        try:
+            await asyncio.sleep(3600)
+        finally:
+            await asyncio.sleep(2)
+            print("the clean-up has finished", file=sys.stderr)
+"""
+LEAVING = """
+class Mine(Service):
+    async def run(self):
+        asyncio.get_running_loop().call_later(0.1, sys.exit, 3)
+        await asyncio.sleep(3600)
 """
 FAILING = """
 class Mine(Service, HasLifecycle):
@@ -168,8 +193,16 @@ class Mine(Service, HasLifecycle):
 """
 
 
-async def test_a_service_neither_ends_the_process_nor_keeps_it_alive(tmp_path: Path) -> None:
-    (tmp_path / "app.py").write_text(WITH_SERVICE + STUBBORN)
+@pytest.mark.parametrize(
+    ("service", "lines"),
+    [
+        (STUBBORN, ["run: it has ignored its cancellation", "the thread has finished", "atexit has run"]),
+        (TIDY, ["the clean-up has finished"]),
+    ],
+    ids=["stubborn", "tidy"],
+)
+async def test_the_exit_waits_for_a_clean_up_but_not_for_a_task_that_goes_on(tmp_path, service, lines):
+    (tmp_path / "app.py").write_text(WITH_SERVICE + service)
     port = free_ports(1)[0]
 
     with serve(tmp_path, "app:Served", port) as process:
@@ -182,8 +215,16 @@ async def test_a_service_neither_ends_the_process_nor_keeps_it_alive(tmp_path: P
             process.kill()
 
     assert process.returncode == 0, said
-    assert "has called sys.exit" in said
-    assert "run: it has ignored its cancellation" in said
+    assert [line for line in lines if line not in said] == []
+
+
+def test_the_application_can_end_the_process_outside_its_hooks(tmp_path):
+    (tmp_path / "app.py").write_text(WITH_SERVICE + LEAVING)
+
+    with serve(tmp_path, "app:Served", free_ports(1)[0]) as process:
+        _, said = process.communicate(timeout=60)
+
+    assert process.returncode == 3, said
 
 
 def test_a_service_that_fails_to_start_is_named(tmp_path: Path) -> None:
