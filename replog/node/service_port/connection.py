@@ -50,7 +50,8 @@ class ServedConnection(Connection):
         self._replies: deque[bytes | asyncio.Task[bytes | None]] = deque()
         """A task's result is None if its reply has failed."""
         self._ready_bytes = 0
-        """The size of the replies that were given as bytes, and still wait for their turn."""
+        """The size of the finished replies that still wait for their turn."""
+        self._answers, self._client = shared.answers, slot.caller.quota_key(slot.peer)
         self._room = asyncio.Event()
         self._will_flush = False
 
@@ -73,7 +74,7 @@ class ServedConnection(Connection):
         else:
             check_bytes("reply", reply)
             self._replies.append(bytes(reply))
-            self._ready_bytes += len(reply)
+            self._charge(len(reply))
             self._flush_soon()
         self._slot.hold()
         while self._is_congested():
@@ -125,6 +126,7 @@ class ServedConnection(Connection):
             if isinstance(each, asyncio.Task):
                 each.cancel()
         self._replies.clear()
+        self._charge(-self._ready_bytes)
         self._room.set()
 
     def close(self) -> None:
@@ -144,6 +146,8 @@ class ServedConnection(Connection):
     async def _finish(self, reply: Awaitable[object]) -> bytes | None:
         try:
             if isinstance(data := await reply, bytes):
+                if not self.closed.done():
+                    self._charge(len(data))
                 return data
             self._failures.add("serve", None, wrong_type("a reply", data))
         except BaseException as error:  # noqa: BLE001 - it must end only this connection
@@ -159,6 +163,10 @@ class ServedConnection(Connection):
         if task.cancelled():
             _discard(reply)
         self._flush_soon()
+
+    def _charge(self, size: int) -> None:
+        self._ready_bytes += size
+        self._answers.add(self._client, size)
 
     def _is_congested(self) -> bool:
         is_large = self._calls.size_bytes + self._ready_bytes >= _PENDING_BYTES_MAX
@@ -177,7 +185,6 @@ class ServedConnection(Connection):
         parts, has_failed = list[bytes](), False
         while self._replies and not has_failed:
             if isinstance(first := self._replies[0], bytes):
-                self._ready_bytes -= len(first)
                 parts.append(first)
             elif not first.done():
                 break
@@ -187,7 +194,8 @@ class ServedConnection(Connection):
                 parts.append(data)
             self._replies.popleft()
         if parts:
-            self.stream.write(b"".join(parts))
+            self._charge(-len(output := b"".join(parts)))
+            self.stream.write(output)
         self._room.set()
         assert self._serving is not None
         if has_failed or (self._serving.done() and not self._replies):

@@ -61,6 +61,10 @@ class Talk(Service, HasPort):
     async def answer(self, connection, verb, rest):
         if verb == "leak":
             raise {b"exit": SystemExit, b"cancel": asyncio.CancelledError}[rest]
+        if verb == "large":
+            return b"x" * int(rest)
+        if verb == "never":
+            await asyncio.Event().wait()
         return await line(getattr(connection, verb)(rest)) if verb != "text" else "text"
 
 
@@ -271,6 +275,19 @@ async def test_a_client_that_does_not_read_is_not_read_from():
             client.write(*["bytes 1000000"] * 100, *["propose a", "query"] * 100)
             await until(lambda: charges(node)[2] >= 2**24)
         await until(lambda: not any(charges(node)))
+
+
+async def test_replies_behind_an_unfinished_one_count_as_unsent():
+    async with talking() as cluster:
+        node = cluster.nodes["n1"]
+        async with connected(node) as client:
+            client.write("never", *["large 1000000"] * 10)
+            await until(lambda: charges(node)[2] == 10_000_000)
+            client.write("text", "propose a")
+            await node.propose(b"another client is served")
+            assert len(node.state_machine.lines) == 1
+            await node.stop()
+        assert node._endpoints._client_service.shared.answers.used == 0
 
 
 async def test_a_client_that_stops_reading_is_disconnected(monkeypatch):
