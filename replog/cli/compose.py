@@ -143,7 +143,8 @@ def up(
 def upgrade(
     no_build: Annotated[bool, typer.Option("--no-build", help="Use the image as it is.")] = False,
     no_check: Annotated[
-        bool, typer.Option("--no-check", help="Deploy even if `replog check` rejects the application.")
+        bool,
+        typer.Option("--no-check", help="Deploy even if `replog check` rejects the application, or a voter is stuck."),
     ] = False,
 ) -> None:
     """Deploy new code and settings, one node at a time.

@@ -18,7 +18,7 @@ usage: {0} COMMAND
   setup [NAME]                give this checkout its own project, images and backup directory
   upgrade [OPTION]...         deploy new code and settings, one node at a time
       --no-build              use the image as it is
-      --no-check              deploy even if replog check rejects the application
+      --no-check              deploy even if replog check rejects the application, or a voter is stuck
   page                        open the status page for a browser on this machine
   keygen FILE                 write a new private backup key to FILE, and print its public key
   scale 3|5                   run this many nodes

@@ -33,7 +33,7 @@ def upgrade(cluster: Cluster, *, builds: bool, checks: bool) -> None:
         cluster.offline("node1", "-euc", _CHECK, "check", "yes" if checks else "", program="sh").checked()
         cluster.check_can_start(cluster.current_nodes())
     _warn_of_unknown_settings(cluster)  # after the long output of the build
-    _replace_nodes(cluster)
+    _replace_nodes(cluster, checks=checks)
     cluster.show_status()
 
 
@@ -50,7 +50,7 @@ def _warn_of_unknown_settings(cluster: Cluster) -> None:
             )
 
 
-def _replace_nodes(cluster: Cluster) -> None:
+def _replace_nodes(cluster: Cluster, *, checks: bool) -> None:
     def replace(*nodes: str) -> None:
         cluster.start(nodes, "--no-build")  # keeps those that are up to date
         for node in nodes:
@@ -74,7 +74,8 @@ def _replace_nodes(cluster: Cluster) -> None:
             if other != node and cluster.is_down(other):
                 cluster.remedy = f"repeat the command, which begins with {other}"
                 raise Failure(f"{other} is not ready, so {node} keeps running")
-        _check_is_dispensable(cluster, node)
+        if checks:
+            _check_is_dispensable(cluster, node)
         replace(node)
     cluster.remedy = ""
 
@@ -87,5 +88,8 @@ def _check_is_dispensable(cluster: Cluster, node: str) -> None:
         if not stuck or node in stuck or report["failures_tolerated"]:
             return
         time.sleep(1)
-    cluster.remedy = f"give {stuck[0]} more disk space or memory, or delete data. Then repeat the command"
+    cluster.remedy = (
+        f"give {stuck[0]} more disk space or memory, delete data or reduce the write load. Then repeat the command."
+        f" With --no-check, it goes on, and writes pause while {node} restarts"
+    )
     raise Failure(f"{stuck[0]} takes no new entries, so {node} keeps running")

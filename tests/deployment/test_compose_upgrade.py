@@ -111,6 +111,15 @@ def test_a_stuck_voter_is_replaced_first_and_counts_as_no_spare(upgrade, tmp_pat
     assert ("node2 takes no new entries, so node1 keeps running" in done.stderr) == bool(done.returncode)
 
 
+def test_the_option_that_the_refusal_names_deploys_despite_a_stuck_voter(upgrade, tmp_path):
+    (tmp_path / "status.json").write_text(json.dumps({"stuck_voters": ["node2"], "failures_tolerated": 0}))
+    assert "With --no-check" in upgrade()[0].stderr
+
+    done, replaced = upgrade("--no-check")
+
+    assert (done.returncode, replaced) == (0, ["node2", "node1", "node3"])
+
+
 def test_a_misspelled_setting_is_named(upgrade, tmp_path):
     shutil.copy(ROOT / "docker-compose.yml", tmp_path)
     lines = ("\ufeffREPLOG_BACKUP_RECIPENTS=a", "export REPLOG_TICK = 5", "# REPLOG_OLD=1", "OTHER=REPLOG_X=1")
