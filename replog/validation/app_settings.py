@@ -23,7 +23,7 @@ VARIABLE_PREFIX: Final = "REPLOG_APP_"
 
 
 def _text(source: str, value: object) -> str:
-    """Unlike replog's own names, an application's text may begin or end with a space or a quote."""
+    """Unlike replog's own names, such text in a file may begin or end with a space or a quote."""
     return value if isinstance(value, str) else parsing.string(source, value)
 
 
@@ -97,6 +97,15 @@ class AppSettings:
         return f"{self._sources.path}: {SECTION}.{name}" if name in self._values else f"{SECTION}.{name}"
 
     def _filled(self, kind: type[_T]) -> _T:
+        try:
+            return self._built(kind)
+        except ConfigError as error:
+            secrets = [each.name for each in _fields(kind) if not each.repr]
+            if error.value is None or error.field not in {*map(_variable, secrets), *map(self._source, secrets)}:
+                raise
+            raise ConfigError(error.field, "(hidden)", error.allowed) from None
+
+    def _built(self, kind: type[_T]) -> _T:
         values: dict[str, object] = {}
         sources: dict[str, str] = {}
         for field in _fields(kind):

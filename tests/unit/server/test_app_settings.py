@@ -36,6 +36,8 @@ class Settings:
     def __post_init__(self):
         if self.ratio > 1:
             raise ValueError("ratio must not exceed 1")
+        if self.password.startswith("short"):
+            raise ConfigError("password", self.password, "a longer one")
         if self.workers == 0:
             raise ConfigError("workers", self.workers, "at least 1")
 
@@ -109,6 +111,14 @@ def test_a_wrong_variable_is_named_and_an_unknown_one_gets_a_warning(check, monk
         assert check(text)[::2] == (0, "warning: ignoring unknown environment variable REPLOG_APP_CASH_BYTES\n")
     monkeypatch.setenv("REPLOG_APP_WORKERS", "0")
     assert "REPLOG_APP_WORKERS: found 0" in check(EU)[2]
+
+
+def test_an_error_hides_a_secret(check, monkeypatch):  # noqa: F811
+    said = [check(EU + f"password = {value}\n")[2] for value in ('"short-s3cret"', '["s3cret"]')]
+    monkeypatch.setenv("REPLOG_APP_PASSWORD", "short-s3cret")
+    for text in (*said, check(EU)[2]):
+        assert "password: found '(hidden)'" in text.lower()
+        assert "s3cret" not in text
 
 
 def test_an_embedded_node_takes_them_from_its_configuration(monkeypatch):
