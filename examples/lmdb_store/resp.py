@@ -45,13 +45,15 @@ async def read_request(connection: Connection, bytes_max: int) -> list[bytes]:
 
 
 async def read_length(connection: Connection, mark: bytes, limit: int) -> int:
-    line = await connection.read_until(b"\r\n")
+    line = await connection.read_until(b"\r\n") or await connection.read_until(b"\r\n")  # --pipe adds an empty one
     if not (line[:1] == mark and line[1:].isdigit() and int(line[1:]) <= limit):
         raise ValueError(f"expected {mark.decode()} and a length of at most {limit}")
     return int(line[1:])
 
 
 async def reply_to(connection: Connection, name: bytes, arguments: list[bytes]) -> bytes:
+    if name.upper() == b"ECHO" and len(arguments) == 1:
+        return bulk_reply(arguments[0])
     try:
         return await execute(connection, name.decode().upper(), [each.decode() for each in arguments])
     except (ReplogError, ValueError) as error:
@@ -67,7 +69,7 @@ async def execute(connection: Connection, name: str, arguments: list[str]) -> by
             return b"+PONG\r\n"
         case "GET", key:
             value = json.loads(await connection.query(encode("get", key)))["value"]
-            return b"$-1\r\n" if value is None else b"$%d\r\n%s\r\n" % (len(value.encode()), value.encode())
+            return b"$-1\r\n" if value is None else bulk_reply(value.encode())
         case "SET", key, value:
             await propose("put", key, value, 0)
             return b"+OK\r\n"
@@ -82,6 +84,10 @@ async def execute(connection: Connection, name: str, arguments: list[str]) -> by
             step = int(arguments[1]) if name.endswith("BY") else 1
             return b":%d\r\n" % (await propose("add", key, step if name.startswith("INCR") else -step))["value"]
     raise ValueError(f"unknown command or arguments: {name}")
+
+
+def bulk_reply(data: bytes) -> bytes:
+    return b"$%d\r\n%s\r\n" % (len(data), data)
 
 
 def error_reply(code: str, error: Exception) -> bytes:

@@ -53,6 +53,8 @@ def test_each_client_works_as_the_guide_shows(monkeypatch):
         assert python(local(program)) == "[True, 11, b'11']\n"
         measured = shell(f"redis-benchmark -p {ports[0]} {TLS} -t set,get,incr -n 320 -c 4 -P 16 --csv")
         assert re.findall(r'(?m)^"([A-Z]+)"', measured) == ["SET", "GET", "INCR"]
+        Path("load").write_bytes(b"*2\r\n$4\r\nINCR\r\n$6\r\nloaded\r\n" * 50)
+        assert "errors: 0, replies: 50" in shell(f"redis-cli -p {ports[0]} {TLS} --pipe < load")
 
         with closing(client(ports[1], ADMIN)) as redis:
             assert int(redis.get("counter:__rand_int__")) >= 320
