@@ -548,6 +548,9 @@ class NodeConfig:
             check_address("peer_bind_address", self.peer_bind_address)
         if self.service_bind_address:
             check_address("service_bind_address", self.service_bind_address)
+            is_shared = self.service_bind_address in (self.bind_address, self.peer_bind_address)
+            if is_shared and not self.service_bind_address.endswith(":0"):
+                raise ConfigError("service_bind_address", self.service_bind_address, "another port than the node's own")
         if not isinstance(self.app_settings, Mapping):
             raise ConfigError("app_settings", self.app_settings, "values by name, as {'cache_bytes': 4096}")
         object.__setattr__(self, "app_settings", dict(self.app_settings))  # defensive copy

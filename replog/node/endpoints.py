@@ -13,7 +13,7 @@ from prometheus_client.metrics_core import Metric
 from replog.client.stall_watch import StallWatch
 from replog.config import ClusterConfig, NodeConfig, first_difference
 from replog.deprecated import settings as old_settings
-from replog.errors import ConfigError, NodeStopped
+from replog.errors import ConfigError, NodeStopped, PortTaken
 from replog.net.certificates import Certificates
 from replog.net.grpc import Answer, GrpcMethods, UnaryCall
 from replog.net.http1 import Response
@@ -267,7 +267,11 @@ class Endpoints:
             config.bind_address, allowed - of_peers, self._http_api.answer, upgrades, self._methods
         )
         if (port := self.service_port) is not None:
-            self.bound_service_address = await host.listeners[0].bind(port.address(config), port.protocol)
+            try:
+                self.bound_service_address = await host.listeners[0].bind(port.address(config), port.protocol)
+            except PortTaken as error:
+                error.args = (f"{error} with service_bind_address",)
+                raise
         if config.peer_bind_address:
             upgrades = for_peers | roles.guard({CLIENT_PROTOCOL: self._client_service.upgrade_for_node})
             methods = GrpcMethods(

@@ -15,6 +15,7 @@ class Connection(Protocol):
 
     Commands and queries start when they are called, and take effect in that order, so a query sees
     the connection's earlier commands and none of its later ones. Their errors are `ReplogError`s.
+    After 25 s, a command raises `OutcomeUnknown` and a query `DeadlineExceeded`.
     """
 
     user: str

@@ -13,6 +13,9 @@ from replog.node.attachment.roles import overrides
 from replog.replica.application.failures import Failures
 from replog.service import HasLifecycle, Service
 from replog.text.escaping import readable
+from replog.text.loggers import named_logger
+
+logger = named_logger("replog.node")
 
 _START_SECONDS_MAX: Final = 30.0
 DRAIN_SECONDS_MAX: Final = 8.0
@@ -41,6 +44,7 @@ class Lifecycles:
 
     async def _start(self, service: HasLifecycle) -> None:
         hook = f"{type(service).__name__}.start"
+        logger.info("waiting up to %g s for %s", _START_SECONDS_MAX, hook)
         task = self._tasks.start(self._error_of("start", service.start), "replog-service-start")
         if (await asyncio.wait([task], timeout=_START_SECONDS_MAX))[1]:
             raise StateMachineFailed(hook, None, f"it was cancelled after {_START_SECONDS_MAX:g} s")

@@ -23,6 +23,7 @@ from replog.node.handlers.proposals import audit_summary
 from replog.node.handlers.session import Shared
 from replog.node.service_context import NodeCalls
 from replog.security.audit import GIVEN_UP
+from replog.service.deadlines import too_late
 from replog.text.escaping import readable
 from replog.types import Consistency
 
@@ -32,6 +33,8 @@ _CALL_BYTES: Final = 1024
 """The memory charged for a call besides its request."""
 _QUERIES_MAX: Final = 128
 """This many run at once. It bounds their responses, whose size is known only afterwards."""
+_TIMEOUT_SECONDS: Final = 25.0
+"""A command or query fails after this time, as on a route. A long poll has no limit."""
 
 
 @dataclass(slots=True, eq=False)
@@ -42,6 +45,7 @@ class Call:
     begin: Callable[[], asyncio.Future[bytes]]
     future: asyncio.Future[bytes]
     """The service's future. Cancelling it does not let later calls overtake one that has begun."""
+    deadline: float
 
 
 class OrderedCalls:
@@ -56,8 +60,11 @@ class OrderedCalls:
         self._loop = asyncio.get_running_loop()
         self._waiting: deque[Call] = deque()
         self._reads: set[asyncio.Task[bytes]] = set()
-        self._kind, self._in_flight = "", 0
-        """The calls that those of another kind must wait for."""
+        self._in_flight: dict[Call, asyncio.Future[bytes]] = {}
+        """The calls that those of another kind must wait for, oldest first, with their work."""
+        self._kind = ""
+        self._timer: asyncio.TimerHandle | None = None
+        """One timer serves all calls in flight, since their deadlines are in order."""
         self._is_closed = False
 
     def command(self, command: bytes) -> Call:
@@ -92,9 +99,11 @@ class OrderedCalls:
             call.future.cancel()
         for task in self._reads:
             task.cancel()
+        self._release_timer()
 
     def _call(self, kind: str, request: bytes, begin: Callable[[], asyncio.Future[bytes]]) -> Call:
-        return Call(kind, _CALL_BYTES + len(request), begin, self._loop.create_future())
+        deadline = self._loop.time() + _TIMEOUT_SECONDS
+        return Call(kind, _CALL_BYTES + len(request), begin, self._loop.create_future(), deadline)
 
     def _quota(self, call: Call) -> Quota:
         return self._shared.proposals if call.kind == _COMMAND else self._shared.reads
@@ -106,26 +115,40 @@ class OrderedCalls:
     def _is_due(self, call: Call) -> bool:
         if not self._in_flight:
             return True
-        return call.kind == self._kind and (call.kind == _COMMAND or self._in_flight < _QUERIES_MAX)
+        return call.kind == self._kind and (call.kind == _COMMAND or len(self._in_flight) < _QUERIES_MAX)
 
     def _begin_due(self) -> None:
         while self._waiting and self._is_due(self._waiting[0]):
             call = self._waiting.popleft()
-            if not self._begin(call):
+            if (work := self._begin(call)) is None:
                 self._charge(call, -call.size_bytes)
             elif call.kind != _LONG_POLL:
-                self._kind, self._in_flight = call.kind, self._in_flight + 1
+                self._kind, self._in_flight[call] = call.kind, work
+                if self._timer is None:
+                    self._timer = self._loop.call_at(call.deadline, self._give_up_overdue)
 
-    def _begin(self, call: Call) -> bool:
+    def _begin(self, call: Call) -> asyncio.Future[bytes] | None:
         if call.future.done():
-            return False
+            return None
         try:
+            if call.kind != _LONG_POLL and call.deadline <= self._loop.time():
+                raise too_late(_TIMEOUT_SECONDS, reads=True)  # nothing was proposed
             self._shared.answers.check(self._client)  # now, because the result of a command must not be dropped
-            call.begin().add_done_callback(partial(self._ended, call))
+            work = call.begin()
         except ReplogError as error:
             self._refuse(call, error)
-            return False
-        return True
+            return None
+        work.add_done_callback(partial(self._ended, call))
+        return work
+
+    def _give_up_overdue(self) -> None:
+        self._timer, now = None, self._loop.time()
+        for call, work in self._in_flight.items():
+            if call.deadline > now:
+                self._timer = self._loop.call_at(call.deadline, self._give_up_overdue)
+                return
+            if work.cancel():
+                _fail(call, too_late(_TIMEOUT_SECONDS, reads=call.kind != _COMMAND))
 
     def _refuse(self, call: Call, error: ReplogError) -> None:
         if isinstance(error, Busy):
@@ -141,8 +164,14 @@ class OrderedCalls:
         else:
             set_result(call.future, work.result())
         if call.kind != _LONG_POLL:
-            self._in_flight -= 1
+            del self._in_flight[call]
             self._begin_due()
+            self._release_timer()
+
+    def _release_timer(self) -> None:
+        """The timer would keep a closed connection in memory."""
+        if self._is_closed and self._timer is not None and not self._in_flight:
+            self._timer.cancel()
 
     def _propose(self, command: bytes) -> asyncio.Future[bytes]:
         if (audit := self._access.authorize(command)) is None:

@@ -6,16 +6,22 @@ import asyncio
 from collections import deque
 from typing import Final, Protocol, cast
 
-from replog.config import KIB, MIB
+from replog.config import KIB
 from replog.errors import Busy
 from replog.net.quotas import Quota
 from replog.net.slots import ConnectionSlot
 from replog.net.transports import SendProgress, close_gracefully, wake
+from replog.text.loggers import named_logger
+
+logger = named_logger("replog.node")
 
 _READ_AHEAD_BYTES: Final = 64 * KIB
 _LINE_BYTES_MAX: Final = 64 * KIB
-_UNSENT_BYTES_MAX: Final = 16 * MIB
-"""This is large because many clients write a whole pipeline before they read the first reply."""
+_UNSENT_PART: Final = 4
+"""A connection may hold 1/n of the quota for unread responses, which is half its client's share.
+
+That is large because many clients write a whole pipeline before they read the first reply.
+"""
 _STALL_SECONDS_MAX: Final = 60.0
 _LINGER_SECONDS: Final = 5.0
 
@@ -77,6 +83,13 @@ class ByteStream(asyncio.Protocol):
         return True  # the replies follow
 
     def connection_lost(self, error: Exception | None) -> None:  # noqa: ARG002 - asyncio's interface
+        if self.is_full:
+            logger.warning(
+                "%s has left %d bytes of replies unread on the service's port, so its further requests were not read;"
+                " send shorter pipelines, or raise caller_bytes_max",
+                self._slot.peer,
+                self._unsent_bytes,
+            )
         self._release()
         self._events.on_lost()
 
@@ -157,7 +170,7 @@ class ByteStream(asyncio.Protocol):
 
     @property
     def is_full(self) -> bool:
-        return self._unsent_bytes >= _UNSENT_BYTES_MAX
+        return self._unsent_bytes >= self._answers.limit // _UNSENT_PART
 
     def write(self, data: bytes) -> None:
         if self._stall_check is None:

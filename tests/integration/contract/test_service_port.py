@@ -259,9 +259,16 @@ async def test_connections_count_towards_the_limit_of_the_node(monkeypatch):
             writer.close()
 
 
-async def test_a_client_that_does_not_read_is_not_read_from():
+async def test_a_client_may_write_a_long_pipeline_before_it_reads():
+    async with talking() as cluster, connected(node := cluster.nodes["n1"]) as client:
+        client.write(*["bytes 1000000"] * 100, "propose a")
+        await until(lambda: node.state_machine.lines)
+
+
+async def test_a_client_that_does_not_read_is_not_read_from(caplog):
     async with talking() as cluster:
         node = cluster.nodes["n1"]
+        node._endpoints._client_service.shared.answers.set_limit(2**26)
         async with connected(node) as client:
             client.write(*["bytes 1000000"] * 100, "propose a")
             await until(lambda: charges(node)[2] >= 2**24)
@@ -275,6 +282,7 @@ async def test_a_client_that_does_not_read_is_not_read_from():
             client.write(*["bytes 1000000"] * 100, *["propose a", "query"] * 100)
             await until(lambda: charges(node)[2] >= 2**24)
         await until(lambda: not any(charges(node)))
+    assert "send shorter pipelines, or raise caller_bytes_max" in caplog.text
 
 
 async def test_replies_behind_an_unfinished_one_count_as_unsent():
@@ -356,7 +364,7 @@ async def test_a_stop_does_not_wait_for_a_connection_that_ignores_it(monkeypatch
 async def test_a_taken_port_fails_the_start():
     with socket.create_server(("127.0.0.1", port := free_ports(1)[0])):
         declared = type("Declared", (Talk,), {"default_port": port})
-        with pytest.raises(PortTaken, match=f"127.0.0.1:{port}"):
+        with pytest.raises(PortTaken, match=f"127.0.0.1:{port}.*service_bind_address"):
             await NodeCluster(1, make_machine=lambda: Lines(declared)).start("n1")
 
 
@@ -376,6 +384,33 @@ async def test_each_node_of_a_simulated_cluster_has_the_declared_port():
             assert node._endpoints.bound_service_address == f"{node.config.node_id}:22001"
             async with connected(node) as client:
                 assert await client.ask("propose a") == [str(count)]
+
+
+@pytest.mark.parametrize("at", ["leader", "follower"])
+@virtual_time
+async def test_calls_time_out_together_without_a_quorum_and_the_connection_recovers(at):
+    async with VirtualCluster(lambda: Lines(Talk)) as cluster:
+        leader, clock = await cluster.leader(), asyncio.get_running_loop().time
+        name = leader if at == "leader" else next(each for each in cluster.names if each != leader)
+        async with connected(cluster.nodes[name]) as client:
+            assert await client.ask("propose a") == ["1"]
+            cluster.kill(absent := next(each for each in cluster.names if each != name))
+            cluster.kill(other := next(each for each in cluster.names if each not in (name, absent)))
+            began = clock()
+            async with asyncio.timeout(60):
+                replies = await client.ask("propose b", "query", "propose c", "query")
+            assert replies[0] == "OutcomeUnknown"
+            assert set(replies) <= {"OutcomeUnknown", "DeadlineExceeded", "Unavailable"}
+            assert 25 <= clock() - began < 26
+
+            await cluster.start(absent, other)
+            await cluster.leader()
+            assert (await client.ask("propose d"))[0].isdigit()
+
+
+def test_the_port_of_the_node_is_refused_for_the_service(tmp_path):
+    with pytest.raises(ConfigError, match="another port"):
+        NodeConfig(node_id="n1", data_dir=tmp_path, bind_address="127.0.0.1:1", service_bind_address="127.0.0.1:1")
 
 
 async def test_the_trial_of_a_restore_leaves_the_resources_to_the_real_node(tmp_path):
