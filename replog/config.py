@@ -482,7 +482,11 @@ class NodeConfig:
     backup_verify_seconds: float = 6 * 3600.0
     """How often the leader downloads and verifies the newest backup; `inf` disables that."""
     promote_lag_entries: int = 1_000
-    """Maximum lag, in entries, at which a learner counts as caught up."""
+    """Maximum lag, in entries, at which a learner counts as caught up.
+
+    Whatever this limit is, the learner must also hold everything that was committed one maximum
+    election timeout ago.
+    """
     auto_promote: bool = True
     """Whether this node, as leader, promotes learners to voters once they have caught up.
 

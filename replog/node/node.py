@@ -546,6 +546,10 @@ class Node(EmbeddedAccess):
         """
         return await operations.change_membership(self._group, self._joiner, changes, force, timeout)
 
+    def _has_caught_up(self, node_id: NodeId) -> bool:
+        """Whether this node leads, and `node_id` has enough of the log to become a voter."""
+        return self._group.started().replica.core._has_caught_up(node_id)
+
     async def replace_member(
         self,
         outgoing: NodeId,

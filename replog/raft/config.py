@@ -56,7 +56,7 @@ class CoreConfig:
     unapplied_entries_max: int = 1_000_000
     """Maximum number of committed but unapplied entries before `propose` raises `Busy`."""
     promote_lag_entries: int = 1_000
-    """Maximum lag, in entries, at which a learner counts as caught up."""
+    """Maximum lag, in entries, at which a learner counts as caught up if its log is recent."""
     reads_waiting_max: int = 65_536
     """Maximum number of pending reads before `read_index` raises `Busy`."""
     pre_vote: bool = True

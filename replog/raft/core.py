@@ -36,6 +36,7 @@ from replog.raft.rules import (
     follower,
     leader,
     read_index,
+    reconfiguration,
     repair,
     replication,
     thrifty,
@@ -43,7 +44,6 @@ from replog.raft.rules import (
 )
 from replog.raft.rules.membership import AnyChange
 from replog.raft.rules.read_index import is_newest, lease_is_valid
-from replog.raft.rules.reconfiguration import change
 from replog.raft.rules.replication import is_active, quorum_is_active
 from replog.raft.rules.roles import (
     CAMPAIGN_ASKED,
@@ -258,7 +258,7 @@ class RaftCore:
         s = self._s
         if s.role is not _LEADER:
             self._raise_not_leader()
-        return change(s, changes, force=force, joint=joint, auto_leave=auto_leave)
+        return reconfiguration.change(s, changes, force=force, joint=joint, auto_leave=auto_leave)
 
     def read_index(self, context: int) -> None:
         """Start a linearizable read. Its result appears in `Ready.reads` under `context`.
@@ -437,6 +437,11 @@ class RaftCore:
     def defer_promotions(self, *, is_deferred: bool) -> None:
         """Suspend `auto_promote`, because the driver decides when a learner is promoted."""
         self._s.defers_promotions = is_deferred
+
+    def _has_caught_up(self, node: NodeId, lag_from: Index | None = None) -> bool:
+        """See `reconfiguration.has_caught_up`. It is false unless this node leads."""
+        peer = self._s.peers.get(node)
+        return peer is not None and reconfiguration.has_caught_up(self._s, peer, lag_from)
 
     def learn_term(self, term: Term) -> None:
         """Adopt a member's term if it is higher, from a message that the core does not handle."""

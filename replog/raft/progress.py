@@ -41,10 +41,13 @@ class Progress:
         "acked_round",
         "active_at_tick",
         "busy_at_tick",
+        "catch_up_deadline_tick",
+        "catch_up_index",
         "caught_up_reported",
         "clock",
         "commit_held",
         "commit_sent",
+        "current_until_tick",
         "in_flight",
         "in_flight_bytes",
         "is_spared",
@@ -106,6 +109,12 @@ class Progress:
         """
         self.clock = 0
         """`HeartbeatReply.clock` of its last answer."""
+        self.catch_up_index: Index = 0
+        """The commit index when its present round of catching up began."""
+        self.catch_up_deadline_tick = 0
+        """`State.ticks` one maximum election timeout after that round began."""
+        self.current_until_tick = 0
+        """The deadline of the last round that it has completed. Until then, its log is recent."""
         self.caught_up_reported = False
         """For a learner: `LearnerCaughtUp` was reported."""
         self.may_have_lost_tail = False
@@ -188,6 +197,7 @@ class Progress:
         """The follower lost entries that it had acknowledged: start over."""
         self.match_index = 0
         self.may_have_lost_tail = False
+        self.current_until_tick = 0
         self.caught_up_reported = False
 
     def check(self, last_index: Index) -> None:

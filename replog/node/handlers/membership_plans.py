@@ -202,15 +202,12 @@ class MembershipPlan:
             await self._pause("another membership change is in progress")
 
     async def _caught_up(self, node_id: NodeId) -> None:
-        """Wait until `node_id` lags by at most `promote_lag_entries`."""
-        lag_max = self._node.config.promote_lag_entries
+        """Wait until `node_id` has caught up, by the same rule as for an automatic promotion."""
         while True:
             status = self._leading()
-            if node_id == self._node.config.node_id:
+            if node_id == self._node.config.node_id or self._node._has_caught_up(node_id):
                 return
             match = next((peer.match_index for peer in status.peers if peer.node == node_id), 0)
-            if match and status.last_index - match <= lag_max:
-                return
             error = status.peer_errors.get(node_id, "")
             cause = f" ({error})" if error else ""
             await self._pause(f"{node_id} has not caught up: it has {match:,} of {status.last_index:,} entries{cause}")

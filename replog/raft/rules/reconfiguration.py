@@ -30,7 +30,7 @@ from replog.raft.rules.membership import (
 from replog.raft.rules.replication import append_own_entry, is_active
 from replog.raft.rules.roles import HANDED_OVER, step_down
 from replog.raft.state import State
-from replog.types import INDEX_MAX, EntryId, EntryKind, Member, Membership, NodeId
+from replog.types import INDEX_MAX, EntryId, EntryKind, Index, Member, Membership, NodeId
 
 REMOVED_MAX = 16
 """The maximum number of removed nodes that are being notified concurrently."""
@@ -158,6 +158,7 @@ def append_membership(state: State, membership: Membership) -> EntryId:
                 state.ticks if membership.is_voter(node) else state.ticks - state.config.election_timeout_ticks_min
             )
             state.peers[node] = Progress(node, index, silent_since)
+            _begin_round(state, state.peers[node], state.log.committed_index)
             continue
         peer.last_wanted = INDEX_MAX
         peer.removal_round = 0
@@ -214,11 +215,39 @@ def hand_over(state: State) -> None:
 # -- learners ------------------------------------------------------------------------------------
 
 
+def has_caught_up(state: State, peer: Progress, lag_from: Index | None = None) -> bool:
+    """Whether `peer` has enough of the log to become a voter. Every promotion uses this rule.
+
+    It must be within `promote_lag_entries` of `lag_from`, by default the commit index, and hold all
+    that was committed at some time within the last maximum election timeout. The count alone is
+    not enough: a thousand entries may be gigabytes, and writes would wait for them as soon as a
+    quorum needs the new voter.
+
+    The time is measured in rounds (thesis 4.2.1), which this call advances. A round ends when the
+    peer has what was committed at its start. So a distant peer passes under a steady load, although
+    it never has the latest entry.
+    """
+    # A new leader's commit index may be far too low until it has committed an entry.
+    committed = state.log.committed_index if state.committed_in_term else state.log.last_index
+    if peer.match_index >= committed:
+        _begin_round(state, peer, committed)  # it supersedes the present round, and ends at once
+    if peer.match_index >= peer.catch_up_index:
+        peer.current_until_tick = peer.catch_up_deadline_tick
+        _begin_round(state, peer, committed)
+    is_near = peer.match_index + state.config.promote_lag_entries >= (committed if lag_from is None else lag_from)
+    return is_near and state.ticks < peer.current_until_tick
+
+
+def _begin_round(state: State, peer: Progress, committed_index: Index) -> None:
+    peer.catch_up_index = committed_index
+    peer.catch_up_deadline_tick = state.ticks + state.config.election_timeout_ticks_max
+
+
 def on_match(state: State, peer: Progress) -> None:
     """A follower holds more entries. If it is a learner, it may have caught up (thesis 4.2.1)."""
     if not state.membership.learners or peer.node not in state.membership.learners:
         return
-    if peer.match_index + state.config.promote_lag_entries < state.log.last_index:
+    if not has_caught_up(state, peer):
         return
     if not peer.caught_up_reported:
         peer.caught_up_reported = True

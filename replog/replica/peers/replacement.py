@@ -97,11 +97,6 @@ class Replacement:
         """As of the previous tick. Under load, a follower always lacks the latest entries."""
         self._caught_up_ticks: dict[NodeId, int] = {}
         """For how long each learner has been fit for a promotion."""
-        self._lacking: dict[NodeId, Index] = {}
-        """The commit index at which each became fit, until it has stored its log up to there.
-
-        `promote_lag_entries` may be gigabytes, and a stopping voter's successor is needed at once.
-        """
 
     @property
     def is_enabled(self) -> bool:
@@ -226,21 +221,15 @@ class Replacement:
         core, membership = self._core, self._core.membership
         if self._term != core.term:
             self._term, self._caught_up_ticks = core.term, {}
-        index_min = max(1, self._committed_index - self._config.promote_lag_entries)
-        self._committed_index = core.committed_index
+        lag_from, self._committed_index = self._committed_index, core.committed_index
         peers = core.status().peers if membership.learners else ()
-        self._lacking = {
-            peer.node: index for peer in peers if peer.match_index < (index := self._index_to_reach(peer.node))
-        }
         self._caught_up_ticks = {
             peer.node: self._caught_up_ticks.get(peer.node, 0) + 1
             for peer in peers
             if peer.node in membership.learners and not membership.members[peer.node].stays_learner
-            if peer.recently_active and peer.match_index >= index_min and self._capabilities.is_connected(peer.node)
+            if peer.recently_active and self._capabilities.is_connected(peer.node)
+            if core._has_caught_up(peer.node, lag_from)
         }
-
-    def _index_to_reach(self, node: NodeId) -> Index:
-        return self._lacking.get(node, 0) if node in self._caught_up_ticks else self._committed_index
 
     def _due_steps(self) -> Iterator[_Step]:
         is_recording = self._capabilities.required_version() >= VERSION_10
@@ -299,8 +288,7 @@ class Replacement:
         # When all nodes are signalled at once, the successors stop too, and nothing is to change.
         if min(self._intents.stopping().values(), default=0) <= self._report_ticks:
             return
-        successors = [node for node in self._successors() if node not in self._lacking]
-        if changes := self._handover_changes(self._answering_voters(), successors):
+        if changes := self._handover_changes(self._answering_voters(), self._successors()):
             demoted = ", ".join(each.node for each in changes if isinstance(each, AddLearner))
             promoted = ", ".join(each.node for each in changes if isinstance(each, AddVoter)) or "none"
             yield _Step(f"demoting the stopping voters {demoted}; their successors: {promoted}", changes)
@@ -373,7 +361,7 @@ class Replacement:
         """Whether `learner` stays one for now, and would get the vote of any voter that stops."""
         if not self._config.auto_promote:
             return True  # an operator assigns the votes, so the learner has nothing to wait for
-        if learner not in self._successors() or learner in self._lacking or self._has_seat(learner):
+        if learner not in self._successors() or self._has_seat(learner):
             return False
         voters = self._core.membership.voters
         are_running = self._have_answered(learner) and len(self._answering_voters()) == len(voters)
