@@ -116,7 +116,7 @@ class ClusterReport:
     failures_tolerated: int | None = None
     """How many more voters may fail without loss of quorum; None unless the leader responds."""
     stuck_voters: tuple[str, ...] = ()
-    """The voters that respond, but take no new entries. `failures_tolerated` excludes them."""
+    """The voters that respond, but lag or are short of space. `failures_tolerated` excludes them."""
     commit_seconds: float | None = None
     """How long a quorum has recently taken to store an append; None unless the leader responds."""
     transfer_target: str | None = None
@@ -372,7 +372,9 @@ def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_n
     ]
     notes += [f"{node}: {low}" for node, status in by_node.items() if (low := status.get("disk_low"))]
     notes += [f"{node}: {low}" for node, status in by_node.items() if (low := status.get("memory_low"))]
-    notes += [f"{node}: takes no new entries, so it adds no fault tolerance" for node in best.get("stuck_voters", ())]
+    notes += [
+        f"{node}: lags or is short of space, so it adds no fault tolerance" for node in best.get("stuck_voters", ())
+    ]
     notes += rolling
     silent = {row.node for row in rows if not row.answers}
     fenced = {row.node for row in rows if row.fenced_by_epoch or row.fenced}
@@ -476,7 +478,9 @@ def _snapshot_note(progress: Mapping[str, Any]) -> str:
     note = f"{progress['phase']} snapshot {progress['index']}"
     if progress["peer"]:
         note += f" {'for' if progress['phase'] == 'writing' else 'to'} {progress['peer']}"
-    if size_bytes := progress["size_bytes"]:
+    # A small snapshot takes time only if it lists files, such as an event log's segments. Its own
+    # percentage says nothing about those.
+    if (size_bytes := progress["size_bytes"]) >= MIB:
         note += f": {100 * progress['done_bytes'] // size_bytes}% of {size_bytes / MIB:,.1f} MiB"
     return note
 

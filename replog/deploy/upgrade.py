@@ -92,4 +92,4 @@ def _check_is_dispensable(cluster: Cluster, node: str) -> None:
         f"give {stuck[0]} more disk space or memory, delete data or reduce the write load. Then repeat the command."
         f" With --no-check, it goes on, and writes pause while {node} restarts"
     )
-    raise Failure(f"{stuck[0]} takes no new entries, so {node} keeps running")
+    raise Failure(f"{stuck[0]} lags or is short of space, so {node} keeps running")

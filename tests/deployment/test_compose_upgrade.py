@@ -108,7 +108,7 @@ def test_a_stuck_voter_is_replaced_first_and_counts_as_no_spare(upgrade, tmp_pat
     done, replaced = upgrade(AFTER_UP=after_up)
 
     assert (done.returncode, replaced) == expected
-    assert ("node2 takes no new entries, so node1 keeps running" in done.stderr) == bool(done.returncode)
+    assert ("node2 lags or is short of space, so node1 keeps running" in done.stderr) == bool(done.returncode)
 
 
 def test_the_option_that_the_refusal_names_deploys_despite_a_stuck_voter(upgrade, tmp_path):

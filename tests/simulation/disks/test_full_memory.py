@@ -139,7 +139,7 @@ async def test_a_voter_that_is_low_on_memory_adds_no_fault_tolerance_and_the_ref
 
         *figures, notes = await tolerated(cluster)
 
-        assert (figures, f"{small}: takes no new entries" in notes) == ([0, 0], True)
+        assert (figures, f"{small}: lags or is short of space" in notes) == ([0, 0], True)
         await cluster.stop(other)
         await asyncio.sleep(1.2)
         with pytest.raises(DiskFull, match=f"{small} is behind") as refusal:

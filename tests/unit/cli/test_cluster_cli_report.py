@@ -18,6 +18,7 @@ from replog.node.metrics.definitions import METRICS
 from replog.node.status import HistoryConflict, HookFailures, NodeStatus
 from replog.node.status_page.view import load_page
 from replog.raft.status import PeerStatus
+from replog.replica.snapshots.transfer import SnapshotProgress
 from replog.storage.repairs import Repair
 from replog.types import Member, Membership
 from tests.integration.cluster_of_nodes import until
@@ -652,3 +653,11 @@ def test_a_node_that_answers_at_two_addresses_is_no_copy():
     found = answers(LEADER, status("n2"), status("n3"))
 
     assert report_of({**found, "localhost:7000": found["10.0.0.2:7000"]}) == report_of(found)
+
+
+def test_a_snapshot_that_only_lists_files_shows_no_percentage():
+    sending = SnapshotProgress(phase="sending", index=9, peer="n3", done_bytes=990, size_bytes=1000)
+
+    report = report_of(answers(replace(LEADER, snapshot_progress=(sending,)), status("n2"), status("n3")))
+
+    assert "n1: sending snapshot 9 to n3" in report.notes
