@@ -116,7 +116,7 @@ class ClusterReport:
     failures_tolerated: int | None = None
     """How many more voters may fail without loss of quorum; None unless the leader responds."""
     stuck_voters: tuple[str, ...] = ()
-    """The voters that respond, but lag or are short of space. `failures_tolerated` excludes them."""
+    """The responsive voters that lag or are short of space. `failures_tolerated` excludes them."""
     commit_seconds: float | None = None
     """How long a quorum has recently taken to store an append; None unless the leader responds."""
     transfer_target: str | None = None
