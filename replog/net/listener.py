@@ -131,12 +131,11 @@ class Listener:
         """Start accepting connections. Raises `PortTaken` if another socket has listened first."""
         for server, address in self._servers:
             try:
+                _listen(server)  # uvloop would close a socket that cannot listen, and raise nothing
                 await server.start_serving()
+                _listen(server)  # the loop has set a shorter backlog
             except OSError as error:
                 raise PortTaken(address, _reason(error)) from None
-        for taken in self._sockets():
-            with taken.dup() as same:
-                same.listen(_BACKLOG)
 
     def poll(self, removed: Collection[NodeId] = ()) -> None:
         """Close connections whose certificate is no longer valid. Call this often; it is cheap.
@@ -336,6 +335,13 @@ class _ProtocolDetector(asyncio.Protocol):
         self._transport = None
         if self._deadline is not None:
             self._deadline.cancel()
+
+
+def _listen(server: asyncio.Server) -> None:
+    for taken in server.sockets:
+        if taken.fileno() >= 0:  # a simulated socket has no descriptor
+            with taken.dup() as same:
+                same.listen(_BACKLOG)
 
 
 def _names(host: str) -> tuple[str, ...]:

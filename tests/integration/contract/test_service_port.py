@@ -1,6 +1,7 @@
 """A service's own port has the node's security and limits, and keeps each connection's order."""
 
 import asyncio
+import importlib
 import json
 import logging
 import socket
@@ -425,3 +426,17 @@ async def test_the_trial_of_a_restore_leaves_the_resources_to_the_real_node(tmp_
             await until(lambda: not node.not_ready_reason())
 
     assert events == []
+
+
+@pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
+def test_another_name_for_the_address_of_the_node_fails_the_start(loop, tmp_path):
+    (port,) = free_ports(1)
+    addresses = {"bind_address": f"127.0.0.1:{port}", "service_bind_address": f"localhost:{port}"}
+
+    async def start():
+        cluster = ClusterConfig(initial_members={"n1": addresses["bind_address"]})
+        async with Node(cluster, NodeConfig(node_id="n1", data_dir=tmp_path, **addresses), Lines(Talk)):
+            pass
+
+    with pytest.raises(PortTaken, match=f"localhost:{port}"):
+        importlib.import_module(loop).run(start())
