@@ -38,8 +38,7 @@ def of_object_access(cls: _Class) -> _Class:
 _MOVED_FROM_GROUP: Final = {
     "writes": "forwarder propose_again propose_elsewhere propose_for propose_local propose_numbered",
     "reads": (
-        "confirm_state has_newest_state long_polls queries query_anywhere"
-        " read_barrier read_for reads_here staleness_seconds"
+        "confirm_state has_newest_state long_polls queries query_anywhere read_barrier read_for staleness_seconds"
     ),
     "feed": "applied_page check_objects follow own_applied_page with_history",
     "peers": "history_id leader_hint other_addresses peer_addresses",
@@ -53,6 +52,7 @@ def of_group(cls: _Class) -> _Class:
     for name, part in _PART_OF.items():
         add_property(cls, name, "it is internal; use the methods of the node", attrgetter(f"{part}.{name}"))
     add_property(cls, "query_until_true", "it is internal; use long_poll()", attrgetter("reads.long_polls.wait"))
+    add_property(cls, "reads_here", "it is internal", attrgetter("reads._reads_here"))
     add_property(cls, "query_waiters", "use EtcdApi.hub", attrgetter("services.built_in.hub"))
     return cls
 
