@@ -1,5 +1,7 @@
 """Cluster version 10 fixes the bytes of a clock record, and the values that follow from it."""
 
+from types import SimpleNamespace
+
 import msgspec
 
 import replog
@@ -18,8 +20,7 @@ class Stamps(replog.Replicated):
 
 
 def test_the_record_and_the_values_are_pinned():
-    records = ClockRecords(lambda: 1_793_000_000_000, lambda: 258)
-    records.cluster_version = lambda: VERSION_10
+    records = ClockRecords(SimpleNamespace(required_version=lambda: VERSION_10), lambda: 1_793_000_000_000, lambda: 258)
     machine = alone(stamps := Stamps())
     machine.set_cluster_version(VERSION_10)
 

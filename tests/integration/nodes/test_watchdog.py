@@ -249,10 +249,10 @@ UNDER_GEVENT = """
 from gevent import monkey
 monkey.patch_all()
 import asyncio, threading
-from replog.node.driver.watchdog import Watchdog
+from replog.node.driver.watchdog import OnlyLogged, Watchdog
 
 async def main():
-    dog = Watchdog("n1", lambda: 0, watchdog.OnlyLogged())
+    dog = Watchdog("n1", lambda: 0, OnlyLogged())
     dog.start()
     print(threading.active_count())
     dog.stop()

@@ -52,7 +52,7 @@ def test_a_batch_has_the_effect_of_its_commands(batches, fails, tmp_path, monkey
 
     def outcome(directory, batches):
         def fail_once_after_a_batch(entry, db):
-            if fails and db._random is None:
+            if fails and db._functions._random is None:
                 monkeypatch.setattr(commands, "set_version", set_version)
                 db.abort(sqlite3.OperationalError("disk I/O error"))
             set_version(entry, db)

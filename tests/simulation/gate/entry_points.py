@@ -352,6 +352,7 @@ EXEMPT = {
     """,
     "it continues, or begins like, `Admin/BackupBegin`": "Admin/BackupRead Admin/BackupEnd Node.create_backup",
     "it opens a connection": "hello Client/Session replog-client replog-clock replog-peer",
+    "it opens a connection to a service, whose queries are those of `Node.query`": "service-port",
     "it only keeps a query from starting, and gets no answer": "withdraws",
 }
 """Why an entry point needs no gate, and the ends of their names."""

@@ -12,7 +12,7 @@ from replog.errors import DeadlineExceeded, NodeStopped, Unavailable
 from replog.kv.commands import Grant, encode_command
 from replog.kv.etcd.api import methods_of
 from replog.kv.lock import enqueue_transaction, waiter_key
-from replog.node.handlers.roles import NEEDS, in_session
+from replog.node.handlers.roles import NEEDS, SERVICE_PORT, in_session
 from replog.node.node import Node
 from replog.rpc import client_pb2
 from replog.testing.shell import run
@@ -116,7 +116,7 @@ def test_each_entry_point_serves_or_refuses_as_the_state_of_its_node_demands(sta
 def entry_points_of(scene):
     """Everything that a node answers, by asking the node."""
     api = etcd_api(scene)
-    yield from NEEDS
+    yield from ("service-port" if name == SERVICE_PORT else name for name in NEEDS)
     yield "/v1/objects"  # only a node with objects has it
     yield from scene.node._endpoints._admin_service.methods
     yield from (name for name in api.needs if not re.match(r"/v3(alpha|beta)?/", name))  # JSON has the methods of gRPC

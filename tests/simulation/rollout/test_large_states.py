@@ -152,7 +152,7 @@ def test_a_canary_that_is_not_read_fetches_no_snapshot():
 
 @virtual
 async def test_writes_wait_for_no_digest_if_the_new_code_is_known_to_differ(monkeypatch):
-    monkeypatch.setattr(WholeDigest, "get", lambda _: None)  # it never ends
+    monkeypatch.setattr(WholeDigest, "get", lambda _, **__: None)  # it never ends
     async with Shops(as_object) as cluster:
         cluster.begin_traffic()
         leader = await restart_the_followers(cluster)

@@ -58,6 +58,7 @@ replog-clock                                trusted          reader writer admin
 /replog.admin.v1.Admin/Discover             trusted                              member node
 /replog.admin.v1.Admin/Pledge               trusted                              member node
 /replog.admin.v1.Admin/Join                 trusted                              member node
+connect to the service's port               trusted          reader writer admin member
 /a.new.Service/Method                       trusted                        admin member
 """
 
