@@ -7,7 +7,6 @@ import pytest
 
 from replog import Entry
 from replog.sqlite import SQLiteStateMachine
-from replog.statemachine.digests import finish
 from tests import ROOT
 
 FIXTURE = ROOT / "tests/data/compat/sql-digests.json"
@@ -37,6 +36,15 @@ class Scripts(SQLiteStateMachine):
 
     def read(self, db, request):
         return b""
+
+
+def finish(steps):
+    """Earlier releases run this module too, and have this function at another path."""
+    try:
+        while True:
+            next(steps)
+    except StopIteration as end:
+        return end.value
 
 
 def recorded(directory, version):

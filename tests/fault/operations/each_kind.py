@@ -7,6 +7,7 @@ import asyncio
 import json
 import select
 import sys
+from contextlib import suppress
 
 import replog
 from replog.events import EventLog
@@ -83,8 +84,12 @@ def sql_client(_client, addresses):
     db.execute(TABLE)
 
     async def add(text):
-        with db:
-            db.execute(INSERT, [text])
+        """A change of leader ends the write lock, and the other writer may then take this row id."""
+        while True:
+            with suppress(dbapi.SerializationError):
+                with db:
+                    db.execute(INSERT, [text])
+                return
 
     async def read():
         return [text for (text,) in db.execute(SELECT)]
