@@ -84,7 +84,7 @@ def sql_client(_client, addresses):
     db.execute(TABLE)
 
     async def add(text):
-        """A change of leader ends the write lock, and the other writer may then take this row id."""
+        """A change of leader ends the write lock, so the other writer may take this row id."""
         while True:
             with suppress(dbapi.SerializationError):
                 with db:
