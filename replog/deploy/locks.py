@@ -1,64 +1,51 @@
-"""Has uv or Poetry list the packages of its lock file, for pip to install."""
+"""Finds a project's lock files, and lists the packages in those of uv and Poetry."""
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
-from collections.abc import Callable
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
+from urllib.parse import urlsplit
+from urllib.request import url2pathname
 
-from replog.deploy import requirements
-from replog.deploy.sources import archives_of, name_of, read_toml, with_host
+from replog.deploy.requirements import name_of
+from replog.deploy.sources import read_toml
 
-_TOOLS: Final = {
-    "uv": (["uv"], "export --quiet --frozen --no-default-groups --no-emit-project --no-hashes --output-file"),
-    "poetry": (["poetry", "poetry-plugin-export"], "export --only main --without-hashes --without-urls --output"),
-}
-
-
-def lock_file(directory: Path) -> Path | None:
-    return next((path for tool in _TOOLS if (path := directory / f"{tool}.lock").exists()), None)
+_PATTERNS: Final = ("uv.lock", "poetry.lock", "pdm.lock", "Pipfile.lock", "pixi.lock", "pylock.toml", "pylock.*.toml")
 
 
-def export(lock: Path, tools: Path, pip: Callable[..., None]) -> list[str]:
-    """Return the requirements without replog. The tool goes into `tools`, outside of the image."""
-    packages, arguments = _TOOLS[lock.stem]
-    if not (target := tools / lock.stem).exists():
-        pip("install", "--quiet", "--target", str(target), *packages, PIP_CONSTRAINT="")
-    output = lock.with_suffix(".exported")
-    environment = os.environ | {"PYTHONPATH": str(target), "UV_PYTHON": sys.executable, "UV_OFFLINE": "1"}
-    command = [sys.executable, "-Pm", lock.stem, *arguments.split(), str(output)]
-    command += ["--no-emit-package", "replog"] if lock.stem == "uv" else []
-    subprocess.run(command, cwd=lock.parent, env=environment, check=True)
-    return [with_host(line) for line in requirements.read_lines(output) if name_of(line) != "replog"]
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Locked:
+    name: str
+    version: str
+    index: str | None
+    """The URL of the index. It is empty for Poetry's PyPI, and None for other kinds of source."""
+    path: Path | None
+    """The directory, archive or folder of archives from which a local package comes."""
 
 
-def indexes_in(lock: Path) -> dict[str, str]:
-    """Return the index of each package that has one, which an export leaves out."""
-    sources = {name_of(each["name"]): each.get("source", {}) for each in read_toml(lock).get("package", [])}
-    return {
-        name: each.get("registry") or each["url"]
-        for name, each in sources.items()
-        if "registry" in each or each.get("type") == "legacy"
-    }
+def lock_files(directory: Path) -> list[Path]:
+    return [path for pattern in _PATTERNS for path in sorted(directory.glob(pattern))]
 
 
-def hashes_in(lock: Path) -> dict[str, list[str]]:
-    """Return the hashes of each package's files, for all of its versions in a `uv.lock`."""
-    hashes: dict[str, list[str]] = {}
-    for package in read_toml(lock).get("package", []):
-        found = (each["hash"] for each in archives_of(package) if "hash" in each)
-        hashes.setdefault(name_of(package["name"]), []).extend(found)
-    return hashes
+def packages_in(lock: Path) -> list[Locked]:
+    """Return the packages of a `uv.lock` or `poetry.lock`, except replog and the project itself."""
+    packages = (_read_package(each, lock.parent) for each in read_toml(lock).get("package", []))
+    return [each for each in packages if each.name != "replog" and each.path != lock.parent]
 
 
-def local_names_in(lock: Path) -> dict[Path, str]:
-    """Return the name of the package at each path of a `uv.lock`, which an export leaves out."""
-    return {
-        Path(path): name_of(package["name"])
-        for package in read_toml(lock).get("package", [])
-        for kind, path in package.get("source", {}).items()
-        if kind in ("directory", "editable", "path")
-    }
+def _read_package(package: dict[str, Any], directory: Path) -> Locked:
+    source = package.get("source", {"registry": ""})
+    if "type" in source:  # Poetry names the kind of source in a field, and uv in the key
+        source = {{"legacy": "registry", "file": "path"}.get(source["type"], source["type"]): source.get("url", "")}
+    kind = next((key for key in ("registry", "path", "directory", "editable", "virtual") if key in source), None)
+    location = source.get(kind, "")
+    if location.startswith("file:"):
+        location = url2pathname(urlsplit(location).path)
+    is_local = bool(location) and "://" not in location
+    return Locked(
+        name=name_of(package["name"]),
+        version=package.get("version", ""),
+        index=location if kind == "registry" and not is_local else None,
+        path=directory / location if is_local else None,
+    )

@@ -15,6 +15,12 @@ ITSELF: Final = re.compile(r"\./?(?:\[(?P<extras>[^\]]*)\])?")
 _INCLUDE: Final = re.compile(r"(?:-[rc]|--requirement|--constraint)[\s=]*(\S.*)")
 
 
+def name_of(requirement: str) -> str:
+    """Return the normalized name with which a requirement begins, or else an empty string."""
+    found = re.match(r"\w[\w.-]*(?=$|[\s\[(<>=!~;@])", requirement.strip())
+    return re.sub(r"[-_.]+", "-", found[0]).lower() if found else ""
+
+
 def _by_location(requirement: str) -> re.Match[str] | None:
     """Match a URL or a path without a name, if it leads to replog."""
     if (found := _LOCATION.fullmatch(requirement)) is None or re.match(r"[\w.-]+@", requirement):

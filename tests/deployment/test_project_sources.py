@@ -1,5 +1,6 @@
 """The image has the packages that uv or Poetry would install, and no namesakes from the index."""
 
+import base64
 import hashlib
 import os
 import shutil
@@ -10,9 +11,11 @@ import threading
 import zipfile
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 
 import pytest
 
+import replog
 from replog.deploy.repack import write_wheel
 from tests.deployment.test_project_image import PROJECT, STEP
 
@@ -59,18 +62,29 @@ def commit(repository, code):
 @pytest.fixture(scope="module")
 def wheels(tmp_path_factory):
     write_wheel(directory := tmp_path_factory.mktemp("wheels"))
-    pip, tools = [sys.executable, "-m", "pip", "--quiet"], ("uv", "poetry", "poetry-plugin-export")
+    pip, tools = [sys.executable, "-m", "pip", "--quiet"], ("uv", "poetry")
     subprocess.run([*pip, "download", "--dest", directory, "flit_core", "uv"], check=True)
     subprocess.run([*pip, "install", "--no-compile", "--target", directory / "developer", *tools], check=True)
     (directory / "tools").mkdir()
-    (directory / "tools/poetry").symlink_to(directory / "developer")  # installing it takes long
+    for tool in tools:  # installing them for each test takes long
+        (directory / "tools" / tool).symlink_to(directory / "developer")
     return directory
+
+
+class Index(SimpleHTTPRequestHandler):
+    """Asks for a password once the directory has a file named `protected`."""
+
+    def send_head(self):
+        credentials = f"Basic {base64.b64encode(b'ann:p@ss').decode()}"
+        if Path(self.directory, "protected").exists() and self.headers["Authorization"] != credentials:
+            return self.send_error(401)
+        return super().send_head()
 
 
 @pytest.fixture
 def served(tmp_path):
     """The URL of `tmp_path`. uv records an index in a directory as a path, and not as a URL."""
-    with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=tmp_path)) as server:
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(Index, directory=tmp_path)) as server:
         (thread := threading.Thread(target=server.serve_forever, args=(0.01,))).start()
         yield f"http://127.0.0.1:{server.server_port}"
         server.shutdown()
@@ -84,6 +98,9 @@ def build(wheels, tmp_path, served):
     for name in ("own_lib", "base"):
         publish(index, name, "9", "index")
     publish(tmp_path / "private", "own_lib", "1", "private")
+    (index / "flit-core").mkdir()
+    backend = Path(shutil.copy(next(wheels.glob("flit_core-*")), index / "flit-core")).name
+    (index / "flit-core/index.html").write_text(f'<!DOCTYPE html><a href="{backend}">{backend}</a>')
     library(source / "libs/base", "base", "print('local')")
     sources = '[tool.uv.sources]\nbase.path = "../base"\n'
     library(source / "libs/own", "own_lib", "import base", f'dependencies = ["base"]\n{sources}')
@@ -91,15 +108,28 @@ def build(wheels, tmp_path, served):
     commit(tmp_path / "repository", "print('git')")
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "venv"], check=True)
     (packages,) = tmp_path.glob("venv/lib/*/site-packages")
-    (packages / "tests.pth").write_text(f"import site; site.addsitedir({site.getsitepackages()[0]!r})")
+    borrowed = f"{Path(replog.__file__).parents[1]}\nimport site; site.addsitedir({site.getsitepackages()[0]!r})"
+    (packages / "tests.pth").write_text(borrowed)
     environment = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), "PIP_CONFIG_FILE": os.devnull}
-    environment |= dict.fromkeys(("PIP_INDEX_URL", "UV_DEFAULT_INDEX"), f"{served}/index")
+    environment["PIP_INDEX_URL"] = f"{served}/index"
 
-    def build(pyproject, locker=None, requirements=None, *, locked_with=None, then=None, module="own_lib"):
-        (source / "pyproject.toml").write_text(pyproject.replace("ROOT", f"file://localhost{tmp_path}"))
+    def build(
+        pyproject,
+        locker=None,
+        requirements=None,
+        *,
+        locked_with=None,
+        then=None,
+        module="own_lib",
+        only_dependencies=False,
+        **settings,
+    ):
+        (source / "pyproject.toml").write_text(
+            pyproject.replace("ROOT", f"file://localhost{tmp_path}").replace("SERVED", served)
+        )
         if locker:
             tools = environment | {"PYTHONPATH": str(wheels / "developer"), "UV_PYTHON": sys.executable}
-            tools |= {"UV_DEFAULT_INDEX": locked_with} if locked_with else {}
+            tools["UV_DEFAULT_INDEX"] = locked_with or f"{served}/index"
             subprocess.run([python, "-m", locker, "lock"], cwd=source, env=tools, check=True)
             publish(index, "own_lib", "10", "newer than the lock")
             commit(tmp_path / "repository", "print('newer than the lock')")
@@ -108,15 +138,19 @@ def build(wheels, tmp_path, served):
         if then:
             then()
         shutil.rmtree(early := tmp_path / "early", ignore_errors=True)
+        # The Dockerfiles of earlier releases do not copy `uv.toml` for the first step.
         shutil.copytree(source, early, ignore=shutil.ignore_patterns("libs", "vendor", "uv.toml"))
         steps = [STEP, "dependencies", early, wheels], [STEP, "project", source, wheels], [f"import {module}"]
-        for step in steps:
-            done = subprocess.run([python, "-c", *step], cwd=source, env=environment, capture_output=True, text=True)
+        for step in steps[::2] if only_dependencies else steps:
+            variables = environment | settings
+            done = subprocess.run([python, "-c", *step], cwd=source, env=variables, capture_output=True, text=True)
             if done.returncode:
                 return done.stdout + done.stderr
-            assert "WARNING: the lock" not in done.stderr, done.stderr
+            build.warnings += [line for line in done.stderr.splitlines() if line.startswith("WARNING: the lock")]
+        assert requirements or settings or then or not build.warnings
         return done.stdout.strip()
 
+    build.warnings = []
     return build
 
 
@@ -130,7 +164,7 @@ def build(wheels, tmp_path, served):
         pytest.param(UV_INDEX, None, "private", id="own index"),
         pytest.param(UV_INDEX, "uv", "private", id="locked own index"),
         pytest.param(NEEDS, "uv", "index", id="locked version"),
-        pytest.param(POETRY + 'own-lib.path = "libs/own"\n', None, "local", id="poetry"),
+        pytest.param(POETRY_ONLY + 'own-lib.path = "libs/own"\nbase.path = "libs/base"', None, "local", id="poetry"),
         pytest.param(POETRY + GIT, "poetry", "git", id="locked poetry"),
         pytest.param(
             POETRY_ONLY + 'own-lib.path = "libs/own"\nbase.path = "libs/base"', "poetry", "local", id="poetry path"
@@ -175,7 +209,8 @@ def test_a_server_gets_the_project_with_its_libraries_and_without_its_secrets(ho
         (source / name).parent.mkdir(exist_ok=True)
         (source / name).write_text("import own_lib")
     subprocess.run([sys.executable, "-m", "replog_program", "init", "--systemd"], cwd=source, check=True)
-    shutil.copy(next(wheels.glob("flit_core*")), source / home / ".replog/wheels")
+    for tool in ("flit_core", "uv"):
+        shutil.copy(next(wheels.glob(f"{tool}-*")), source / home / ".replog/wheels")
     environment = {"PATH": os.environ["PATH"], "PIP_CONFIG_FILE": os.devnull}
     environment["PIP_INDEX_URL"] = (tmp_path / "index").as_uri()
 
@@ -251,9 +286,15 @@ def test_the_default_index_replaces_that_of_the_lock_only_with_the_same_files(is
     if is_mirror:
         shutil.copytree(tmp_path / "company", tmp_path / "index", dirs_exist_ok=True)
 
-    result = build(PINNED, "uv", locked_with=f"{served}/company")
+    result = build(PINNED, "uv", locked_with=f"{served}/company", then=lambda: shutil.rmtree(tmp_path / "company"))
 
-    assert result == "company" if is_mirror else "DO NOT MATCH THE HASHES" in result
+    assert result == "company" if is_mirror else "the default index lacks files that uv.lock takes from" in result
+
+
+def test_a_locked_package_that_the_default_index_lacks_comes_from_the_index_of_the_lock(build, served, tmp_path):
+    publish(tmp_path / "company", "own_lib", "9", "company", has_hashes=True)
+
+    assert build(PINNED, "uv", locked_with=f"{served}/company") == "company"
 
 
 OVERRIDE = '[tool.uv]\noverride-dependencies = ["own-lib==1"]\n'
@@ -287,16 +328,17 @@ def test_an_excluded_dependency_stays_out(build, older):
 
 
 @pytest.mark.parametrize("requirements", [None, "own-lib==1"])
-def test_without_the_lock_an_override_is_kept_or_named(requirements, build, older):
-    assert "(constraint) own-lib==1" in build(PINNED + OVERRIDE, requirements=requirements)
-    assert build(NEEDS + OVERRIDE, requirements=requirements) == "older"
+def test_an_override_also_applies_without_the_lock(requirements, build, older):
+    assert build(PINNED + OVERRIDE, requirements=requirements) == "older"
 
 
 def test_a_locked_version_is_not_replaced_for_a_newer_requirement(build, older, tmp_path):
     def edit():
         (tmp_path / "app/pyproject.toml").write_text(PINNED)
 
-    assert "(constraint) own-lib==1" in build(PINNED.replace("==9", "==1"), "uv", then=edit)
+    refused = build(PINNED.replace("==9", "==1"), "uv", then=edit)
+
+    assert ("own-lib==1" in refused, "own-lib==9" in refused) == (True, True)
     assert build(PINNED, "uv") == "index"
 
 
@@ -314,3 +356,155 @@ def test_a_locked_version_that_replog_cannot_use_is_named(build, tmp_path):
 
     assert "(constraint) typer==0.0.1" in refused
     assert "uv.lock" in refused
+
+
+POETRY_INDEX = '[[tool.poetry.source]]\nname = "own"\nurl = "SERVED/private"\npriority = "explicit"\n'
+POETRY_MIRROR = '[[tool.poetry.source]]\nname = "mirror"\nurl = "SERVED/index"\n'
+POETRY_PRIVATE = POETRY + 'own-lib.source = "own"\n' + POETRY_INDEX + POETRY_MIRROR
+POETRY_PLAIN = POETRY + POETRY_MIRROR
+LOCKED = [pytest.param(NEEDS, "uv", id="uv"), pytest.param(POETRY_PLAIN, "poetry", id="poetry")]
+
+
+def editor(path, old, new):
+    return lambda: path.write_text(path.read_text().replace(old, new))
+
+
+@pytest.mark.parametrize(("locker", "requirements"), [("poetry", None), (None, None), ("poetry", "own-lib")])
+def test_poetry_takes_a_package_from_its_own_index(locker, requirements, build):
+    assert build(POETRY_PRIVATE, locker, requirements) == "private"
+
+
+@pytest.mark.parametrize(
+    ("pyproject", "locker"),
+    [(UV_INDEX.replace("ROOT", "SERVED"), "uv"), (POETRY_PRIVATE, "poetry")],
+    ids=["uv", "poetry"],
+)
+def test_an_index_gets_its_credentials_from_the_variable_of_pip(pyproject, locker, build, served, tmp_path):
+    index = f"{served.replace('//', '//ann:p%40ss@')}/private"
+
+    assert build(pyproject, locker, then=(tmp_path / "protected").touch, PIP_INDEX_URL=index) == "private"
+
+
+def test_the_default_index_stands_in_for_pypi_under_poetry(build):
+    assert build(POETRY_ONLY + 'own-lib = "9"\n') == "index"
+
+
+@pytest.mark.parametrize(("pyproject", "locker"), [*LOCKED, pytest.param(UV + GIT, "uv", id="git")])
+def test_a_stale_lock_keeps_its_versions_and_gets_the_new_dependency(pyproject, locker, build, tmp_path):
+    edit = editor(tmp_path / "app/pyproject.toml", '["Own_Lib"]', '["Own_Lib", "base"]')
+
+    origins = build(pyproject, locker, then=edit, module="own_lib, base").split()
+
+    assert origins == ["git" if GIT in pyproject else "index", "index"]
+
+
+def test_a_stale_lock_of_poetry_that_contradicts_the_project_is_named(build, tmp_path):
+    refused = build(POETRY_PLAIN, "poetry", then=editor(tmp_path / "app/pyproject.toml", "Own_Lib", "own-lib>9"))
+
+    assert "poetry.lock has own-lib 9, but pyproject.toml needs 10" in refused
+
+
+def test_the_locked_commit_of_a_url_in_the_dependencies_stays(build, tmp_path):
+    edit = editor(tmp_path / "app/pyproject.toml", '["own', '["base", "own')
+
+    assert build(NEEDS.replace("Own_Lib", "own-lib @ git+ROOT/repository@main"), "uv", then=edit) == "git"
+
+
+@pytest.mark.parametrize(("pyproject", "locker"), [*LOCKED, (NEEDS + '[tool.uv]\nresolution = "lowest"\n', None)])
+def test_packages_from_an_index_are_installed_before_the_code_is_copied(pyproject, locker, build):
+    assert build(pyproject, locker, only_dependencies=True) == "index"
+
+
+@pytest.mark.parametrize("source", ['path = "../replog"', 'git = "ROOT/nowhere"'])
+def test_a_source_of_replog_is_not_followed(source, build):
+    pyproject = WORKSPACE.replace('["Own_Lib"]', '["Own_Lib", "replog"]')
+
+    assert build(pyproject.replace("own-lib.work", f"replog.{source}\nown-lib.work")) == "local"
+
+
+def test_a_stale_lock_gets_a_new_member_of_the_workspace(build, tmp_path):
+    edit = editor(tmp_path / "app/pyproject.toml", "dependencies = []", 'dependencies = ["own-lib"]')
+
+    assert build(WORKSPACE.replace('"Own_Lib"', ""), "uv", then=edit) == "local"
+
+
+def test_a_commit_in_the_requirements_is_not_replaced_by_the_branch_in_the_sources(build, tmp_path):
+    subprocess.run(["git", "tag", "tested"], cwd=tmp_path / "repository", check=True)
+    commit(tmp_path / "repository", "print('untested')")
+
+    assert build(UV + GIT, requirements=f"own-lib @ git+file://localhost{tmp_path}/repository@tested") == "git"
+
+
+@pytest.mark.parametrize(
+    ("pyproject", "locker", "format_of_lock"),
+    [
+        (UV + 'replog.path = "../replog"\n', "uv", ""),
+        (POETRY + 'replog.path = "../replog"\n' + POETRY_MIRROR, "poetry", "2.1"),
+        (POETRY + 'replog.path = "../replog"\n' + POETRY_MIRROR, "poetry", "2.0"),
+    ],
+    ids=["uv", "poetry 2", "poetry 1"],
+)
+def test_a_lock_with_replog_gives_its_other_packages(pyproject, locker, format_of_lock, build, tmp_path):
+    library(tmp_path / "replog", "replog", "raise ImportError", 'dependencies = ["own-lib"]\n')
+
+    def leave_the_checkout_behind():
+        shutil.rmtree(tmp_path / "replog")
+        editor(tmp_path / f"app/{locker}.lock", 'lock-version = "2.1"', f'lock-version = "{format_of_lock}"')()
+
+    pyproject = pyproject.replace("Own_Lib", "replog")
+    assert build(pyproject, locker, then=leave_the_checkout_behind, module="replog.deploy, own_lib") == "index"
+
+
+@pytest.mark.parametrize(("pyproject", "locker"), LOCKED)
+def test_a_locked_project_that_needs_another_version_of_replog_is_refused(pyproject, locker, build, tmp_path):
+    publish(tmp_path / "index", "replog", "99", "another replog")
+
+    assert "replog>=99" in build(pyproject.replace("Own_Lib", "replog>=99"), locker)
+
+
+@pytest.mark.parametrize(("pyproject", "locker"), LOCKED)
+def test_the_users_wheel_replaces_the_locked_version(pyproject, locker, build, wheels, tmp_path, request):
+    publish(tmp_path / "compiled", "own_lib", "9", "compiled by the user")
+    copy = shutil.copy(next(tmp_path.glob("compiled/*/*.whl")), wheels)
+    request.addfinalizer(lambda: os.remove(copy))
+
+    assert build(pyproject, locker) == "compiled by the user"
+
+
+@pytest.mark.parametrize("locker", ["poetry", None])
+def test_poetry_takes_the_wheel_of_a_library_outside_of_the_build_context(locker, build, wheels, tmp_path, request):
+    pyproject = POETRY + 'own-lib.path = "../repository"\n' + POETRY_MIRROR
+    refused = build(pyproject, locker, then=lambda: shutil.rmtree(tmp_path / "repository"))
+    assert "own-lib has a local source that is not in the build context" in refused
+
+    copy = shutil.copy(next(tmp_path.glob("private/*/*.whl")), wheels)
+    request.addfinalizer(lambda: os.remove(copy))
+    assert build(pyproject) == "private"
+
+
+def test_a_development_group_may_need_what_the_build_cannot_reach(build, tmp_path):
+    library(tmp_path / "outside", "helper", "")
+    pyproject = UV + 'helper.path = "../outside"\n[dependency-groups]\ndev = ["helper"]\n'
+    pyproject = pyproject.replace("[tool.uv.sources]", '[tool.uv]\nrequired-version = ">0.1"\n[tool.uv.sources]')
+
+    def leave_behind():
+        shutil.rmtree(tmp_path / "outside")
+        editor(tmp_path / "app/pyproject.toml", ">0.1", "==0.5.0")()
+
+    assert build(pyproject, "uv", then=leave_behind) == "index"
+
+
+def test_without_an_index_pip_installs_the_workspace_and_reports_the_lock(build):
+    assert build(WORKSPACE, "uv", PIP_NO_INDEX="1") == "local"
+    assert ["uv.lock is not used" in line for line in build.warnings] == [True]
+
+
+@pytest.mark.parametrize("name", ["pdm.lock", "pylock.toml", "Pipfile.lock"])
+def test_the_lock_of_another_tool_is_reported(name, build, tmp_path):
+    assert build(NEEDS, then=(tmp_path / "app" / name).touch) == "index"
+    assert [f"{name} is not used" in line for line in build.warnings] == [True]
+
+
+def test_a_lock_beside_a_requirements_file_is_reported(build):
+    assert build(NEEDS, "uv", "own-lib==10") == "newer than the lock"
+    assert ["uv.lock is not used, since requirements.txt" in line for line in build.warnings] == [True]
