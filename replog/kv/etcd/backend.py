@@ -122,6 +122,8 @@ class Backend:
         self.calls = RequestCounts()
         self.query_time = TaskBudget()
         self.answers = Quota("responses being assembled", bytes_for("etcd answers", bytes_max))
+        self.json_copies = Quota("copies of responses being sent as JSON", bytes_max)
+        """It refuses nothing, but tells the guard against bursts what these responses hold."""
         self._audit = AuditLog(node.config.node_id)
         self._tasks = Tasks()
         self._trimmer = HeapTrimmer(self._tasks)
@@ -134,7 +136,7 @@ class Backend:
             for waits, part in ((False, "etcd calls"), (True, "etcd locks"))
         }
         """Quotas by `Rpc.waits`, so that waiting lock calls cannot starve the unlock call."""
-        self._replog_context.bursts.quotas += self.answers, self.call_quotas[False].size
+        self._replog_context.bursts.quotas += self.answers, self.json_copies, self.call_quotas[False].size
         self._message_bytes_max = self.options.message_bytes_max
         self._clock = ClockEstimate(node, self.store)
         self.now = self._clock.now

@@ -10,6 +10,7 @@ import asyncio
 import json
 from collections import deque
 from collections.abc import AsyncGenerator, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from itertools import chain
 from typing import Any, Final
@@ -37,6 +38,8 @@ _JSON: Final = "application/json"
 _VALUES_MAX: Final = 8 * OPERATIONS_MAX
 """JSON values per request, counted as commas and brackets, which base64 does not contain."""
 _WHOLE_BYTES_MAX: Final = 1024 * 1024
+_COPIES: Final = 4
+"""The part being sent is also held as a message, as bytes, as Base64 text and as encoded text."""
 """A larger response is sent while it is being encoded."""
 SOON_SECONDS: Final = 0.5
 _HTTP_STATUS: Final = {
@@ -112,16 +115,17 @@ class JsonPages:
         """Send a small response as one body, and stream a large one."""
         size_bytes = sum(map(len, response.parts)) if isinstance(response, Encoded) else response.ByteSize()
         parts, begun, begun_bytes = json_codec.encode(response), [], 0
-        for part in parts:
-            self._api.check_burst(len(part) or size_bytes)
-            begun.append(part)
-            begun_bytes += len(part)
-            if begun_bytes > _WHOLE_BYTES_MAX:
-                break
-            if len(begun) > 1:
-                await self._api.query_time.wait()
-        else:
-            return Response(200, b"".join(begun), _JSON)
+        with self._holding_copies(call, size_bytes):
+            for part in parts:
+                self._api.check_burst(len(part) or size_bytes)
+                begun.append(part)
+                begun_bytes += len(part)
+                if begun_bytes > _WHOLE_BYTES_MAX:
+                    break
+                if len(begun) > 1:
+                    await self._api.query_time.wait()
+            else:
+                return Response(200, b"".join(begun), _JSON)
         try:
             self._api.answers.check(call.client, size_bytes)
         except Busy as busy:
@@ -132,10 +136,21 @@ class JsonPages:
         """Charge the response to the quota for as long as the client takes to read it."""
         self._api.answers.add(call.client, size_bytes)
         try:
-            async for part in self._paced(parts):
-                yield part
+            with self._holding_copies(call, size_bytes):
+                async for part in self._paced(parts):
+                    yield part
         finally:
             self._api.answers.add(call.client, -size_bytes)
+
+    @contextmanager
+    def _holding_copies(self, call: CallContext, size_bytes: int) -> Iterator[None]:
+        """Let the guard against bursts count a response that waits for its turn or its reader."""
+        copied_bytes = _COPIES * min(size_bytes, _WHOLE_BYTES_MAX)
+        self._api.json_copies.add(call.client, copied_bytes)
+        try:
+            yield
+        finally:
+            self._api.json_copies.add(call.client, -copied_bytes)
 
     async def _paced(self, parts: Iterator[bytes]) -> AsyncGenerator[bytes, None]:
         for part in parts:

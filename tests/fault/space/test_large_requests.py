@@ -120,6 +120,7 @@ async def test_a_burst_of_large_requests_stays_within_the_limit(make_cluster, me
     async with KeyValueClient(cluster.client()) as store:
         for key in KEYS:
             await accepted(store.put, key, value)
-        await asyncio.gather(*(connect() for _ in range(connections)))
+        for _ in range(15 if method == "json" else 1):  # its peak depends on the order of the responses
+            await asyncio.gather(*(connect() for _ in range(connections)))
         assert peak_bytes(Path(f"/proc/{cluster.process('n1').pid}")) < BURST_LIMIT_BYTES
         assert await store.get_value(KEYS[0]) == value
