@@ -24,6 +24,7 @@ from replog.cli.output import JSON_OPTION, Form, console, emit, print_result, pr
 from replog.cli.rendering import new_table, print_table
 from replog.config import AUTHORITY_FILE, CertificateFiles
 from replog.deploy.hosts import inventory
+from replog.deploy.hosts.environment import DEFAULT
 from replog.errors import CallerError, ConfigError
 from replog.security import compose_clients
 from replog.security.authority import AUTHORITY_DAYS, CERTIFICATE_DAYS, KEY_FILE, RENEWED_BEFORE, Authority
@@ -308,7 +309,9 @@ def _authority(directory: str) -> Authority:
 def _check_authority_of_hosts(directory: str) -> None:
     """Replace the usual advice to create a CA, which the nodes on the hosts would not trust."""
     link = Path(directory)
-    if link.match(inventory.LINK) and not Path(_inside(directory, _AUTHORITY), KEY_FILE).exists():
+    if (link.match(DEFAULT.link) or link.match(f"{DEFAULT.link}.*")) and not Path(
+        _inside(directory, _AUTHORITY), KEY_FILE
+    ).exists():
         raise CallerError(f"this clone lacks the cluster's CA. {inventory.way_to_certificates(link)}")
 
 

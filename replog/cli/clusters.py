@@ -10,6 +10,7 @@ from pathlib import Path
 from replog.deploy import layout
 from replog.deploy.host import Failure, Host
 from replog.deploy.hosts import inventory
+from replog.deploy.hosts.environment import DEFAULT, Environment, named_in
 from replog.errors import CallerError
 from replog.security.discovery import SERVICES_DIRECTORY, local_clusters
 from replog.server.config_file import load
@@ -45,10 +46,20 @@ def deployed_by_init(project: str) -> list[ProjectCluster]:
     return [ProjectCluster(each, is_deployed=True) for each in homes]
 
 
-def access_to(home: str) -> layout.Access:
+def homes_with(name: str, project: str = ".") -> tuple[Environment, list[str]]:
+    """Return the named environment, and the deployments that have it. Raises `CallerError`."""
+    present = {each.directory: named_in(each.directory) for each in deployed_by_init(project)}
+    if not (homes := [home for home, found in present.items() if name in (each.name for each in found)]):
+        names = ", ".join(sorted({each.name for found in present.values() for each in found}))
+        remedy = f"it has {names}" if names else f"`replog init --env {quote(name)} --hosts A,B,C` adds one"
+        raise CallerError(f"this project has no environment {quote(name)}; {remedy}")
+    return Environment(name), homes
+
+
+def access_to(home: str, environment: Environment = DEFAULT) -> layout.Access:
     """Return how to reach the cluster of a home: on its hosts if it has any, or else here."""
     try:
-        listed = inventory.read(home)
+        listed = inventory.read(home, environment)
     except Failure as failure:
         raise CallerError(str(failure)) from None
     if listed is None:

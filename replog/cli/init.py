@@ -21,6 +21,7 @@ from replog.deploy.cluster import FIVE
 from replog.deploy.host import Failure, Host
 from replog.deploy.hosts import inventory, local_cluster
 from replog.deploy.hosts import setup as hosts_setup
+from replog.deploy.hosts.environment import DEFAULT, Environment, chosen
 from replog.deploy.hosts.inventory import Machine
 from replog.deploy.hosts.ssh import machines_from
 from replog.deploy.project_name import create_backup_directory, name_generated_project
@@ -57,6 +58,16 @@ def init(
             "[USER@]HOST[:PORT], and =ADDRESS after it names the address for the other nodes.",
         ),
     ] = "",
+    environment_name: Annotated[
+        str | None,
+        typer.Option(
+            "--env",
+            metavar="NAME",
+            parser=values.word,
+            help="With --hosts: add these machines as a further cluster, such as staging. It has its own data, CA, "
+            "backup location and secrets.",
+        ),
+    ] = None,
     sample: Annotated[
         bool, typer.Option("--sample", help="Also write a sample class with a test, and host it.")
     ] = False,
@@ -91,14 +102,16 @@ def init(
     has_rules = scaffold.has_ignore_rules(host)
     try:
         machines = machines_from(hosts)
-        if hosts:
-            hosts_setup.check_choice(machines, [each.home for each in deployments])
+        environment = chosen(environment_name)
+        is_listed = all((each.home / environment.inventory_file).exists() for each in deployments)
+        if hosts or (environment.name and not is_listed):
+            hosts_setup.check_choice(machines, [each.home for each in deployments], environment)
         for each in deployments:
             layout.check_env_files(host, str(each.home))
             scaffold.check_settings(host, each)
         for each in deployments:
             written = scaffold.write_deployment(host, each, choices)
-            reports.append(_set_up_clone(host, each, machines, written))
+            reports.append(_set_up_clone(host, each, environment, machines, written))
             files |= {path: outcome for path, outcome in written.items() if files.get(path, "kept") == "kept"}
     except Failure as failure:
         say(f"replog: {failure}", stderr=True)
@@ -107,7 +120,7 @@ def init(
 
     lines = [f"{outcome:<9}{path}" for path, outcome in files.items()]
     for each, report in zip(deployments, reports, strict=True):
-        lines += _describe(each, report)
+        lines += _describe(each, environment, report)
         if "service_addresses" in report:
             lines.append(f"The service's own port will be at {report['service_addresses']}.")
         if (replaced := former[each.home]) and not service_of(each.app).continues(service_of(replaced)):
@@ -119,7 +132,7 @@ def init(
             'To run it under systemd instead, edit replog.toml, and follow "Servers with systemd" in the manual.'
         )
     if len(layout.homes(host)) > 1:
-        lines.append("To start all services, run: replog compose up")
+        lines.append(f"To start all services, run: replog compose{environment.option} up")
     # The fields of the first service are at the top too, where a project with one service has them.
     print_result(as_json, {**reports[0], "files": files, "services": reports}, *lines)
 
@@ -164,7 +177,7 @@ def _plan(host: Host, named: list[HostedApp]) -> list[Deployment]:
 
 
 def _set_up_clone(
-    host: Host, deployment: Deployment, machines: list[Machine], outcomes: dict[str, str]
+    host: Host, deployment: Deployment, environment: Environment, machines: list[Machine], outcomes: dict[str, str]
 ) -> dict[str, str]:
     """Record what belongs to this clone, add it to `outcomes`, and describe the service."""
     home, local = str(deployment.home), str(deployment.home / env_file.FILE)
@@ -177,20 +190,23 @@ def _set_up_clone(
     outcomes[local] = "created" if before is None else "kept" if before == host.read(local) else "extended"
     if backups := create_backup_directory(host, home):
         outcomes[backups] = "created"
-    for path, outcome in hosts_setup.write_files(
-        host, deployment.home, name, machines, [*map(Path, layout.homes(host))]
-    ).items():
+    if machines:
+        homes = [*map(Path, layout.homes(host))]
+        outcomes |= hosts_setup.write_inventory(deployment.home, environment, name, machines, homes)
+    # A compose file can have been deleted to get the current one, but the settings cannot.
+    is_new_project = outcomes[str(deployment.home / layout.SETTINGS)] == "created"
+    for path, outcome in hosts_setup.write_files(host, deployment.home, is_new=is_new_project).items():
         outcomes[path] = "created" if outcomes.get(path) == "created" else outcome
-    endpoints, certificates = access_to(home)
+    endpoints, certificates = access_to(home, environment)
     report = {"project": name, "service": deployment.service, "app": deployment.app, "directory": home}
-    if addresses := _service_addresses(host, deployment):
+    if addresses := _service_addresses(host, deployment, environment):
         report["service_addresses"] = ",".join(addresses)
     return report | {"endpoint": endpoints[0], "certificates": certificates}
 
 
-def _service_addresses(host: Host, deployment: Deployment) -> list[str]:
+def _service_addresses(host: Host, deployment: Deployment, environment: Environment) -> list[str]:
     """Where clients reach the service's own port. A node on a host uses that host's network."""
-    if (listed := inventory.read(deployment.home)) is not None:
+    if (listed := inventory.read(deployment.home, environment)) is not None:
         return [f"{each.rpartition(':')[0]}:{deployment.port}" for each in listed.endpoints if deployment.port]
     if not _publishes_service_port(host, home := str(deployment.home)):
         return []
@@ -202,16 +218,21 @@ def _publishes_service_port(host: Host, home: str) -> bool:
     return _FIRST_SERVICE_VARIABLE in (host.read(f"{home}/{layout.generated_compose_file(host, home)}") or "")
 
 
-def _describe(deployment: Deployment, report: dict[str, str]) -> list[str]:
+def _describe(deployment: Deployment, environment: Environment, report: dict[str, str]) -> list[str]:
     home, hosted = deployment.home, deployment.app
     hint = "To host your own class instead, run `replog init MODULE:CLASS` before the first start."
     what = "the key-value store" if hosted == KEY_VALUE else hosted
-    if (listed := inventory.read(home)) is not None:
+    if (listed := inventory.read(home, environment)) is not None:
+        start = [
+            "To bring the data of a cluster on this machine there, run: replog compose move",
+            "Otherwise, unless it runs there already, start it with: replog compose up",
+        ]
+        if environment.name:
+            start = [f"Unless it runs there already, start it with: replog compose{environment.option} up"]
         return [
             f"The cluster {listed.project} hosts {what} at {','.join(listed.endpoints)}.",
             *([hint] if deployment.is_provisional else []),
-            "To bring the data of a cluster on this machine there, run: replog compose move",
-            "Otherwise, unless it runs there already, start it with: replog compose up",
+            *start,
         ]
     return [
         f"The project {report['project']} hosts {what}.",
@@ -231,12 +252,12 @@ def _print_warnings(host: Host, deployments: list[Deployment], files: dict[str, 
     if files.get(env_file.FILE, "kept") != "kept" and scaffold.uses_pydantic_settings(host):
         print_warning('pydantic-settings rejects the variables of Compose in .env, unless you set extra="ignore"')
     for each in deployments:
-        if (each.home / inventory.FILE).exists() and local_cluster.shares_settings(host, each.home):
+        if (each.home / DEFAULT.inventory_file).exists() and local_cluster.shares_settings(host, each.home):
             print_warning(
                 f"the cluster of {each.app} on this machine keeps its backup location and its secrets, which are"
                 " also those of the hosts, until you run `replog compose move` or `replog compose up`"
             )
-        is_local = not (each.home / inventory.FILE).exists()
+        is_local = not (each.home / DEFAULT.inventory_file).exists()
         if each.port is not None and is_local and not _publishes_service_port(host, str(each.home)):
             path = each.home / (layout.generated_compose_file(host, str(each.home)) or "compose.yaml")
             print_warning(f"{path} does not publish the port of {each.app}; delete it, and repeat this command")

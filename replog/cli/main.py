@@ -32,7 +32,7 @@ MODULES: Final = (
     "replog.cli.serve",
     "replog.cli.up",
     "replog.cli.init",
-    "replog.cli.compose",
+    "replog.cli.compose.commands",
     "replog.cli.check",
     "replog.cli.accept",
     "replog.cli.config",

@@ -12,12 +12,20 @@ from typing import Annotated, Final, Literal, NamedTuple
 import typer
 
 from replog.cli import values
-from replog.cli.clusters import ProjectCluster, access_to, ambiguity, deployed_by_init, started_by_up, suitable
+from replog.cli.clusters import (
+    ProjectCluster,
+    access_to,
+    ambiguity,
+    deployed_by_init,
+    homes_with,
+    started_by_up,
+    suitable,
+)
 from replog.cli.exit_codes import NegativeAnswer
 from replog.cli.output import AsJson, print_warning
 from replog.config import CertificateFiles
-from replog.deploy import layout
 from replog.deploy.hosts import inventory
+from replog.deploy.hosts.environment import DEFAULT, Environment
 from replog.errors import ConfigError
 from replog.security.description import expiry_of, remaining
 from replog.security.discovery import (
@@ -66,6 +74,12 @@ ClientCertificates = Annotated[
         "cluster in --dir.",
     ),
 ]
+EnvironmentName = Annotated[
+    str | None,
+    typer.Option(
+        "--env", metavar="NAME", parser=values.word, help="Use the hosts of this environment, from `replog init --env`."
+    ),
+]
 BackupRecipients = Annotated[
     list[str] | None,
     typer.Option(
@@ -104,6 +118,7 @@ class ClusterOptions:
     endpoints: Endpoints = None
     directory: ClusterDirectory = DIRECTORY_DEFAULT
     certificates: ClientCertificates = None
+    environment: EnvironmentName = field(default=None, kw_only=True)
     typed: frozenset[str] = field(default=frozenset(), kw_only=True)
     """The fields that were given on the command line, rather than by a variable or a default."""
 
@@ -114,6 +129,10 @@ class ClusterOptions:
         that is meant for it never reaches production.
         """
         is_typed = "directory" in self.typed
+        if self.environment is not None:
+            homes = homes_with(self.environment, self.directory if is_typed else ".")[1]
+            homes = [self.directory] if is_typed and self.directory in homes else homes
+            return suitable([ProjectCluster(each, is_deployed=True) for each in homes], app)
         if self.endpoints is not None and not is_typed:
             return []
         is_default = not is_typed and "REPLOG_DIR" not in os.environ and self.directory == DIRECTORY_DEFAULT
@@ -127,6 +146,16 @@ class ClusterOptions:
         `app` is what the command needs the cluster to host, which selects one of several.
         """
         endpoints, certificates, found = self.endpoints, self.certificates, self.clusters(app)
+        if self.environment is not None:
+            if len(found) > 1:
+                raise ambiguity(found)
+            # The variables may name another cluster, such as production.
+            return _where_deployed(
+                found[0].directory,
+                Environment(self.environment),
+                endpoints if "endpoints" in self.typed else None,
+                certificates if "certificates" in self.typed else None,
+            )
         if "endpoints" in self.typed:
             return find_cluster(endpoints, found[0].directory if len(found) == 1 else self.directory, certificates)
         if len(found) > 1:
@@ -160,16 +189,9 @@ def find_cluster(endpoints: str | None, directory: str, certificates: str | None
     If `certificates` is None, those in `directory` are used if they belong to these nodes. Raises
     `ConfigError`, or `NegativeAnswer` if the local cluster is not running.
     """
+    if not started_by_up(directory) and directory in (each.directory for each in deployed_by_init(directory)):
+        return _where_deployed(directory, DEFAULT, endpoints, certificates)
     named = chosen(certificates, ()) if certificates is not None else None
-    if (access := _deployment_in(directory)) is not None:
-        if certificates is None and not Path(CertificateFiles.in_directory(access.certificates).certificate).exists():
-            problem = f"{access.certificates} has no client certificate yet"
-            if Path(directory, inventory.FILE).exists():
-                raise NegativeAnswer(f"{problem}. {inventory.way_to_certificates(Path(directory, inventory.LINK))}")
-            raise NegativeAnswer(f"{problem}; start the cluster with `replog compose up`")
-        named = named if certificates is not None else chosen(access.certificates, ())
-        addresses = access.endpoints if endpoints is None else list(parsing.endpoints("--endpoints", endpoints))
-        return Where(addresses, tls=_warned(named, directory))
     if endpoints is not None:
         needs_tls = parsing.endpoints("--endpoints", endpoints)
         found = named if certificates is not None else of_local_cluster(directory, needs_tls)
@@ -188,9 +210,16 @@ def find_cluster(endpoints: str | None, directory: str, certificates: str | None
     return Where(local.addresses, local.cluster_id, _warned(found, directory))
 
 
-def _deployment_in(directory: str) -> layout.Access | None:
-    is_home = not started_by_up(directory) and directory in (each.directory for each in deployed_by_init(directory))
-    return access_to(directory) if is_home else None
+def _where_deployed(home: str, environment: Environment, endpoints: str | None, certificates: str | None) -> Where:
+    access = access_to(home, environment)
+    if certificates is None and not Path(CertificateFiles.in_directory(access.certificates).certificate).exists():
+        problem = f"{access.certificates} has no client certificate yet"
+        if Path(home, environment.inventory_file).exists():
+            raise NegativeAnswer(f"{problem}. {inventory.way_to_certificates(Path(home, environment.link))}")
+        raise NegativeAnswer(f"{problem}; start the cluster with `replog compose up`")
+    named = chosen(access.certificates if certificates is None else certificates, ())
+    addresses = access.endpoints if endpoints is None else list(parsing.endpoints("--endpoints", endpoints))
+    return Where(addresses, tls=_warned(named, home))
 
 
 def _nodes_of(cluster: ProjectCluster) -> tuple[list[str], list[str]]:

@@ -8,13 +8,15 @@ import signal
 import sys
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from functools import cached_property
 from typing import Any, Final, TypeVar
 
+from replog.deploy import release_settings
 from replog.deploy.host import Failure, Host, Result, Streams
-from replog.deploy.layout import generated_compose_file
+from replog.deploy.image_store import ImageStore
+from replog.deploy.layout import SETTINGS, generated_compose_file
 
 THREE: Final = ("node1", "node2", "node3")
 FIVE: Final = (*THREE, "node4", "node5")
@@ -38,6 +40,14 @@ class Cluster(ABC):
         self.checkout = checkout
         self.remedy = ""
         """What the user must do if the procedure ends now."""
+        self.problems: dict[str, str] = {}
+        """The nodes that this command leaves out, each with the reason."""
+        self.without: set[str] = set()
+        """Those among them that the user has named, and so accepts the risk of."""
+        self.settings_files: tuple[str, ...] = (SETTINGS,)
+        self._file_options: tuple[str, ...] = ()
+        """Compose gets these to read the settings of a release instead of the clone's."""
+        self._held = ExitStack()
         self.compose_program: tuple[str, ...] = ("docker", "compose")
         if not host.run(*self.compose_program, "version", streams=Streams.SILENT).has_succeeded:
             self.compose_program = ("docker-compose",)
@@ -50,17 +60,50 @@ class Cluster(ABC):
     def warn(self, text: str) -> None:
         self.host.say(f"{self.program}: {text}", stderr=True)
 
-    def close(self) -> None:  # noqa: B027 - most clusters hold nothing
+    def close(self) -> None:
         """Release what the command has held."""
+        self._held.close()
 
     # -- The nodes --------------------------------------------------------------------------------
 
     @abstractmethod
-    def claim(self, *, needs_all: bool = False) -> None:
-        """Raise `Failure` unless this directory may change the cluster now.
+    def claim(self) -> None:
+        """Raise `Failure` unless this directory may change the cluster now."""
 
-        With `needs_all`, the machine of every node must be reachable too.
-        """
+    @abstractmethod
+    def node_called(self, name: str) -> str:
+        """Return the node that the user means by an id or a host. Raises `Failure`."""
+
+    def leave_out(self, names: Iterable[str]) -> None:
+        """Let this command go on without these nodes, and not touch them. Call this first."""
+        self.without = set(map(self.node_called, names))
+        self.problems = {node: f"{node} is left out" for node in sorted(self.without)}
+
+    def skip_broken_hosts(self) -> None:  # noqa: B027 - one host has no other to go on with
+        """Leave out the hosts that cannot run a container. `claim` does that too."""
+
+    def all_nodes(self) -> list[str]:
+        """Return the nodes that are meant to run, including those that are left out."""
+        return sorted([*self.current_nodes(), *self.problems])
+
+    def has_containers(self) -> bool:
+        return any(map(self.container, self.current_nodes()))
+
+    def unconfirmed(self) -> list[str]:
+        """Return the nodes that are left out although the user has not named them."""
+        return sorted(self.problems.keys() - self.without)
+
+    def require_majority(self) -> None:
+        """Raise `Failure` if the nodes that are left out could go on as a cluster of their own."""
+        if len(self.current_nodes()) <= len(self.problems):
+            raise Failure(
+                f"this needs a majority of the nodes, but lacks {', '.join(self.problems)}. If they are lost for good,"
+                f" run `{self.program} recover`, and then `{self.program} replace OLD NEW` for each host"
+            )
+
+    def way_to_catch_up(self) -> str:
+        """Say how a node that was left out gets the current release."""
+        return f"Once it works again, run: {self.program} upgrade --no-build"
 
     @abstractmethod
     def reachable_nodes(self) -> tuple[str, ...]:
@@ -95,6 +138,26 @@ class Cluster(ABC):
         """Record that these nodes, which are no members and have no containers, are gone."""
 
     # -- Their containers -------------------------------------------------------------------------
+
+    @abstractmethod
+    def container(self, node: str) -> dict[str, Any] | None:
+        """Return what Docker knows of the node's container, or None if there is none."""
+
+    @abstractmethod
+    def docker_environment(self, node: str) -> Mapping[str, str] | None:
+        """Return the variables with which `docker` reaches the node; None if it needs none."""
+
+    @abstractmethod
+    def compose_files(self) -> list[str]:
+        """Return the files that define the nodes."""
+
+    def use_settings(self, settings: Mapping[str, str]) -> list[str]:
+        """Give new containers these texts of the settings files. Returns the files that differ."""
+        own = {name: text for name, text in settings.items() if name in self.settings_files}
+        if differing := {name: text for name, text in own.items() if self.host.read(name) != text}:
+            copies = release_settings.substituted(self.host, self.compose_files(), differing)
+            self._file_options = self._held.enter_context(copies)
+        return [*differing]
 
     @abstractmethod
     def inside(self, node: str, *command: str, streams: Streams = Streams.SHOWN) -> Result:
@@ -147,6 +210,36 @@ class Cluster(ABC):
     @abstractmethod
     def new_image(self) -> AbstractContextManager[None]:
         """Build the image, and go back to the former one if the block fails."""
+
+    @abstractmethod
+    def kept_image(self, digest: str, name: str) -> AbstractContextManager[None]:
+        """Like `new_image`, with the image of an earlier release, which had this `name`."""
+
+    def align_images(self, preferred: Sequence[str]) -> None:  # noqa: B027 - one host has one image
+        """Let all new containers get the same image: the one that most of `preferred` would get."""
+
+    @abstractmethod
+    def image_name(self) -> str:
+        """Return the name of the image that new containers get."""
+
+    @abstractmethod
+    def image_store(self, node: str) -> ImageStore: ...
+
+    def image_stores(self) -> list[ImageStore]:
+        return [*dict.fromkeys(map(self.image_store, self.current_nodes()))]
+
+    def keep_image(self) -> str:
+        """Protect the image that new containers get, for a later rollback. Returns its digest."""
+        return max(store.keep(self.image_name()) for store in self.image_stores())
+
+    def running_images(self, nodes: Sequence[str]) -> dict[str, str]:
+        """Return the digest of the image of each node that has a container."""
+        found = {}
+        for node in nodes:
+            store = self.image_store(node)
+            if (container := self.container(node)) is not None and (digest := store.digest(store.image_of(container))):
+                found[node] = digest
+        return found
 
     @abstractmethod
     def build(self) -> None:

@@ -28,6 +28,8 @@ its name begins like this. setuptools would take a name without a hyphen for a p
 SUBDIRECTORY: Final = f"{HOME_PREFIX}cluster"
 """The home of a project's first service, if that cannot be the project's own directory."""
 BACKUPS_VARIABLE: Final = "REPLOG_BACKUP_VOLUME"
+KEEP_VARIABLE: Final = "REPLOG_KEEP_VOLUMES"
+"""While it is true, Compose neither deletes nor creates the volumes. See `compose.yaml.in`."""
 FIRST_PORT: Final = 7001
 FIRST_SERVICE_PORT: Final = 8001
 SERVICE_PORT_VARIABLE: Final = "REPLOG_SERVICE_PORT_{}"

@@ -9,18 +9,24 @@ containers and volumes. `OneHost.claim` refuses that, unless the user has chosen
 
 from __future__ import annotations
 
+import json
+import os
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from typing import Final
+from functools import cached_property
+from typing import Any, Final
 
-from replog.deploy import env_file
-from replog.deploy.cluster import FIVE, THREE, Cluster
+from replog.deploy import env_file, layout
+from replog.deploy.cluster import FIVE, THREE, Cluster, current_container
+from replog.deploy.engine import run_docker
 from replog.deploy.host import Failure, Host, Result, Streams
+from replog.deploy.image_store import ImageStore
 
 PROJECT_VARIABLE: Final = "COMPOSE_PROJECT_NAME"
 MARKER: Final = "# The project of the checkout "
 """In `.env`, this precedes the directory for which the project was named."""
+_IMAGE_VARIABLE: Final = "REPLOG_IMAGE"
 _WITH_REGISTRY: Final = re.compile(r"(localhost|[^/]*[.:][^/]*)/")
 """Docker takes the first part of an image's name for a host if it has one of these forms."""
 _ALL_FIVE: Final = ("--profile", "five")
@@ -55,7 +61,7 @@ class OneHost(Cluster):
         if self._has_tried_pull:
             return
         self._has_tried_pull = True
-        host, image = self.host, env_file.setting(self.host, "REPLOG_IMAGE")
+        host, image = self.host, env_file.setting(self.host, _IMAGE_VARIABLE)
         if not _WITH_REGISTRY.match(image):
             return
         if host.run("docker", "image", "inspect", image, streams=Streams.SILENT).has_succeeded:
@@ -68,7 +74,7 @@ class OneHost(Cluster):
         leading_words = arguments[:3]  # at most `--profile NAME` precedes Compose's command
         if "run" in leading_words or "up" in leading_words:  # these create containers
             self.pull_missing_image()
-        return self.host.run(*self.compose_program, *arguments, streams=streams, piped=piped)
+        return self.host.run(*self.compose_program, *self._file_options, *arguments, streams=streams, piped=piped)
 
     def compose(self, *arguments: str, streams: Streams = Streams.SHOWN) -> str:
         """Run Compose on all five nodes, whether or not the last two are members."""
@@ -119,7 +125,7 @@ class OneHost(Cluster):
         directory = self.docker("inspect", "--format", label, containers[0])
         return directory if self.host.real_path(directory) else ""
 
-    def claim(self, *, needs_all: bool = False) -> None:  # noqa: ARG002 - there is only this machine
+    def claim(self) -> None:
         if self.is_named_here():
             return  # the user has chosen this project, whoever has created its containers
         owner = self.owner()
@@ -136,7 +142,13 @@ class OneHost(Cluster):
         return FIVE
 
     def current_nodes(self) -> tuple[str, ...]:
-        return FIVE if self.containers("node4", "node5") else THREE
+        nodes = FIVE if self.containers("node4", "node5") else THREE
+        return tuple(node for node in nodes if node not in self.problems)
+
+    def node_called(self, name: str) -> str:
+        if name not in (nodes := FIVE if self.containers("node4", "node5") else THREE):
+            raise Failure(f"the cluster has no node {name}. It has {', '.join(nodes)}")
+        return name
 
     def has_volumes(self, node: str) -> bool:  # noqa: ARG002 - Compose creates them
         return True
@@ -169,6 +181,20 @@ class OneHost(Cluster):
         """The compose file keeps all five."""
 
     # -- Their containers -------------------------------------------------------------------------
+
+    def container(self, node: str) -> dict[str, Any] | None:
+        ids = self.containers(node)
+        return current_container(json.loads(self.docker("inspect", *ids))) if ids else None
+
+    def docker_environment(self, node: str) -> None:  # noqa: ARG002 - all are on this machine
+        return None
+
+    def compose_files(self) -> list[str]:
+        if named := env_file.setting(self.host, "COMPOSE_FILE"):
+            return named.split(env_file.setting(self.host, "COMPOSE_PATH_SEPARATOR") or os.pathsep)
+        first = layout.generated_compose_file(self.host) or layout.COMPOSE_FILES[0]
+        overrides = (name.replace(".", ".override.") for name in (first, *layout.COMPOSE_FILES))
+        return [first, *[name for name in overrides if self.host.real_path(name)][:1]]
 
     def inside(self, node: str, *command: str, streams: Streams = Streams.SHOWN) -> Result:
         return self._run_compose(*_ALL_FIVE, "exec", "-T", node, *command, streams=streams)
@@ -218,22 +244,55 @@ class OneHost(Cluster):
         """With --force, Docker also takes the name from an image that containers still use."""
         self.host.run("docker", "image", "rm", "--force", "--no-prune", name, streams=Streams.SILENT)
 
+    def image_name(self) -> str:
+        return env_file.setting(self.host, _IMAGE_VARIABLE) or self._of_container("{{.Config.Image}}")
+
+    def _of_container(self, template: str) -> str:
+        return self.docker("inspect", "--format", template, self.containers(*FIVE)[0])
+
+    @cached_property
+    def _store(self) -> ImageStore:
+        project = self._of_container('{{index .Config.Labels "com.docker.compose.project"}}')
+        return ImageStore(lambda *words: run_docker("this machine", None, words).decode(errors="replace"), project)
+
+    def image_store(self, node: str) -> ImageStore:  # noqa: ARG002 - all are on this machine
+        return self._store
+
+    def new_image(self) -> AbstractContextManager[None]:
+        return self._image_on_trial(self.image_name(), self.build)
+
     @contextmanager
-    def new_image(self) -> Iterator[None]:
-        """Build the image, and give its name back to the former image if the block fails.
+    def kept_image(self, digest: str, name: str) -> Iterator[None]:
+        """A name such as `shop:1.4` must keep its meaning, so the former name returns too."""
+        present = self.image_name()
+        name = name or present
+        if name != present and self.host.variable(_IMAGE_VARIABLE):
+            raise Failure(f"that release has the image {name}; set {_IMAGE_VARIABLE} in the shell to it, or unset it")
+        with self._image_on_trial(name, lambda: self.docker("tag", self._store.kept_name(digest), name)):
+            if name != present:
+                env_file.record(self.host, {_IMAGE_VARIABLE: name})
+            try:
+                yield
+            except BaseException:
+                if name != present:
+                    env_file.record(self.host, {_IMAGE_VARIABLE: present})
+                raise
+
+    @contextmanager
+    def _image_on_trial(self, name: str, provide: Callable[[], object]) -> Iterator[None]:
+        """Let `provide` give `name` to an image, and undo that if the block fails.
 
         If a rejected image kept the name, the next `up` would deploy it to all nodes at once. The
         former image has a spare name meanwhile, because containerd's image store forgets an image
         that has none.
         """
         containers = self.containers(*FIVE)
-        name = self.docker("inspect", "--format", "{{.Config.Image}}", containers[0])
         spare_name = f"{name}-before-upgrade"
         former = self._former_image(name, spare_name, containers)
         if former:
             self.docker("tag", former, spare_name)
         try:
-            self.build()
+            provide()
             yield
         except BaseException:
             if not former:

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from replog.deploy.backups import BackupOptions, parse_options
 from replog.deploy.cluster import DATA, FIVE, THREE, Cluster
+from replog.deploy.history import History, record_start
 from replog.deploy.host import Failure, Streams
 from replog.deploy.scaling import reset, set_members, start_voter
 from replog.deploy.start_lock import lock
@@ -14,8 +15,10 @@ from replog.deploy.start_lock import lock
 
 def restore(cluster: Cluster, arguments: Sequence[str]) -> None:
     options = parse_options(cluster.host, arguments)
-    cluster.claim(needs_all=True)
+    cluster.claim()
     cluster.equip(cluster.reachable_nodes())
+    if cluster.is_generated:
+        cluster.align_images(History(cluster).nodes_up_to_date())
     with options.readable_in(cluster) as readable:
         _restore(cluster, readable)
 
@@ -24,20 +27,36 @@ def _restore(cluster: Cluster, options: BackupOptions) -> None:
     if {"--dry-run", "--help", "-h"} & set(options.arguments):
         options.run(cluster, "restore").checked()
         return
+    _check_absent_nodes(cluster)
+    first = cluster.reachable_nodes()[0]
     # The old data is set aside, so a trial that cannot finish must not refuse the restore.
     options = replace(options, arguments=tuple(word for word in options.arguments if word != "--force"))
     # The image may be that of a release without some options, as when an upgrade is undone.
-    usage = cluster.offline("node1", "backup", "restore", "--help", streams=Streams.CAPTURED).output
+    usage = cluster.offline(first, "backup", "restore", "--help", streams=Streams.CAPTURED).output
     _rehearse(cluster, options, usage)
     cluster.check_links()
     cluster.check_can_start(cluster.reachable_nodes())
     lock(cluster)
     reset(cluster, cluster.reachable_nodes())
     unchecked = ["--no-check"] if "--no-check" in usage else []  # the rehearsal has decided
-    founder = f"node1={cluster.address('node1')}"
+    founder = f"{first}={cluster.address(first)}"
     restored = options.run(cluster, "restore", "--initial-members", founder, *unchecked, streams=Streams.CAPTURED)
     cluster.show_without_advice(restored)
-    _continue_from(cluster, "node1")
+    _continue_from(cluster, first)
+
+
+def _check_absent_nodes(cluster: Cluster) -> None:
+    """A node that cannot be stopped keeps the former history, though as a minority."""
+    if not cluster.problems:
+        return
+    cluster.require_majority()
+    if unnamed := cluster.unconfirmed():
+        raise Failure(
+            f"{', '.join(unnamed)} cannot be stopped or reset, so no node was stopped. The restored cluster would"
+            " tolerate fewer failures, and a node that is left out could answer stale reads with the former data until"
+            f" `{cluster.program} up` resets it. To accept that, add"
+            f" {' '.join(f'--without {node}' for node in unnamed)}"
+        )
 
 
 def _rehearse(cluster: Cluster, options: BackupOptions, usage: str) -> None:
@@ -88,6 +107,10 @@ def _continue_from(cluster: Cluster, node: str) -> None:
     cluster.remedy = f"{node} has the data; add the others with: {cluster.start_command(nodes)}"
     set_members(cluster, node, nodes, locked=True)
     cluster.remedy = ""
+    if cluster.is_generated:
+        record_start(cluster, is_built=False)
     cluster.show_status(node)
+    if cluster.problems:
+        cluster.warn(f"warning: the cluster lacks {', '.join(cluster.problems)}. {cluster.way_to_catch_up()}")
     if bare := [each for each in cluster.reachable_nodes() if not cluster.has_volumes(each)]:
         cluster.host.say(f"To add {', '.join(bare)}, run: {cluster.start_command(bare)}")

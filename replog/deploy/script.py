@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Sequence
 from typing import Final, NoReturn
@@ -12,13 +13,15 @@ from replog.deploy.host import Failure, Host
 from replog.deploy.one_host import OneHost
 from replog.deploy.relay import RelayedHost
 
+_UPGRADE_OPTIONS: Final = r"( --no-build| --no-check| --without[ =]\w+)*"
 _USAGE: Final = """\
 usage: {0} COMMAND
 
   setup [NAME]                give this checkout its own project, images and backup directory
   upgrade [OPTION]...         deploy new code and settings, one node at a time
       --no-build              use the image as it is
-      --no-check              deploy even if replog check rejects the application, or a voter is stuck
+      --no-check              deploy even if replog check rejects the application
+      --without NODE          leave out a node that is broken or stuck; writes may then pause
   page                        open the status page for a browser on this machine
   keygen FILE                 write a new private backup key to FILE, and print its public key
   scale 3|5                   run this many nodes
@@ -34,7 +37,8 @@ def _dispatch(cluster: OneHost, arguments: Sequence[str]) -> None:
     match arguments:
         case ["setup"] | ["setup", _]:
             project_name.setup(cluster, "".join(arguments[1:]))
-        case ["upgrade", *options] if set(options) <= {"--no-build", "--no-check"}:
+        case ["upgrade", *options] if re.fullmatch(_UPGRADE_OPTIONS, joined := " ".join(["", *options])):
+            cluster.leave_out(re.findall(r"--without[ =](\S+)", joined))
             upgrade.upgrade(cluster, builds="--no-build" not in options, checks="--no-check" not in options)
         case ["page"]:
             cluster.serve_status_page()

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
-import time
 from contextlib import nullcontext
 from typing import Final
 
-from replog.deploy import env_file
+from replog.deploy import env_file, rolling
 from replog.deploy.cluster import Cluster
-from replog.deploy.host import Failure
+from replog.deploy.history import History, of_this_clone
+from replog.deploy.host import Failure, Streams
 from replog.deploy.layout import SETTINGS
 
 _CHECK: Final = r"""
@@ -19,22 +19,66 @@ _CHECK: Final = r"""
         replog check "$app" --data-dir $REPLOG_DATA_DIR"""
 """Runs in the new image, beside the running node. The key-value store has no user code to check."""
 _OF_CLIENTS: Final = ("REPLOG_ENDPOINTS", "REPLOG_USER", "REPLOG_ETCD_USER")
-_CATCH_UP_SECONDS: Final = 10
-"""How long a voter that has just been replaced may still count as stuck."""
+_LIST_BACKUPS: Final = r"""
+    case ${REPLOG_BACKUP_TO:-} in *://*) ;; *) exit 0 ;; esac
+    echo "$REPLOG_BACKUP_TO"
+    exec replog backup list "$REPLOG_BACKUP_TO" 2>&1"""
+"""Prints the location of a backup that needs credentials, and fails unless it can read it."""
 
 
 def upgrade(cluster: Cluster, *, builds: bool, checks: bool) -> None:
-    cluster.claim(needs_all=True)
+    prepare(cluster)
+    history = History(cluster) if cluster.is_generated else None
+    if history is not None:
+        history.note_what_runs()
+        release = history.add(of_this_clone(cluster))  # if this attempt fails, a rollback undoes no other
+        if not builds:
+            cluster.align_images(history.nodes_up_to_date())
+    with cluster.new_image() if builds else nullcontext():
+        check_release(cluster, checks=checks)
+    if history is not None:
+        release = history.add(history.for_next_image(release, is_built=builds))
+    _warn_of_unknown_settings(cluster)  # after the long output of the build
+    undo = f"run `{cluster.program} rollback`, or correct it" if history is not None else "correct or revert it"
+    rolling.replace_nodes(cluster, f"If the change has caused this failure, {undo}. Otherwise repeat the command")
+    if history is not None:
+        history.finish(release)
+    cluster.show_status(cluster.current_nodes()[0])
+
+
+def prepare(cluster: Cluster) -> None:
+    """Raise `Failure` if no release could be deployed now."""
+    cluster.claim()
     cluster.remedy = "no node was changed"
     cluster.check_started()
+    rolling.check_enough_nodes(cluster)
     cluster.check_links()
-    with cluster.new_image() if builds else nullcontext():
-        cluster.issue_certificates(is_quiet=True)
-        cluster.offline("node1", "-euc", _CHECK, "check", "yes" if checks else "", program="sh").checked()
-        cluster.check_can_start(cluster.current_nodes())
-    _warn_of_unknown_settings(cluster)  # after the long output of the build
-    _replace_nodes(cluster, checks=checks)
-    cluster.show_status()
+
+
+def check_release(cluster: Cluster, *, checks: bool) -> None:
+    """Raise `Failure` unless the nodes could start with their next image and settings."""
+    nodes = cluster.current_nodes()
+    cluster.issue_certificates(is_quiet=True)
+    # The data of a node that is down may be outdated, or be the reason why it is down.
+    node = next(filter(cluster.is_ready, nodes), nodes[0])
+    cluster.offline(node, "-euc", _CHECK, "check", "yes" if checks else "", program="sh").checked()
+    if checks:
+        _check_backup_access(cluster, node)
+    cluster.check_can_start(nodes)
+
+
+def _check_backup_access(cluster: Cluster, node: str) -> None:
+    """Refuse credentials that fail where the running node's work, as stale ones do."""
+    new = cluster.offline(node, "-c", _LIST_BACKUPS, program="sh", streams=Streams.SILENT)
+    if new.has_succeeded:
+        return
+    old = cluster.inside(node, "sh", "-c", _LIST_BACKUPS, streams=Streams.SILENT)
+    location, _, error = new.output.strip().partition("\n")
+    if old.has_succeeded and location and old.output.splitlines()[:1] == [location]:
+        raise Failure(
+            f"{node} can read its backup, but could not with this clone's secrets and settings: {error}\n"
+            "Correct the credentials, or deploy them all the same with --no-check."
+        )
 
 
 def _warn_of_unknown_settings(cluster: Cluster) -> None:
@@ -48,48 +92,3 @@ def _warn_of_unknown_settings(cluster: Cluster) -> None:
             cluster.warn(
                 f"warning: {name} in .env {cause if cluster.is_generated else 'is not a setting, and has no effect'}"
             )
-
-
-def _replace_nodes(cluster: Cluster, *, checks: bool) -> None:
-    def replace(*nodes: str) -> None:
-        cluster.start(nodes, "--no-build")  # keeps those that are up to date
-        for node in nodes:
-            cluster.wait_until_ready(node)
-
-    nodes = cluster.current_nodes()
-    cluster.host.say("Checking which nodes are ready.")
-    down = [node for node in nodes if cluster.is_down(node)]
-    cluster.remedy = (
-        "some nodes may have the change already, and one may be stopped. If the change has caused this failure,"
-        " correct or revert it. Then repeat the command"
-    )
-    # Nodes that are down come first and together: replacing them costs nothing, and a majority may
-    # need all of them.
-    if down:
-        replace(*down)
-    # A stuck voter is next: no write needs it, and the deployment may be what gives it more space.
-    stuck = cluster.report(nodes[0]).get("stuck_voters", ())
-    for node in sorted(nodes, key=lambda node: node not in stuck):
-        for other in nodes:
-            if other != node and cluster.is_down(other):
-                cluster.remedy = f"repeat the command, which begins with {other}"
-                raise Failure(f"{other} is not ready, so {node} keeps running")
-        if checks:
-            _check_is_dispensable(cluster, node)
-        replace(node)
-    cluster.remedy = ""
-
-
-def _check_is_dispensable(cluster: Cluster, node: str) -> None:
-    """Refuse to stop a node that writes need. A voter that is low on space is still ready."""
-    for _ in range(_CATCH_UP_SECONDS):
-        report = cluster.report(node)
-        stuck = report.get("stuck_voters", ())
-        if not stuck or node in stuck or report["failures_tolerated"]:
-            return
-        time.sleep(1)
-    cluster.remedy = (
-        f"give {stuck[0]} more disk space or memory, delete data or reduce the write load. Then repeat the command."
-        f" With --no-check, it goes on, and writes pause while {node} restarts"
-    )
-    raise Failure(f"{stuck[0]} lags or is short of space, so {node} keeps running")

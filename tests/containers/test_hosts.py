@@ -159,7 +159,7 @@ def test_the_tutorial(operators, machines):
         machines.shell("beta", f"iptables --delete {rule}")
         first.follow("Deploy a change")
         machines.power_off("gamma")
-        assert "replace OLD NEW" in first.refusal("replog compose upgrade")
+        assert "--without node3" in first.refusal("replog compose upgrade")
         first.interrupt(commands("compose", "Replace a host"), at="has changed")
         first.follow("Replace a host")
         assert first.voters() == at("alpha", "beta", "delta")
@@ -208,7 +208,7 @@ def check_a_teammate(first, teammate, machines):
     assert machines.shell("beta", f"docker exec {project} printenv AWS_SECRET_ACCESS_KEY") == "dum/my+\n"
     before = first.containers("alpha")
     teammate.shell("replog compose up")
-    assert "--new-ca" in teammate.refusal("replog compose replace delta gamma")
+    assert "--add-ca" in teammate.refusal("replog compose replace delta gamma")
 
     teammate.shell("sed -i s/delta/gamma/g replog-hosts.toml")  # as if it had missed the replacement
     assert "the cluster has node3 at delta:7001" in teammate.refusal("replog compose up")
@@ -217,10 +217,58 @@ def check_a_teammate(first, teammate, machines):
     assert (first.containers("alpha"), first.visit("home")) == (before, 5)
 
     machines.power_off("delta")  # a lost CA is noticed when a host must be replaced
-    teammate.shell("git checkout replog-hosts.toml; replog init; replog compose certificates --new-ca")
+    teammate.shell("git checkout replog-hosts.toml; replog init")
+    teammate.follow("Replace the CA")
+    assert first.visit("overlap") == teammate.visit("overlap") - 1
     teammate.shell("replog compose replace delta gamma")  # gamma has a container with the former code
+    assert first.visit("overlap") == 3
+    teammate.follow("Replace the CA", position=1)
+    first.refusal("replog status --timeout 2")
     assert (teammate.voters(), teammate.visit("home")) == (at(*THREE), 6)
     assert len({machines.shell(name, f"docker inspect --format '{{{{.Image}}}}' {project}") for name in THREE}) == 1
+
+
+def test_a_wrong_release_is_taken_back_while_a_host_is_broken(operators, machines):
+    operator = operators[0]
+    operator.follow("Start the cluster")
+    operator.follow("Call the machines", position=1)
+    operator.commit()
+    machines.add("delta")
+    project = inventory.read(operator.directory).project
+
+    def level_and_image(name):
+        script = f"docker exec {project} sh -c 'echo $REPLOG_LOG_LEVEL; grep -c lower visits.py || true'"
+        return machines.shell(name, script).split()
+
+    with operator.traffic():
+        operator.shell("echo REPLOG_LOG_LEVEL=warning >>replog.env")
+        operator.follow("Deploy a change")
+        machines.power_off("alpha")
+        assert "--without node1" in operator.refusal("replog compose rollback")
+        assert "node1 | node1 on alpha" in operator.refusal("replog compose logs --tail 3")
+        operator.shell("replog compose rollback --without alpha")
+        assert [operator.visit(page) for page in ("page", "PAGE")] == [1, 1]
+        machines.boot("alpha")
+        assert level_and_image("alpha") == ["warning", "1"]
+        operator.shell("replog compose up")
+        machines.power_off("gamma")
+        operator.follow("Replace a host")
+        assert [level_and_image(name) for name in ("alpha", "beta", "delta")] == [["0"]] * 3
+
+    releases = json.loads(operator.shell("replog compose history --json 2>/dev/null"))["releases"]
+    assert [(each["dirty"], each["returns_to"]) for each in releases] == [(False, None), (True, None), (False, 1)]
+
+    operator.follow("Back up and restore")
+    operator.visit("page")
+    machines.power_off("alpha")
+    operator.shell("replog compose restore /backups/monday.rbk --without alpha")
+    machines.boot("alpha")
+    operator.shell("replog compose up")
+    assert (operator.voters(), operator.visit("page")) == (at("alpha", "beta", "delta"), 2)
+
+    staging = commands("compose", "Add a staging cluster", {"stage1,stage2,stage3": "alpha,beta,delta"})
+    assert "staging" in operator.shell(staging)
+    assert operator.shell("""replog objects call Visits.add '{"page": "page"}' --env staging""") == "1\n"
 
 
 def test_problems_are_reported_before_a_node_exists(operators, machines):

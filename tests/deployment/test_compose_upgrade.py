@@ -113,11 +113,11 @@ def test_a_stuck_voter_is_replaced_first_and_counts_as_no_spare(upgrade, tmp_pat
 
 def test_the_option_that_the_refusal_names_deploys_despite_a_stuck_voter(upgrade, tmp_path):
     (tmp_path / "status.json").write_text(json.dumps({"stuck_voters": ["node2"], "failures_tolerated": 0}))
-    assert "With --no-check" in upgrade()[0].stderr
+    assert "go on with --without node2" in upgrade()[0].stderr
 
-    done, replaced = upgrade("--no-check")
+    done, replaced = upgrade("--without", "node2")
 
-    assert (done.returncode, replaced) == (0, ["node2", "node1", "node3"])
+    assert (done.returncode, replaced) == (0, ["node1", "node3"])
 
 
 def test_a_misspelled_setting_is_named(upgrade, tmp_path):

@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from pathlib import Path, PurePosixPath
 from typing import Final
 
+from replog.deploy.engine import Stream
 from replog.deploy.host import Failure
 from replog.deploy.hosts.inventory import Inventory
 from replog.deploy.hosts.station import Station
@@ -88,3 +89,23 @@ def download(station: Station, mount: str, target: Path) -> Path:
         partial.unlink(missing_ok=True)
     OS_FILE_SYSTEM.sync_dir(str(written.parent))
     return written
+
+
+def unpack_missing(packing: Stream, directory: Path) -> int:
+    """Write the files of a tar archive that `directory` lacks, and return their number."""
+    count = 0
+    try:
+        with packing.reading() as stream, tarfile.open(fileobj=stream, mode="r|") as archive:
+            for member in archive:
+                path = directory.joinpath(*(part for part in member.name.split("/") if part != ".."))
+                if member.isfile() and not path.exists() and (source := archive.extractfile(member)) is not None:
+                    path.parent.mkdir(parents=True, exist_ok=True)
+                    with open(partial := path.with_name(f".{path.name}.partial"), "wb", opener=private) as file:
+                        shutil.copyfileobj(source, file)
+                        file.flush()
+                        os.fsync(file.fileno())
+                    partial.rename(path)
+                    count += 1
+    except tarfile.TarError as error:
+        raise Failure(f"the transfer was cut off ({error})") from None
+    return count

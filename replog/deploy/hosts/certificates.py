@@ -2,6 +2,10 @@
 
 A node's volume is the truth about its certificate, because another clone may have renewed or
 replaced it. Each run therefore fetches the files, updates them here, and sends back what changed.
+
+A CA is replaced in two steps, which the nodes record so that no clone undoes them. After the first,
+the former CA is *superseded*: it signs nothing, but its certificates stay valid, and the nodes keep
+theirs, because the clients know no other CA yet. After the second, it is *dropped*.
 """
 
 from __future__ import annotations
@@ -10,6 +14,7 @@ import io
 import ipaddress
 import tarfile
 import tempfile
+import time
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -17,18 +22,19 @@ from pathlib import Path
 from typing import Final
 
 from cryptography import x509
+from cryptography.hazmat.primitives import hashes
 
 from replog.config import AUTHORITY_FILE, REVOKED_FILE, CertificateFiles
+from replog.deploy.engine import for_each
 from replog.deploy.host import Failure, Host
-from replog.deploy.hosts.engine import for_each
-from replog.deploy.hosts.inventory import LINK, Inventory
+from replog.deploy.hosts.inventory import Inventory
 from replog.deploy.hosts.station import Station
 from replog.errors import ConfigError
 from replog.security.authority import KEY_FILE, RENEWED_BEFORE, Authority
 from replog.security.description import describe, remaining, signer_of
 from replog.security.discovery import directories_with
 from replog.security.identity import ClientRole
-from replog.security.pem import read_certificates, write_file
+from replog.security.pem import fits, read_certificates, read_keys, write_certificates, write_file
 from replog.security.trust import add_revoked, read_revoked
 
 _KEY: Final = "tls.key"
@@ -37,7 +43,11 @@ _LOCKED_KEY: Final = "tls.key.locked"
 _CERTIFICATE: Final = "tls.crt"
 _ISSUED: Final = "issued.txt"
 """The CA's list of certificates. It has no secret, and the nodes carry it to other clones."""
-_NAMES: Final = (AUTHORITY_FILE, REVOKED_FILE, _ISSUED, _KEY, _CERTIFICATE)
+_REPLACED: Final = "replaced.txt"
+"""Lines of `superseded` or `dropped`, each with the fingerprint of a CA."""
+_NAMES: Final = (AUTHORITY_FILE, REVOKED_FILE, _ISSUED, _REPLACED, _KEY, _CERTIFICATE)
+_RELOAD_SECONDS: Final = 3.0
+"""A node looks for new files every second."""
 _Files = dict[str, bytes]
 
 
@@ -46,6 +56,8 @@ class Certificates:
         """`stations` are the nodes that have volumes and an image."""
         self._host, self._inventory, self._stations = host, inventory, stations
         self._authority = inventory.kept / "certificates/authority"
+        self._shown = f"{inventory.environment.link}/certificates/authority"
+        self._command = f"replog compose{inventory.environment.option} certificates"
         self._held = for_each(stations, lambda node: _fetch(stations[node]))
         make_kept_directory(inventory)
 
@@ -53,21 +65,44 @@ class Certificates:
         held = (files[_CERTIFICATE] for files in self._held.values() if _CERTIFICATE in files)
         return [x509.load_pem_x509_certificate(each) for each in held]
 
+    def _trusted(self) -> list[x509.Certificate]:
+        """Return the CAs that any node trusts."""
+        held = (files[AUTHORITY_FILE] for files in self._held.values() if AUTHORITY_FILE in files)
+        return [*dict.fromkeys(each for bundle in held for each in x509.load_pem_x509_certificates(bundle))]
+
+    def _lines(self, name: str) -> set[bytes]:
+        """Return the lines of a record that the nodes and this machine keep. It only grows."""
+        own = self._authority / name
+        copies = [own.read_bytes() if own.exists() else b"", *(files.get(name, b"") for files in self._held.values())]
+        return {line for each in copies for line in each.splitlines()}
+
+    def _record(self, name: str, added: Iterable[bytes] = (), directory: Path | None = None) -> None:
+        if lines := sorted({*self._lines(name), *added}):
+            write_file(str((directory or self._authority) / name), b"".join(line + b"\n" for line in lines), 0o600)
+
+    def _superseded(self) -> list[x509.Certificate]:
+        """Return the superseded CAs that the nodes still trust."""
+        lines = self._lines(_REPLACED)
+        return [each for each in self._trusted() if _line("superseded", each) in lines]
+
     def has_authority(self) -> bool:
-        """Whether this machine has the key of a CA that has signed a node's certificate."""
+        """Whether this machine has the key of the cluster's CA."""
         if not (self._authority / KEY_FILE).exists():
             return False
-        trusted = read_certificates(str(self._authority / AUTHORITY_FILE))
-        return any(signer_of([each], trusted) for each in self._present())
+        key, lines = read_keys(str(self._authority / KEY_FILE))[0], self._lines(_REPLACED)
+        known = read_certificates(str(self._authority / AUTHORITY_FILE))
+        if any(fits(key, each) and _line("superseded", each) in lines for each in known):
+            return False
+        return any(signer_of([each], known) for each in self._present())
 
     def require_authority(self) -> None:
         if not self.has_authority():
             raise Failure(
-                f"this needs the cluster's CA, which is not on this machine. Copy {LINK}/certificates/authority from"
-                " the clone that started the cluster. If it is lost, run: replog compose certificates --new-ca"
+                f"this needs the cluster's CA, which is not on this machine. Copy {self._shown} from"
+                f" the clone that started the cluster. If it is lost, run: {self._command} --add-ca"
             )
 
-    def update(self, *, is_new_cluster: bool = False, revoked: Sequence[str] = ()) -> None:
+    def update(self, *, is_new_cluster: bool = False, revoked: Sequence[str] = (), ends_overlap: bool = False) -> None:
         """Issue and renew, and revoke the keys of the nodes in `revoked`, which have left.
 
         Without the CA, this only warns of an expiry, unless a node lacks a certificate.
@@ -78,7 +113,7 @@ class Certificates:
         elif not self.has_authority() and len(self._present()) == len(self._held):
             if (self._authority / KEY_FILE).exists():
                 self._host.say(
-                    f"warning: {LINK}/certificates/authority is not the cluster's CA, so the nodes refuse its"
+                    f"warning: {self._shown} is not the cluster's CA, so the nodes refuse its"
                     " certificates. Replace that directory with the one of the clone that has the CA.",
                     stderr=True,
                 )
@@ -86,9 +121,10 @@ class Certificates:
             return
         else:
             self.require_authority()
+        self._forget_dropped()
         authority = Authority.open(str(self._authority))
         with tempfile.TemporaryDirectory() as directory:  # no node's key stays on this machine
-            self._update_nodes(authority, Path(directory), revoked)
+            self._update_nodes(authority, Path(directory), revoked, [] if ends_overlap else self._superseded())
             self._update_clients(authority)
             for_each(self._stations, lambda node: self._send(node, Path(directory, node)))
         if (left := authority.valid_until - datetime.now(UTC)) < RENEWED_BEFORE:
@@ -99,14 +135,59 @@ class Certificates:
         set_aside(self._inventory)
         self.update(is_new_cluster=True)
 
-    def _update_nodes(self, authority: Authority, root: Path, revoked: Sequence[str]) -> None:
+    def add_authority(self) -> None:
+        """Let a new CA issue all further certificates. This needs no key of the former one."""
+        is_overlapping = any(_line("dropped", each) not in self._lines(_REPLACED) for each in self._superseded())
+        if not (is_overlapping and self.has_authority()):  # or else this is a repetition
+            if not (former := self._trusted()):
+                raise Failure("no node has certificates yet")
+            # The directory appears whole, so that no interruption leaves a CA without the records.
+            new = Path(tempfile.mkdtemp(prefix=".authority-", dir=self._inventory.kept))
+            Authority.create(str(new))
+            write_certificates(str(new / AUTHORITY_FILE), [*former, *read_certificates(str(new / AUTHORITY_FILE))])
+            self._record(_REPLACED, (_line("superseded", each) for each in former), new)
+            add_revoked(str(new / REVOKED_FILE), read_revoked(str(self._authority / REVOKED_FILE)))
+            if self._authority.exists():
+                self._authority.rename(self._inventory.kept / f"authority-{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}")
+            new.rename(self._authority)
+        self.update()
+
+    def drop_superseded(self) -> None:
+        """Stop trusting the former CA. Each step waits until the nodes have loaded the last one."""
+        self.require_authority()
+        if not (former := self._superseded()):
+            return
+        for ends_overlap in (False, True):  # all nodes trust the new CA before any presents it
+            self.update(ends_overlap=ends_overlap)
+            time.sleep(_RELOAD_SECONDS)
+        self._record(_REPLACED, (_line("dropped", each) for each in former))
+        self.update(ends_overlap=True)
+
+    def _forget_dropped(self) -> None:
+        """Another clone may have dropped a CA since this one got its copy."""
+        path, lines = str(self._authority / AUTHORITY_FILE), self._lines(_REPLACED)
+        known = read_certificates(path)
+        if (left := [each for each in known if _line("dropped", each) not in lines]) != known:
+            write_certificates(path, left)
+
+    def _update_nodes(
+        self, authority: Authority, root: Path, revoked: Sequence[str], superseded: Sequence[x509.Certificate]
+    ) -> None:
+        """A certificate from one of the `superseded` CAs stays while that CA is trusted."""
         for node, files in self._held.items():
             (root / node).mkdir()
             for name, data in files.items():
                 (root / node / name.removesuffix(".locked")).write_bytes(data)
         self._merge_records(root)
         addresses = {node: station.machine.address for node, station in self._stations.items()}
-        without_key = [node for node in addresses if not _renew(authority, root / node, addresses[node])]
+        trusted = read_certificates(str(self._authority / AUTHORITY_FILE))
+        staying = [
+            node for node in addresses if _is_good(root / node, [each for each in superseded if each in trusted])
+        ]
+        for node in staying:
+            write_certificates(str(root / node / AUTHORITY_FILE), trusted)
+        renewed = (node for node in addresses if node not in staying)
+        without_key = [node for node in renewed if not _renew(authority, root / node, addresses[node])]
         # A node has one key. An earlier one is on a machine or a disk that it has left.
         for node in (*without_key, *revoked):
             marks = [mark for mark, kind in authority.keys_of(node).items() if kind == "node"]
@@ -118,13 +199,8 @@ class Certificates:
 
     def _merge_records(self, root: Path) -> None:
         """Learn what other clones have issued and revoked with their copies of the CA."""
-        issued = self._authority / _ISSUED
-        lists = [
-            issued.read_bytes() if issued.exists() else b"",
-            *(files.get(_ISSUED, b"") for files in self._held.values()),
-        ]
-        lines = sorted({line for each in lists for line in each.splitlines()})
-        write_file(str(issued), b"".join(line + b"\n" for line in lines), 0o600)
+        self._record(_ISSUED)
+        self._record(_REPLACED)
         for node in self._held:
             add_revoked(str(self._authority / REVOKED_FILE), read_revoked(str(root / node / REVOKED_FILE)))
 
@@ -140,7 +216,7 @@ class Certificates:
         if (left := min(ends, default=datetime.max.replace(tzinfo=UTC)) - datetime.now(UTC)) < RENEWED_BEFORE:
             self._host.say(
                 f"warning: a node's certificate expires {remaining(left)}, and this machine lacks the CA."
-                " Run `replog compose certificates` in the clone that has it.",
+                f" Run `{self._command}` in the clone that has it.",
                 stderr=True,
             )
 
@@ -149,7 +225,9 @@ class Certificates:
         for name in _NAMES:
             if (path := directory / name).exists():
                 files[_LOCKED_KEY if name == _KEY and _LOCKED_KEY in held else name] = path.read_bytes()
-        files[_ISSUED] = b"".join(sorted(set((self._authority / _ISSUED).read_bytes().splitlines(keepends=True))))
+        for name in (_ISSUED, _REPLACED):
+            if lines := sorted(self._lines(name)):
+                files[name] = b"".join(line + b"\n" for line in lines)
         if not (changed := {name: data for name, data in files.items() if held.get(name) != data}):
             return
         self._host.say(f"Updating the certificates of {self._stations[node].name}.")
@@ -159,13 +237,14 @@ class Certificates:
             f" chmod 700 .; sync .new/*; for each in {' '.join(changed)}; do mv .new/$each .; done; rmdir .new; sync ."
         )
         self._stations[node].shell(script, given=_packed(changed))
+        held.update(changed)
 
 
 def make_kept_directory(inventory: Inventory, home: Path = Path()) -> None:
     inventory.kept.mkdir(mode=0o700, parents=True, exist_ok=True)
     (inventory.kept / "certificates").mkdir(mode=0o700, exist_ok=True)  # a teammate copies the CA into it
     with suppress(OSError):  # Windows may not allow links; only the printed paths depend on this one
-        if (link := home / LINK).is_symlink():
+        if (link := home / inventory.environment.link).is_symlink():
             link.unlink()
         link.symlink_to(inventory.kept, target_is_directory=True)
 
@@ -174,6 +253,19 @@ def set_aside(inventory: Inventory) -> None:
     """Make room for another CA, without deleting the present one."""
     if any((root := inventory.kept / "certificates").glob("*")):
         root.rename(root.with_name(f"certificates-{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}"))
+
+
+def _line(step: str, authority: x509.Certificate) -> bytes:
+    return f"{step} {authority.fingerprint(hashes.SHA256()).hex()}".encode()
+
+
+def _is_good(directory: Path, signers: list[x509.Certificate]) -> bool:
+    """Whether one of `signers` has issued the certificate there, and it is not due."""
+    if not signers or not (directory / _CERTIFICATE).exists():
+        return False
+    own = read_certificates(str(directory / _CERTIFICATE))[0]
+    is_due = own.not_valid_after_utc - datetime.now(UTC) < RENEWED_BEFORE
+    return signer_of([own], signers) is not None and not is_due
 
 
 def _renew(authority: Authority, directory: Path, address: str = "") -> bool:

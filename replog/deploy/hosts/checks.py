@@ -10,11 +10,11 @@ from itertools import combinations
 from pathlib import Path, PurePosixPath
 from typing import Any, Final
 
-from replog.deploy import env_file, layout
 from replog.deploy.cluster import DATA
+from replog.deploy.engine import BRIEFLY, HostFailure, for_each
 from replog.deploy.host import Failure, Host
-from replog.deploy.hosts.engine import BRIEFLY, for_each
-from replog.deploy.hosts.inventory import COMPOSE_FILE, FILE
+from replog.deploy.hosts.environment import DEFAULT, Environment, named_in
+from replog.deploy.hosts.inventory import Inventory, read_all
 from replog.deploy.hosts.station import Station
 
 _PROBE: Final = Path(__file__).with_name("probe.py")
@@ -27,7 +27,8 @@ def check_machines(stations: Mapping[str, Station], new: Sequence[str]) -> None:
     for node, rivals in for_each(new, lambda node: stations[node].rivals()).items():
         problems += [
             f"{stations[node].name}: the cluster {rival} has data for the port {stations[node].port} there. To operate"
-            f" that cluster, get its {FILE} from its operator. For a separate one, choose another port in yours."
+            f" that cluster, get its {stations[node].inventory_file} from its operator. For a separate one, choose"
+            " another port in yours."
             for rival in sorted(rivals)
         ]
     if problems:
@@ -77,9 +78,9 @@ def check_network(stations: Mapping[str, Station], new: Sequence[str]) -> list[s
         if problems:
             advice = (
                 f"Each node needs its port, and must reach the others there. Correct the firewall, or `port` or"
-                f" `address` in {FILE}. For a new host, write HOST=ADDRESS."
+                f" `address` in {next(iter(stations.values())).inventory_file}. For a new host, write HOST=ADDRESS."
             )
-            raise Failure("\n".join([*problems, advice]))
+            raise HostFailure("\n".join([*problems, advice]))
         return [warning for warning in for_each(new, lambda node: _from_here(stations[node])).values() if warning]
 
 
@@ -99,18 +100,41 @@ def _from_here(station: Station) -> str:
     return ""
 
 
-def check_backup_location(host: Host) -> None:
+def check_backup_location(host: Host, environment: Environment = DEFAULT) -> None:
     """Raise `Failure` if each host would keep its own part of the continuous backup."""
-    settings = env_file.recorded(host, layout.SETTINGS) | env_file.recorded(host, layout.SECRETS)
-    location = settings.get("REPLOG_BACKUP_TO", "")
-    lines = (line.partition("#")[0] for line in (host.read(COMPOSE_FILE) or "").splitlines())
+    location = environment.variables(host).get("REPLOG_BACKUP_TO", "")
+    lines = (line.partition("#")[0] for line in (host.read(environment.compose_file) or "").splitlines())
     words = {word.strip("\"'[], ") for line in lines for word in line.replace(":", " ").split()}
     path = PurePosixPath(location)
     if location and "://" not in location and (words - {DATA, "/tmp"}).isdisjoint(map(str, (path, *path.parents[:-1]))):  # noqa: S108
         raise Failure(
             f"REPLOG_BACKUP_TO is {location}, which the hosts do not share. Set it to an s3:// location in"
-            f" {layout.SETTINGS}, or mount shared storage at that path in {COMPOSE_FILE}."
+            f" {environment.settings_files[-1]}, or mount shared storage at that path in {environment.compose_file}."
         )
+
+
+def check_separation(host: Host, listed: Inventory) -> None:
+    """Raise `Failure` if a named environment could reach the data of another one.
+
+    The default environment is never refused, so that a mistake in staging cannot block production.
+    """
+    if not (own := listed.environment).name:
+        return
+    for other in read_all():
+        if other.environment != own and other.project == listed.project:
+            raise Failure(
+                f"{own.inventory_file} and {other.environment.inventory_file} have the same `project`, which leads to"
+                f" the data and the CA. Delete the copied file, and run: replog init{own.option} --hosts A,B,C"
+            )
+    ours = own.variables(host)
+    for environment in (each for each in (DEFAULT, *named_in()) if each != own):
+        theirs = environment.variables(host)
+        for name in ("REPLOG_CLUSTER_ID", "REPLOG_BACKUP_TO"):
+            if (value := ours.get(name, "").rstrip("/")) and value == theirs.get(name, "").rstrip("/"):
+                raise Failure(
+                    f"{own.name} has the same {name} as {environment.name or 'the default environment'}. Give it its"
+                    f" own in {own.settings_files[-1]}."
+                )
 
 
 def differing_settings(containers: Iterable[Mapping[str, Any]]) -> list[str]:

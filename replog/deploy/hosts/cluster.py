@@ -3,39 +3,32 @@
 from __future__ import annotations
 
 import json
-import os
-import socket
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import replace
-from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
 
 from replog.deploy import env_file
 from replog.deploy.cluster import FIVE, THREE, Cluster, members_in
+from replog.deploy.engine import BRIEFLY, Engine, for_each
 from replog.deploy.host import Failure, Host, Result, Streams
 from replog.deploy.hosts import backup_files, checks, images, inventory, local_cluster, secrets_file
 from replog.deploy.hosts.certificates import Certificates
-from replog.deploy.hosts.engine import BRIEFLY, Engine, for_each
-from replog.deploy.hosts.inventory import COMPOSE_FILE, FILE, Inventory, Machine
+from replog.deploy.hosts.inventory import Inventory, Machine
+from replog.deploy.hosts.lock import LockTaken, locked
 from replog.deploy.hosts.ssh import Connections
 from replog.deploy.hosts.station import Station
+from replog.deploy.image_store import ImageStore
 from replog.deploy.page_proxy import PageProxy
 from replog.text.escaping import escape
 
 MOVING: Final = "moving"
 """A file beside each node's certificates while `replog compose move` has not copied all data."""
 _LEADER_SECONDS_MAX: Final = 45.0
-_HOLDER: Final = "replog.holder"
-"""The label of the lock's container that tells other operators whom they wait for."""
-
-
-def _this_command() -> str:
-    user = os.environ.get("USER") or os.environ.get("USERNAME") or "a user"
-    return f"{user} on {socket.gethostname()}, since {datetime.now(UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
 class SeveralHosts(Cluster):
@@ -43,17 +36,18 @@ class SeveralHosts(Cluster):
         super().__init__(host, program)
         self.inventory = listed
         """The machines, which may include a change that is not yet in the file."""
-        self.problems: dict[str, str] = {}
-        """Why a node's host cannot be used."""
-        self._held = ExitStack()
-        self._is_locked = self._is_claimed = False
+        self.environment = listed.environment
+        self.file = listed.environment.inventory_file
+        self.settings_files = listed.environment.settings_files
+        self.release_image = ""
+        """The digest of the image that a host gets when it joins; empty for what the others run."""
+        self._locks: dict[Station, Callable[[], bool]] = {}
+        """Whether this command still holds the lock of each host."""
+        self._is_claimed = False
         self._joining: set[str] = set()
         """The nodes that are no members on their machines. Whatever they have there is outdated."""
         self._mount = ""
         """A volume with a backup, which `offline` mounts."""
-
-    def close(self) -> None:
-        self._held.close()
 
     # -- Reaching the hosts -----------------------------------------------------------------------
 
@@ -69,10 +63,10 @@ class SeveralHosts(Cluster):
         version = self.host.run(*self.compose_program, "version", "--short", streams=Streams.SILENT)
         if not version.has_succeeded or version.output.startswith("1."):
             raise Failure("several hosts need Docker Compose 2 or newer on this machine; the hosts need only Docker")
-        names = ", ".join(machine.ssh for machine in self.inventory.machines.values())
-        self.host.say(f"Connecting to {names}.", stderr=True)
+        wanted = {node: machine for node, machine in self.inventory.machines.items() if node not in self.without}
+        self.host.say(f"Connecting to {', '.join(machine.ssh for machine in wanted.values())}.", stderr=True)
         stations, connections = {}, self._connections
-        for node in self.inventory.machines:
+        for node in wanted:
             try:
                 stations[node] = Station(self.inventory, node, connections)
             except Failure as failure:
@@ -83,8 +77,31 @@ class SeveralHosts(Cluster):
 
     def station(self, node: str) -> Station:
         if node not in self.stations:
-            raise Failure(self.problems.get(node, f"{FILE} has no host for {node}; name new hosts with --hosts"))
+            raise Failure(self.problems.get(node, f"{self.file} has no host for {node}; name new hosts with --hosts"))
         return self.stations[node]
+
+    def node_called(self, name: str) -> str:
+        if (node := self.inventory.node_called(name)) is None:
+            names = ", ".join(f"{node} on {machine.ssh}" for node, machine in self.inventory.machines.items())
+            raise Failure(f"{self.file} has no node or host {name}. It has {names}")
+        return node
+
+    def _skip(self, station: Station, failure: Failure) -> None:
+        """Go on without a host whose Docker responds, but cannot run a container."""
+        self.problems[station.node] = str(failure) or f"{station.name} cannot run a container"
+        del self.stations[station.node]
+        if not self.stations:
+            raise Failure("\n".join(self.problems.values()))
+
+    def skip_broken_hosts(self) -> None:
+        for station in [*self.stations.values()]:
+            try:
+                if station.has_image():
+                    station.has_data()
+            except Failure as failure:
+                self._skip(station, failure)
+        for problem in self.problems.values():
+            self.warn(f"warning: {problem}")
 
     def assign(self, machines: Mapping[str, Machine]) -> None:
         """Put nodes on other machines, for this command. `equip` records that. Raises `Failure`."""
@@ -112,24 +129,24 @@ class SeveralHosts(Cluster):
             "HOSTS_ADDRESS": self.address(node),
             "HOSTS_BIND": f"[::]:{port}" if ":" in station.machine.address else f"0.0.0.0:{port}",
             "HOSTS_LOCAL": f"[::1]:{port}" if ":" in station.machine.address else f"127.0.0.1:{port}",
-            "HOSTS_SECRETS": secrets_file.label(self.host),
+            "HOSTS_SECRETS": secrets_file.label(self.host, self.environment),
         }
-        command = (*self.compose_program, "--project-name", station.project, "--file", COMPOSE_FILE, *arguments)
+        files = self._file_options or ("--file", self.environment.compose_file)
+        command = (*self.compose_program, "--project-name", station.project, *files, *arguments)
         return Host({**station.engine.environment, **variables}).run(*command, streams=streams, piped=piped)
 
     # -- Who may change the cluster ---------------------------------------------------------------
 
-    def claim(self, *, needs_all: bool = False, ends_move: bool = False) -> None:
-        if needs_all:
-            self.require_all()
+    def claim(self, *, ends_move: bool = False) -> None:
         if self._is_claimed:
             return
         self._is_claimed = True
-        for problem in self.problems.values() if self.stations else ():
-            self.warn(f"warning: {problem}")
-        checks.check_backup_location(self.host)
-        self.host.say("Checking the nodes.", stderr=True)
+        checks.check_backup_location(self.host, self.environment)
+        checks.check_separation(self.host, self.inventory)
         self.lock()
+        for problem in self.problems.values():
+            self.warn(f"warning: {problem}")
+        self.host.say("Checking the nodes.", stderr=True)
         if not ends_move and self.is_moving():
             raise Failure(
                 f"a move to these hosts is unfinished. Repeat `{self.program} move`, or go back to the former"
@@ -141,11 +158,13 @@ class SeveralHosts(Cluster):
         newest = max(filter(None, containers), key=lambda each: each["Created"], default=None)
         if newest is not None:
             self._separate_local_cluster()
-        if notice := secrets_file.reconcile(self.host, newest):
+        if notice := secrets_file.reconcile(self.host, newest, self.environment):
             self.warn(notice)
 
     def _separate_local_cluster(self) -> None:
         """From the first start of a node on the hosts, the backup location is theirs alone."""
+        if self.environment.name:  # it has never shared a file of secrets or a location
+            return
         try:
             changed = local_cluster.separate(self.host, Path())
         except OSError as error:
@@ -166,26 +185,33 @@ class SeveralHosts(Cluster):
     def _in_cluster(self) -> list[Station]:
         return [station for node, station in self.stations.items() if node not in self._joining]
 
+    def member_nodes(self) -> list[str]:
+        """Return the reachable nodes that are not known to be outside of the cluster."""
+        return [station.node for station in self._in_cluster()]
+
     def lock(self) -> None:
-        """Exclude other operators until this command ends, by holding a container's name."""
-        if self._is_locked or not (station := next(filter(Station.has_image, self.stations.values()), None)):
-            return
-        name = f"{station.project}-operation"
-        program = ("--entrypoint=sh", station.image, "-c", "echo held; cat")
-        options = ("--network=none", f"--name={name}", f"--label={_HOLDER}={_this_command()}")
-        try:
-            self._held.enter_context(station.engine.stream(*BRIEFLY, *options, *program).held())
-        except Failure as failure:
-            if "already in use" not in str(failure):
+        """Exclude other operators from each host that has the image, and skip the broken ones.
+
+        Two commands may each reach only some of the hosts, so one lock would not be enough.
+        """
+        for station in [each for each in self.stations.values() if each not in self._locks]:
+            if any(held.engine.identity == station.engine.identity for held in self._locks):
+                continue  # the host is replaced by itself, or is listed twice, which a check reports
+            try:
+                if station.has_image():
+                    self._locks[station] = self._held.enter_context(locked(station))
+            except LockTaken:
                 raise
-            holder = station.engine.docker(
-                "ps", "--all", f"--filter=name={name}", f'--format={{{{.Label "{_HOLDER}"}}}}'
-            )
-            raise Failure(
-                f"another command is changing this cluster: {escape(holder) or 'it has just ended'}. If that is not so,"
-                f" run: docker --host ssh://{station.machine.ssh} rm --force {name}"
-            ) from None
-        self._is_locked = True
+            except Failure as failure:
+                if station.node in self._joining:  # the command is about this very host
+                    raise
+                self._skip(station, failure)
+
+    def _locked_station(self, node: str) -> Station:
+        """Return a station that is about to change. Another command may have had it meanwhile."""
+        if (is_held := self._locks.get(station := self.station(node))) is not None and not is_held():
+            raise Failure(f"{station.name}: this command has lost its lock, since the connection was interrupted")
+        return station
 
     def members(self, contact: str) -> list[str]:
         """Return the members. Raises `Failure` if the file is outdated."""
@@ -197,7 +223,7 @@ class SeveralHosts(Cluster):
                 node not in self.inventory.machines or address.lower() != self.address(node).lower()
             ):
                 raise Failure(
-                    f"the cluster has {node} at {address}, and {FILE} does not. Fetch the current file from git,"
+                    f"the cluster has {node} at {address}, and {self.file} does not. Fetch the current file from git,"
                     f" or correct it. To move a node, restore the file and run: {self.program} replace OLD NEW"
                 )
         self._joining = self.stations.keys() - members
@@ -218,8 +244,14 @@ class SeveralHosts(Cluster):
     def current_nodes(self) -> tuple[str, ...]:
         return tuple(filter(self.has_volumes, self.stations))
 
+    def all_nodes(self) -> list[str]:
+        return sorted({*self.stations, *self.problems})
+
     def has_volumes(self, node: str) -> bool:
         return self.station(node).has_volumes()
+
+    def way_to_catch_up(self) -> str:
+        return f"When a host is back, run `{self.program} up`. If it is lost, run `{self.program} replace OLD NEW`"
 
     def start_command(self, nodes: Sequence[str]) -> str:  # noqa: ARG002 - the file names them
         return f"{self.program} up"
@@ -228,13 +260,15 @@ class SeveralHosts(Cluster):
         return self.inventory.endpoint(node)
 
     def provide_image(self, nodes: Sequence[str], image: tuple[Engine, str] | None = None) -> None:
-        """Give these hosts `image`, or else the one that the cluster runs, or else a new build."""
+        """Give these hosts `image`, or else that of the cluster, or else a new build."""
         stations = [self.station(node) for node in nodes]
         if not stations:
             return
-        if image is None and (image := images.in_use(self._in_cluster())) is None:
-            image = images.build(self, stations[0])
+        released = None if image or not self.release_image else images.kept(self.stations.values(), self.release_image)
+        image = image or released or images.in_use(self._in_cluster()) or images.build(self, stations[0])
         images.distribute(self.host, *image, stations)
+        if released:
+            for_each(stations, lambda station: station.images.keep(station.image))
         self.lock()
 
     def check_fit(self, nodes: Sequence[str], image: tuple[Engine, str] | None = None) -> None:
@@ -259,9 +293,9 @@ class SeveralHosts(Cluster):
         if lacking and not is_checked:
             self.check_fit(lacking)
         is_new = self.is_empty()  # only now do empty hosts have the image that the lock needs
-        if inventory.read() != self.inventory:
+        if inventory.read(".", self.environment) != self.inventory:
             inventory.write(self.inventory)
-            self.host.say(f"{FILE} has changed; commit it.")
+            self.host.say(f"{self.file} has changed; commit it.")
         for_each([self.stations[node] for node in lacking], Station.create_volumes)
         self.host.say("Checking the certificates.", stderr=True)
         self.certificates().update(is_new_cluster=is_new)
@@ -292,14 +326,23 @@ class SeveralHosts(Cluster):
         else:
             self.warn(
                 f"warning: the keys of {', '.join(gone)} stay valid. In the clone with the CA, run `replog cert revoke"
-                f" NODE --dir {inventory.LINK}` for each, and then `{self.program} certificates`."
+                f" NODE --dir {self.environment.link}` for each, and then `{self.program} certificates`."
             )
         machines = {node: machine for node, machine in self.inventory.machines.items() if node not in gone}
         self.inventory = replace(self.inventory, machines=machines)
         inventory.write(self.inventory)
-        self.host.say(f"{FILE} has changed; commit it.")
+        self.host.say(f"{self.file} has changed; commit it.")
 
     # -- Their containers -------------------------------------------------------------------------
+
+    def container(self, node: str) -> dict[str, Any] | None:
+        return self.station(node).container()
+
+    def docker_environment(self, node: str) -> Mapping[str, str]:
+        return self.station(node).engine.environment
+
+    def compose_files(self) -> list[str]:
+        return [self.environment.compose_file]
 
     def inside(self, node: str, *command: str, streams: Streams = Streams.SHOWN) -> Result:
         station = self.station(node)
@@ -335,25 +378,25 @@ class SeveralHosts(Cluster):
         self._separate_local_cluster()
         for node in nodes:
             self.host.say(f"== {self.station(node).name}")
-            self.station(node).tidy_containers()
+            self._locked_station(node).tidy_containers()
             self._compose(node, "up", "--detach", *options, "node").checked()
 
     def stop(self, nodes: Sequence[str]) -> None:
-        running = [self.station(node) for node in nodes if self.station(node).container() is not None]
+        running = [self._locked_station(node) for node in nodes if self.station(node).container() is not None]
         if running:
             self.host.say(f"Stopping {', '.join(station.node for station in running)}.")
         for_each(running, Station.stop_container)
 
     def remove(self, nodes: Sequence[str]) -> None:
-        for_each(map(self.station, nodes), Station.remove_container)
+        for_each([*map(self._locked_station, nodes)], Station.remove_container)
 
     def check_started(self) -> None:
         if not self.nodes_with_data():
             raise Failure(f"the cluster has not been started yet; run: {self.program} up")
         if missing := [node for node in self.stations if node in self._joining or not self.has_volumes(node)]:
             raise Failure(
-                f"the cluster lacks {', '.join(missing)}. Fetch the current {FILE} from git; if yours is current, run:"
-                f" {self.program} {'up' if missing[0] in THREE else 'scale 5'}"
+                f"the cluster lacks {', '.join(missing)}. Fetch the current {self.file} from git; if yours is current,"
+                f" run `{self.program} {'up' if missing[0] in THREE else 'scale 5'}`, or add --without {missing[0]}"
             )
 
     def check_links(self) -> None:
@@ -411,22 +454,45 @@ class SeveralHosts(Cluster):
 
     # -- The image, the certificates and the backups ----------------------------------------------
 
-    def _build(self) -> list[Station]:
-        stations = list(self.stations.values())
+    def _distribute(self, source: Engine, image: str) -> list[Station]:
+        return images.distribute(self.host, source, image, [*map(self._locked_station, self.stations)])
+
+    def _built(self) -> tuple[Engine, str]:
         checks.check_machines(self.stations, ())
-        return images.distribute(self.host, *images.build(self, stations[0]), stations)
+        return images.build(self, next(iter(self.stations.values())))
 
     @contextmanager
-    def new_image(self) -> Iterator[None]:
-        changed = self._build()
+    def _image_on_trial(self, source: Engine, image: str) -> Iterator[None]:
+        changed = self._distribute(source, image)
         try:
             yield
         except BaseException:
             images.take_back(changed)
             raise
 
+    def new_image(self) -> AbstractContextManager[None]:
+        return self._image_on_trial(*self._built())
+
+    def kept_image(self, digest: str, name: str) -> AbstractContextManager[None]:  # noqa: ARG002 - it never changes
+        if (found := images.kept(self.stations.values(), digest)) is None:
+            raise Failure(f"no host has the image {digest}")
+        return self._image_on_trial(*found)
+
+    def align_images(self, preferred: Sequence[str]) -> None:
+        stations = [*map(self.station, preferred or self.stations)]
+        found = {each: digest for each in stations if (digest := each.images.digest(each.image))}
+        for digest, _ in Counter(found.values()).most_common(1):
+            source = next(each for each in found if found[each] == digest)
+            self._distribute(source.engine, source.image)
+
+    def image_name(self) -> str:
+        return next(iter(self.stations.values())).image
+
+    def image_store(self, node: str) -> ImageStore:
+        return self.station(node).images
+
     def build(self) -> None:
-        self._build()
+        self._distribute(*self._built())
 
     def build_command(self) -> str:
         return f"{self.program} build"
@@ -450,12 +516,11 @@ class SeveralHosts(Cluster):
     def issue_certificates(self, *, is_quiet: bool = False) -> None:  # noqa: ARG002 - only changes are shown
         self.certificates().update()
 
-    def replace_authority(self) -> None:
-        """A host that does not respond gets its certificate from a later command."""
+    def certificates_of_majority(self) -> Certificates:
+        """For a change of the CA. A host that does not respond gets it from a later command."""
         if 2 * len(self.nodes_with_data()) <= len(self.inventory.machines) and self.find_contact() is None:
             raise Failure(f"too few hosts with data respond. If a majority is lost, first run: {self.program} recover")
-        self.certificates().replace_authority()
-        self.host.say("The nodes have a new CA. Give every client a new certificate.")
+        return self.certificates()
 
     def renew_certificates(self) -> None:
         """Unlike other commands, this one fails unless every node gets its files."""

@@ -7,14 +7,14 @@ import json
 import os
 import tarfile
 import tempfile
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from itertools import takewhile
-from typing import Any
 
 from replog.deploy.cluster import Cluster
+from replog.deploy.engine import Engine, for_each
 from replog.deploy.host import Failure, Host
-from replog.deploy.hosts.engine import Engine, for_each
 from replog.deploy.hosts.station import Station
+from replog.deploy.image_store import ImageStore
 
 
 def tagged(station: Station, tag: str) -> str:
@@ -47,19 +47,17 @@ def in_use(stations: Iterable[Station]) -> tuple[Engine, str] | None:
     if not found:
         return None
     station, container = max(found, key=lambda each: each[1]["State"]["Status"] == "running")
-    image, local = of_container(station.engine, container), local_engine(station)
+    image, local = station.images.image_of(container), local_engine(station)
     # The operator's own copy saves a download from the host. Only an id proves that it is equal.
     if local is not None and image in local.docker("image", "ls", "--quiet", "--no-trunc").split():
         return local, image
     return station.engine, image
 
 
-def of_container(engine: Engine, container: Mapping[str, Any]) -> str:
-    """Return a container's image. containerd's store forgets its id after an identical build."""
-    try:
-        return engine.docker("image", "inspect", "--format", "{{.Id}}", container["Image"])
-    except Failure:
-        return str(container["Config"]["Image"])
+def kept(stations: Iterable[Station], digest: str) -> tuple[Engine, str] | None:
+    """Return the image of a release from a host that has kept it."""
+    found = next((each for each in stations if digest in each.images.kept()), None)
+    return None if found is None else (found.engine, found.images.kept_name(digest))
 
 
 def distribute(host: Host, source: Engine, image: str, stations: Sequence[Station]) -> list[Station]:
@@ -67,13 +65,14 @@ def distribute(host: Host, source: Engine, image: str, stations: Sequence[Statio
 
     Each of those keeps the image before it under the tag `former`, and loses any older one.
     """
-    identity = source.docker("image", "inspect", "--format", "{{.Id}}", image)
-    present = for_each(stations, lambda station: station.engine.image_id(station.image))
-    outdated = [station for station in stations if present[station] != identity]
+    digest = ImageStore(source.docker, "").digest(image)
+    present = for_each(stations, lambda station: station.images.digest(station.image))
+    outdated = [station for station in stations if present[station] != digest]
     if not outdated:
         return []
+    has_it = for_each(outdated, lambda station: digest in station.images.kept())
     in_transit = tagged(outdated[0], "in-transit")  # the id can differ between Docker's image stores
-    source.docker("tag", identity, in_transit)
+    source.docker("tag", image, in_transit)
 
     changed: list[Station] = []
 
@@ -82,10 +81,11 @@ def distribute(host: Host, source: Engine, image: str, stations: Sequence[Statio
             station.engine.attempt("image", "rm", tagged(station, "former"))
             station.engine.docker("tag", station.image, tagged(station, "former"))
             changed.append(station)
-        station.engine.docker("tag", in_transit, station.image)
+        station.engine.docker("tag", station.images.kept_name(digest) if has_it[station] else in_transit, station.image)
 
     try:
-        _copy(host, source, in_transit, [each for each in outdated if each.engine.identity != source.identity])
+        lacking = [each for each in outdated if not has_it[each] and each.engine.identity != source.identity]
+        _copy(host, source, in_transit, lacking)
         for_each(outdated, put_in_force)
     except BaseException:
         take_back(changed)

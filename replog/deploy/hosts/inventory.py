@@ -17,12 +17,9 @@ from typing import Any, Final
 from replog.deploy import layout
 from replog.deploy.cluster import FIVE, THREE
 from replog.deploy.host import Failure
+from replog.deploy.hosts.environment import DEFAULT, Environment, named_in
 from replog.security.pem import write_file
 
-FILE: Final = "replog-hosts.toml"
-COMPOSE_FILE: Final = "compose.hosts.yaml"
-LINK: Final = f"{layout.LOCAL}/hosts"
-"""A symbolic link to `Inventory.kept`, so that commands and guides have a short path."""
 _NAME: Final = r"[A-Za-z0-9_][A-Za-z0-9_.-]*"
 _SSH: Final = re.compile(rf"(?:({_NAME})@)?({_NAME}|\[[0-9A-Fa-f:.]+\])(?::([0-9]{{1,5}}))?")
 """No part can begin with a hyphen, so ssh never takes one for an option."""
@@ -38,9 +35,10 @@ _HEADING: Final = """\
 
 def way_to_certificates(link: Path) -> str:
     """Say how a clone gets the CA. It cannot tell whether another clone has started the cluster."""
+    program = f"replog compose{Environment(link.name.partition('.')[2]).option}"
     return (
-        "If the cluster is new, start it with `replog compose up`. If a teammate has started it, copy"
-        f" {(link / 'certificates/authority').as_posix()} from that clone, and run `replog compose certificates`"
+        f"If the cluster is new, start it with `{program} up`. If a teammate has started it, copy"
+        f" {(link / 'certificates/authority').as_posix()} from that clone, and run `{program} certificates`"
     )
 
 
@@ -82,6 +80,7 @@ class Inventory:
     port: int
     machines: Mapping[str, Machine]
     """The machine of each node."""
+    environment: Environment = DEFAULT
 
     def __post_init__(self) -> None:
         """Raises `Failure`."""
@@ -117,25 +116,31 @@ class Inventory:
         return next((node for node, machine in self.machines.items() if name == node or machine.is_called(name)), None)
 
 
-def read(directory: Path | str = ".") -> Inventory | None:
+def read(directory: Path | str = ".", environment: Environment = DEFAULT) -> Inventory | None:
     """Return the inventory in `directory`, or None if it has none. Raises `Failure`."""
-    path = Path(directory, FILE)
+    path = Path(directory, environment.inventory_file)
     try:
         data = path.read_bytes()
     except (FileNotFoundError, NotADirectoryError):
         return None
     try:
         values = tomllib.loads(data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig"))
-        return _inventory(values)
+        return _inventory(values, environment)
     except (Failure, ValueError) as error:
         raise Failure(f"{path}: {error}") from None
 
 
-def _inventory(values: object) -> Inventory:
+def read_all(directory: Path | str = ".") -> list[Inventory]:
+    """Return the inventories of all environments of a deployment. Raises `Failure`."""
+    return [*filter(None, (read(directory, each) for each in (DEFAULT, *named_in(directory))))]
+
+
+def _inventory(values: object, environment: Environment) -> Inventory:
     project, port, nodes = _exactly(values, "the file", "project", "port", "nodes")
     if not isinstance(project, str) or not isinstance(nodes, dict):
         raise Failure("`project` must be a string, and `nodes` a table")
-    return Inventory(project=project, port=port, machines={node: _machine(node, nodes[node]) for node in sorted(nodes)})
+    machines = {node: _machine(node, nodes[node]) for node in sorted(nodes)}
+    return Inventory(project=project, port=port, machines=machines, environment=environment)
 
 
 def _machine(node: str, values: object) -> Machine:
@@ -158,4 +163,5 @@ def write(inventory: Inventory, directory: Path | str = ".") -> None:
         f"{node} = {{ ssh = {json.dumps(machine.ssh)}, address = {json.dumps(machine.address)} }}"
         for node, machine in inventory.machines.items()
     ]
-    write_file(str(Path(directory, FILE)), (_HEADING + "\n".join(lines) + "\n").encode(), 0o644)
+    path = Path(directory, inventory.environment.inventory_file)
+    write_file(str(path), (_HEADING + "\n".join(lines) + "\n").encode(), 0o644)

@@ -17,6 +17,7 @@ from replog.deploy.layout import LOCAL_SETTINGS, SECRETS
 from replog.security.pem import write_file
 
 _TEMPLATE: Final = Path(__file__).parents[1] / "templates/local.env.in"
+_OWN_ID: Final = "\n# This cannot change after the first start.\nREPLOG_CLUSTER_ID=compose-local\n"
 _USE_OF_SECRETS: Final = re.compile(rf"""(?m)^([^#\n]*[ \t\[,"'](?:\./)?){re.escape(SECRETS)}(?![\w.:-])""")
 _NOTE: Final = f"# Only the hosts get {SECRETS}. These nodes are for development, and read {LOCAL_SETTINGS}."
 """The path in this comment keeps `layout.generated_compose_file` recognizing the file."""
@@ -33,13 +34,16 @@ def shares_settings(host: Host, home: Path) -> bool:
     return name is not None and _USE_OF_SECRETS.search(host.read(str(home / name)) or "") is not None
 
 
-def separate(host: Host, home: Path) -> dict[str, str]:
-    """Give the local cluster settings of its own. Returns the outcome of each file that changed."""
+def separate(host: Host, home: Path, *, changes_id: bool = False) -> dict[str, str]:
+    """Give the local cluster settings of its own. Returns the outcome of each file that changed.
+
+    A data directory opens only with its cluster id, so that can change only in a new project.
+    """
     outcomes: dict[str, str] = {}
     if (name := layout.generated_compose_file(host, str(home))) is None:
         return outcomes
     if not (settings := home / LOCAL_SETTINGS).exists():
-        host.append(str(settings), _TEMPLATE.read_text(encoding="utf-8"))
+        host.append(str(settings), _TEMPLATE.read_text(encoding="utf-8") + (_OWN_ID if changes_id else ""))
         outcomes[str(settings)] = "created"
     if shares_settings(host, home):
         path = home / name

@@ -7,17 +7,17 @@ marked node. Those hosts have thus never served, so a repetition may copy again.
 
 from __future__ import annotations
 
-import json
 import tarfile
 from typing import Final
 
 from replog.config import AUTHORITY_FILE
-from replog.deploy.cluster import DATA, THREE, current_container
+from replog.deploy import env_file, layout
+from replog.deploy.cluster import DATA, THREE
+from replog.deploy.engine import Stream
 from replog.deploy.host import Failure, Streams
-from replog.deploy.hosts import images
+from replog.deploy.hosts import backup_files, images
 from replog.deploy.hosts.certificates import make_kept_directory, set_aside
 from replog.deploy.hosts.cluster import MOVING, SeveralHosts
-from replog.deploy.hosts.engine import Stream
 from replog.deploy.hosts.start import up
 from replog.deploy.one_host import OneHost
 from replog.deploy.scaling import reset
@@ -28,7 +28,9 @@ _UNMARK: Final = f"rm -f node*/{MOVING}; sync node*"
 
 
 def move(cluster: SeveralHosts, source: OneHost) -> None:
-    cluster.claim(needs_all=True, ends_move=True)
+    cluster.require_all()
+    cluster.claim(ends_move=True)
+    cluster.require_all()  # the lock shows whether a host can run containers
     source.claim()
     nodes = cluster.reachable_nodes()
     if not source.containers(*nodes):
@@ -40,9 +42,11 @@ def move(cluster: SeveralHosts, source: OneHost) -> None:
     elif not is_locked(source):
         raise Failure("the hosts already have a cluster with data; nothing was changed")
     up(cluster)
+    _take_backups(cluster, source)
     cluster.host.say(
         f"The cluster is now at {','.join(cluster.inventory.endpoints)}, and its clients' certificates stay valid.\n"
-        f"The nodes on this machine cannot start again. `{source.compose_name} down --volumes` deletes their data."
+        f"The nodes on this machine cannot start again. To delete their data, remove any {layout.KEEP_VARIABLE} from"
+        f" .env, and run: {source.compose_name} down --volumes"
     )
 
 
@@ -59,8 +63,10 @@ def _copy(cluster: SeveralHosts, source: OneHost) -> None:
         cluster.host.say(f"Each host gets up to {size} MiB of data. The cluster will be down during those copies.")
     # The nodes keep their code, unless the hosts have another architecture.
     local = images.local_engine(cluster.station(nodes[0]))
-    container = current_container(json.loads(source.docker("inspect", *source.containers(nodes[0]))))
-    cluster.check_fit(nodes, (local, images.of_container(local, container)) if local and container else None)
+    container = source.container(nodes[0])
+    _take_cluster_id(cluster)
+    image = (local, source.image_store(nodes[0]).image_of(container)) if local and container else None
+    cluster.check_fit(nodes, image)
     cluster.check_can_start(nodes)
     _take_authority(cluster, source)
     cluster.equip(nodes, is_checked=True)
@@ -90,6 +96,25 @@ def abandon(cluster: SeveralHosts, source: OneHost) -> None:
         unlock(source)
         cluster.host.say(f"Start the cluster on this machine again with: {source.compose_name} up --detach")
     cluster.with_keys(_UNMARK)
+
+
+def _take_cluster_id(cluster: SeveralHosts) -> None:
+    """The data opens only with its cluster id, in which a development cluster differs."""
+    name, host = "REPLOG_CLUSTER_ID", cluster.host
+    own = env_file.recorded(host, layout.LOCAL_SETTINGS).get(name)
+    if own and own != env_file.recorded(host, layout.SETTINGS).get(name):
+        env_file.record(host, {name: own}, comment="# The id of the data that has moved.", path=layout.SETTINGS)
+        host.say(f"{layout.SETTINGS} now has the cluster id of the data, {own}; commit it.")
+
+
+def _take_backups(cluster: SeveralHosts, source: OneHost) -> None:
+    """Copy the backups of the former cluster to the directory that `/backups` now stands for."""
+    packing = Stream("this machine", source.shell_command("certificates", f"tar c -C {backup_files.MOUNTED} ."))
+    try:
+        if count := backup_files.unpack_missing(packing, cluster.inventory.kept / "backups"):
+            cluster.host.say(f"Copied {count} files of earlier backups to {cluster.environment.link}/backups.")
+    except (Failure, OSError) as error:
+        cluster.warn(f"warning: the earlier backups stay where they were; repeat the command to copy them: {error}")
 
 
 def _take_authority(cluster: SeveralHosts, source: OneHost) -> None:

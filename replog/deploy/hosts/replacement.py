@@ -5,8 +5,9 @@ from __future__ import annotations
 from contextlib import suppress
 
 from replog.deploy.host import Failure, Streams
+from replog.deploy.hosts.catch_up import at_current_release
 from replog.deploy.hosts.cluster import SeveralHosts
-from replog.deploy.hosts.inventory import FILE, Machine
+from replog.deploy.hosts.inventory import Machine
 from replog.deploy.hosts.start import no_leader, start_members
 from replog.deploy.start_lock import is_locked
 
@@ -15,12 +16,16 @@ def replace_host(cluster: SeveralHosts, old: str, new: Machine) -> None:
     """Once the file names `new`, a repetition only finishes what remains."""
     listed = cluster.inventory
     resumed = next((node for node, machine in listed.machines.items() if machine == new), None)
-    if (node := listed.node_called(old) or resumed) is None:
-        names = ", ".join(f"{node} on {machine.ssh}" for node, machine in listed.machines.items())
-        raise Failure(f"{FILE} has no node or host {old}. It has {names}")
+    node = listed.node_called(old) or resumed or cluster.node_called(old)
     if resumed not in (None, node):
         raise Failure(f"{new.ssh} already runs {resumed}, and each node needs a machine of its own")
-    cluster.claim()
+    with at_current_release(cluster):
+        contact = _replace(cluster, node, new, is_resumed=resumed is not None)
+    cluster.show_status(contact)
+
+
+def _replace(cluster: SeveralHosts, node: str, new: Machine, *, is_resumed: bool) -> str:
+    """Returns a node that knows the leader."""
     if is_locked(cluster):
         raise Failure(f"a restore or recovery is unfinished; run `{cluster.program} up` first")
     if (contact := cluster.wait_for_contact()) is None:
@@ -28,14 +33,14 @@ def replace_host(cluster: SeveralHosts, old: str, new: Machine) -> None:
     members = cluster.members(contact)
     cluster.certificates().require_authority()
     # A host that was reinstalled has its former name, but no volumes.
-    if resumed is None or not cluster.station(node).has_volumes():
+    if not is_resumed or not cluster.station(node).has_volumes():
         contact = _release(cluster, node, new, members)
         members = [each for each in members if each != node]
     cluster.remedy = "repeat the command, which continues"
-    cluster.equip([node], is_checked=resumed is None)
+    cluster.equip([node], is_checked=not is_resumed)
     start_members(cluster, contact, [node], members)
     cluster.remedy = ""
-    cluster.show_status(contact)
+    return contact
 
 
 def _release(cluster: SeveralHosts, node: str, new: Machine, members: list[str]) -> str:

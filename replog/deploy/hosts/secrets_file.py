@@ -15,18 +15,15 @@ from typing import Any, Final
 
 from replog.deploy import env_file
 from replog.deploy.host import Failure, Host
-from replog.deploy.layout import LOCAL, SECRETS
+from replog.deploy.hosts.environment import DEFAULT, Environment
 from replog.security.pem import write_file
 
 LABEL: Final = "replog.secrets"
-_KNOWN: Final = f"{LOCAL}/secrets.known"
-_OF_NODES: Final = f"{LOCAL}/secrets-of-nodes.env"
-_FORMER: Final = f"{LOCAL}/secrets-former.env"
 
 
-def label(host: Host) -> str:
+def label(host: Host, environment: Environment = DEFAULT) -> str:
     """Return the digest of this clone's secrets, followed by their names."""
-    values = env_file.recorded(host, SECRETS)
+    values = env_file.recorded(host, environment.secrets_file)
     return " ".join([_digest(values), *sorted(values)])
 
 
@@ -34,41 +31,43 @@ def _digest(values: Mapping[str, str]) -> str:
     return hashlib.sha256(json.dumps(values, sort_keys=True).encode()).hexdigest()[:32]
 
 
-def reconcile(host: Host, container: Mapping[str, Any] | None) -> str:
+def reconcile(host: Host, container: Mapping[str, Any] | None, environment: Environment = DEFAULT) -> str:
     """Take over what another clone has deployed to `container`, and return a notice about that.
 
     If this clone's file was edited too, raises `Failure`, but only the first time.
     """
-    own, known = env_file.recorded(host, SECRETS), (host.read(_KNOWN) or "").split()
+    path = environment.secrets_file
+    record, of_nodes, former = (path.removesuffix(".env") + end for end in (".known", "-of-nodes.env", "-former.env"))
+    own, known = env_file.recorded(host, path), (host.read(record) or "").split()
     if container is None or not (words := container["Config"]["Labels"].get(LABEL, "").split()):
-        _remember(_digest(own))
+        _remember(record, _digest(own))
         return ""
     deployed, *names = words
     variables = dict(each.partition("=")[::2] for each in container["Config"]["Env"])
     theirs = {name: variables[name] for name in names if name in variables}
     differing = ", ".join(sorted(name for name in {*own, *theirs} if own.get(name) != theirs.get(name)))
     if deployed in (*known, _digest(own)) or not differing:
-        _remember(deployed, _digest(own))
+        _remember(record, deployed, _digest(own))
         return ""
     if own and not known:  # as in a pipeline, which writes the file for each run
-        _remember(deployed, _digest(own))
-        return f"warning: the nodes have other values for {differing} than {SECRETS}, which takes precedence"
+        _remember(record, deployed, _digest(own))
+        return f"warning: the nodes have other values for {differing} than {path}, which takes precedence"
     if known and _digest(own) not in known:
-        _write(_OF_NODES, theirs)
-        _remember(deployed, _digest(own))
+        _write(of_nodes, theirs)
+        _remember(record, deployed, _digest(own))
         raise Failure(
-            f"another clone has changed the nodes' secrets, and you have edited {SECRETS} too. They differ in"
-            f" {differing}. Take what you need from {_OF_NODES}, and repeat the command."
+            f"another clone has changed the nodes' secrets, and you have edited {path} too. They differ in"
+            f" {differing}. Take what you need from {of_nodes}, and repeat the command."
         )
     if own:
-        _write(_FORMER, own)
-    _write(SECRETS, theirs)
-    _remember(deployed, _digest(env_file.recorded(host, SECRETS)))
-    return f"{SECRETS} now has the nodes' values for {differing}" + (f"; yours are in {_FORMER}" if own else "")
+        _write(former, own)
+    _write(path, theirs)
+    _remember(record, deployed, _digest(env_file.recorded(host, path)))
+    return f"{path} now has the nodes' values for {differing}" + (f"; yours are in {former}" if own else "")
 
 
-def _remember(*digests: str) -> None:
-    write_file(_KNOWN, " ".join(digests).encode(), 0o600)
+def _remember(record: str, *digests: str) -> None:
+    write_file(record, " ".join(digests).encode(), 0o600)
 
 
 def _write(path: str, values: Mapping[str, str]) -> None:

@@ -7,50 +7,87 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from replog.deploy import layout
 from replog.deploy.cluster import FIVE, THREE
 from replog.deploy.host import Failure, Host
 from replog.deploy.hosts import inventory, local_cluster
 from replog.deploy.hosts.certificates import make_kept_directory
-from replog.deploy.hosts.inventory import COMPOSE_FILE, FILE, Inventory, Machine
-from replog.deploy.layout import FIRST_PORT
+from replog.deploy.hosts.environment import DEFAULT, Environment
+from replog.deploy.hosts.inventory import Inventory, Machine
 
-_TEMPLATE: Final = Path(__file__).parents[1] / "templates" / f"{COMPOSE_FILE}.in"
+_TEMPLATES: Final = Path(__file__).parents[1] / "templates"
 
 
-def check_choice(machines: Sequence[Machine], homes: Sequence[Path]) -> None:
+def check_choice(machines: Sequence[Machine], homes: Sequence[Path], environment: Environment) -> None:
     """Raise `Failure` unless the deployments in `homes` can get these machines."""
     if len(machines) not in (len(THREE), len(FIVE)):
         raise Failure(f"--hosts needs three or five hosts, separated by commas, but has {len(machines)}")
-    Inventory(project="any", port=FIRST_PORT, machines=dict(zip(FIVE, machines, strict=False)))
+    Inventory(project="any", port=layout.FIRST_PORT, machines=dict(zip(FIVE, machines, strict=False)))
     for home in homes:
-        if (present := inventory.read(home)) is not None and set(present.machines.values()) != set(machines):
+        present = inventory.read(home, environment)
+        if present is not None and set(present.machines.values()) != set(machines):
             listed = ", ".join(machine.ssh for machine in present.machines.values())
             raise Failure(
-                f"{home / FILE} already names {listed}; nothing was changed. To change a host, run `replog compose"
-                " replace OLD NEW`. If the cluster has never started, or all hosts are lost, edit the file."
+                f"{home / environment.inventory_file} already names {listed}; nothing was changed. To change a host,"
+                f" run `replog compose{environment.option} replace OLD NEW`. If the cluster has never started, or all"
+                " hosts are lost, edit the file. For a further cluster, name it with --env."
             )
 
 
-def write_files(
-    host: Host, home: Path, local_project: str, machines: Sequence[Machine], others: Sequence[Path]
+def write_inventory(
+    home: Path, environment: Environment, local_project: str, machines: Sequence[Machine], others: Sequence[Path]
 ) -> dict[str, str]:
-    """Write what `home` lacks, if it has or now gets machines. Returns each file's outcome.
+    """Record the machines of an environment, unless it has some. Returns the file's outcome.
 
-    `others` are the deployments of the project's other services, which have their own ports.
+    `others` are all deployments of the project. Each of their clusters has its own port, since
+    they may share hosts.
     """
-    outcomes = {str(home / name): "kept" if (home / name).exists() else "created" for name in (FILE, COMPOSE_FILE)}
-    if (listed := inventory.read(home)) is None:
-        if not machines:
-            return {}
-        taken = {each.port for each in map(inventory.read, others) if each is not None}
-        port = next(port for port in range(FIRST_PORT, 2**16) if port not in taken)
-        project = "-".join([*re.findall("[a-z0-9]+", local_project.lower()), "hosts"])
-        listed = Inventory(project=project, port=port, machines=dict(zip(FIVE, machines, strict=False)))
-        inventory.write(listed, home)
-    if not (home / COMPOSE_FILE).exists():
-        (home / COMPOSE_FILE).write_bytes(_TEMPLATE.read_bytes())
-    make_kept_directory(listed, home)
+    if (home / environment.inventory_file).exists():
+        return {}
+    taken = {each.port for other in others for each in inventory.read_all(other)}
+    listed = Inventory(
+        project="-".join([*re.findall("[a-z0-9]+", local_project.lower()), "hosts", *filter(None, [environment.name])]),
+        port=next(port for port in range(layout.FIRST_PORT, 2**16) if port not in taken),
+        machines=dict(zip(FIVE, machines, strict=False)),
+        environment=environment,
+    )
+    inventory.write(listed, home)
+    return {str(home / environment.inventory_file): "created"}
+
+
+def write_files(host: Host, home: Path, *, is_new: bool) -> dict[str, str]:
+    """Write what the environments of `home` lack. Returns each file's outcome.
+
+    `is_new` says that this command has written the deployment, so no clone has a cluster yet.
+    """
+    outcomes = {}
+    for listed in inventory.read_all(home):
+        outcomes[str(home / listed.environment.inventory_file)] = "kept"
+        outcomes |= _write_environment(host, home, listed.environment)
+        make_kept_directory(listed, home)
     # A cluster that has run here may be the production one, which needs its backup until it moves.
-    if not (local_cluster.has_been_started(home) and local_cluster.shares_settings(host, home)):
-        outcomes |= local_cluster.separate(host, home)
+    is_production = local_cluster.has_been_started(home) and local_cluster.shares_settings(host, home)
+    if (home / DEFAULT.inventory_file).exists() and not is_production:
+        outcomes |= local_cluster.separate(host, home, changes_id=is_new)
+    return outcomes
+
+
+def _write_environment(host: Host, home: Path, environment: Environment) -> dict[str, str]:
+    values = {
+        "@name@": environment.name,
+        "@option@": environment.option,
+        "@inventory@": environment.inventory_file,
+        "@env_files@": ", ".join((*environment.settings_files, environment.secrets_file)),
+    }
+    templates = {environment.compose_file: "compose.hosts.yaml.in"}
+    if environment.name:
+        templates[environment.settings_files[-1]] = "environment.env.in"
+    outcomes = {str(home / name): "kept" if (home / name).exists() else "created" for name in templates}
+    for name, template in templates.items():
+        if not (home / name).exists():
+            text = (_TEMPLATES / template).read_text(encoding="utf-8")
+            host.append(str(home / name), re.sub(r"@\w+@", lambda found: values[found[0]], text))
+    if not (secrets := home / environment.secrets_file).exists():
+        host.create_private(str(secrets), f"# Variables for the nodes of {environment.name} that stay out of git.\n")
+        outcomes[str(secrets)] = "created"
     return outcomes

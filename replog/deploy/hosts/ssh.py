@@ -17,8 +17,7 @@ _OPTIONS: Final = (
     # ssh asks about an unknown host key if it has a terminal. Otherwise it refuses, as it does a
     # changed key. This overrides a configuration that turns the check off.
     "StrictHostKeyChecking=ask",
-    # A host that is dead, or that dies during a command, fails it instead of hanging it.
-    "ConnectTimeout=10",
+    # A host that dies during a command fails it instead of hanging it.
     "ServerAliveInterval=5",
     "ServerAliveCountMax=6",
     # These settings of interactive sessions would break Docker's stream.
@@ -26,6 +25,8 @@ _OPTIONS: Final = (
     "RemoteCommand=none",
     "ClearAllForwardings=yes",
 )
+_CONNECT_SECONDS: Final = "10"
+"""How long a login may take, unless the user's configuration sets `ConnectTimeout`."""
 
 
 def _program() -> str:
@@ -39,13 +40,17 @@ def _destination(ssh: str) -> list[str]:
     return [*(("-l", user) if user else ()), *(("-p", port) if port else ()), "--", host]
 
 
+def _configured(ssh: str, option: str) -> str:
+    """Return the value that the user's configuration gives an option for this destination."""
+    shown = subprocess.run([_program(), "-G", *_destination(ssh)], capture_output=True, text=True, check=False)
+    values = (line.partition(" ")[2] for line in shown.stdout.splitlines() if line.startswith(f"{option} "))
+    return next(values, "")
+
+
 def machine_from(text: str) -> Machine:
     """Parse `[USER@]HOST[:PORT][=ADDRESS]`. The default address is where ssh would connect."""
     ssh, _, address = (part.strip() for part in text.strip().removeprefix("ssh://").partition("="))
-    if not address:
-        shown = subprocess.run([_program(), "-G", *_destination(ssh)], capture_output=True, text=True, check=False)
-        names = (line.removeprefix("hostname ") for line in shown.stdout.splitlines() if line.startswith("hostname "))
-        address = next(names, parts_of(ssh)[1])
+    address = address or _configured(ssh, "hostname") or parts_of(ssh)[1]
     return Machine(ssh=ssh, address=address.strip("[]"))
 
 
@@ -77,8 +82,9 @@ class Connections:
     def open(self, ssh: str) -> None:
         """Log in, which may ask the user for a passphrase or about a host key. Raises `Failure`."""
         self._opened.append(ssh)
+        seconds = found if (found := _configured(ssh, "connecttimeout")).isdecimal() else _CONNECT_SECONDS
         with tempfile.TemporaryFile() as errors:  # the shared connection may keep a pipe open
-            command = [*self._command, *_destination(ssh), "true"]
+            command = [*self._command, f"-oConnectTimeout={seconds}", *_destination(ssh), "true"]
             done = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=errors, stderr=errors, check=False)
             errors.seek(0)
             said = errors.read().decode(errors="replace").strip()

@@ -11,9 +11,10 @@ from typing import Final
 
 from replog.deploy import env_file
 from replog.deploy.cluster import HEALTHCHECK, THREE
+from replog.deploy.history import record_start
 from replog.deploy.host import Failure, Streams
+from replog.deploy.hosts.catch_up import at_current_release
 from replog.deploy.hosts.cluster import SeveralHosts
-from replog.deploy.hosts.inventory import FILE
 from replog.deploy.one_host import PROJECT_VARIABLE
 from replog.deploy.scaling import reset, start_voter
 from replog.deploy.start_lock import is_locked, unlock
@@ -30,7 +31,18 @@ _FOUND: Final = f"""
 
 
 def up(cluster: SeveralHosts, *, may_be_empty: bool = False) -> None:
-    cluster.claim()
+    with at_current_release(cluster):
+        contact = _start(cluster, may_be_empty=may_be_empty)
+    cluster.show_status(contact)
+    if cluster.problems:
+        raise Failure(
+            f"{', '.join(cluster.problems)} could not be reached."
+            f" For a host that is lost for good, run: {cluster.program} replace OLD NEW"
+        )
+
+
+def _start(cluster: SeveralHosts, *, may_be_empty: bool) -> str:
+    """Returns a node that knows the leader."""
     holders = cluster.nodes_with_data()
     contact, is_resumed = cluster.find_contact(), is_locked(cluster)
     # With a leader, the procedure has either changed no data yet, or has only the others to add.
@@ -51,26 +63,23 @@ def up(cluster: SeveralHosts, *, may_be_empty: bool = False) -> None:
     nodes = [node for node in cluster.reachable_nodes() if is_new or is_resumed or node in (*THREE, *members)]
     if left_out := [node for node in cluster.reachable_nodes() if node not in nodes]:
         cluster.warn(
-            f"warning: the cluster lacks {', '.join(left_out)}. Fetch the current {FILE} from git; if yours is current,"
-            f" run: {cluster.program} scale 5"
+            f"warning: the cluster lacks {', '.join(left_out)}. Fetch the current {cluster.file} from git; if yours"
+            f" is current, run: {cluster.program} scale 5"
         )
     cluster.equip(nodes, is_checked=is_new)
     if is_resumed:
         unlock(cluster)
     start_members(cluster, contact, nodes, members, is_resumed=is_resumed)
     cluster.remedy = ""
-    cluster.show_status(contact)
-    if cluster.problems:
-        raise Failure(
-            f"{', '.join(cluster.problems)} could not be reached."
-            f" For a host that is lost for good, run: {cluster.program} replace OLD NEW"
-        )
+    if is_new:
+        record_start(cluster, is_built=True)
+    return contact
 
 
 def no_leader(cluster: SeveralHosts, holders: Sequence[str]) -> str:
     return (
         f"the cluster has no leader. The reachable nodes with data are: {', '.join(holders) or 'none'}. If they are"
-        f" starting, repeat the command. See their logs with `{cluster.log_command((*holders, 'node1')[0])}`."
+        f" starting, repeat the command. See their logs with `{cluster.program} logs`."
         f" If a majority is lost for good, run: {cluster.program} recover"
     )
 
@@ -94,7 +103,7 @@ def start_members(
 def _found(cluster: SeveralHosts, *, may_be_empty: bool) -> str:
     if cluster.problems:  # an unreachable host may have the data of an existing cluster
         raise Failure("no cluster was started, since that needs every host")
-    if not may_be_empty and _has_local_data(cluster):
+    if not (may_be_empty or cluster.environment.name) and _has_local_data(cluster):
         raise Failure(
             f"this clone has a cluster on this machine. To take its data to the hosts, run `{cluster.program} move`."
             f" To start without it, run `{cluster.program} up --empty`."

@@ -7,14 +7,21 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from replog.deploy.cluster import DATA, current_container
+from replog.deploy.engine import BRIEFLY, Engine, Stream
 from replog.deploy.host import Failure
-from replog.deploy.hosts.engine import BRIEFLY, Engine, Stream
 from replog.deploy.hosts.inventory import Inventory
 from replog.deploy.hosts.ssh import Connections
+from replog.deploy.image_store import ImageStore
 
 _PROJECT_LABEL: Final = "replog.project"
 _PORT_LABEL: Final = "replog.port"
-_OF_OTHER_DAEMONS: Final = ("DOCKER_CONTEXT", "DOCKER_TLS", "DOCKER_TLS_VERIFY", "DOCKER_CERT_PATH")
+_OF_OTHER_DAEMONS: Final = (
+    "DOCKER_CERT_PATH",
+    "DOCKER_CONTEXT",
+    "DOCKER_DEFAULT_PLATFORM",
+    "DOCKER_TLS",
+    "DOCKER_TLS_VERIFY",
+)
 
 
 class Station:
@@ -22,10 +29,11 @@ class Station:
         """Connect to the node's host. Raises `Failure`."""
         self.node, self.machine = node, inventory.machines[node]
         self.project, self.port = inventory.project, inventory.port
+        self.inventory_file = inventory.environment.inventory_file
         self.name = f"{node} on {self.machine.ssh}"
         self.image = f"{self.project}-node:latest"
         self._has_image = self._has_volumes = False
-        """No command removes either, so the host is asked only until it has them."""
+        """No command leaves the host without either, so it is asked only until it has them."""
         try:
             connections.open(self.machine.ssh)
         except Failure as failure:
@@ -37,6 +45,7 @@ class Station:
             raise Failure(
                 f"{failure}\n  Docker must run there, and `docker info` must work for the SSH user without sudo."
             ) from None
+        self.images = ImageStore(self.engine.docker, self.project)
 
     def _container_ids(self, *conditions: str) -> list[str]:
         """Find the node's containers by Compose's labels, since their names can be temporary.

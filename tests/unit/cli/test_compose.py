@@ -12,6 +12,10 @@ echo "$*" >> calls
 case "$*" in
     *"ps --all --quiet node4 node5") ;;
     *"ps --all"*) echo container ;;
+    "image inspect --format"*) ;;
+    "image inspect"*) echo '[{"RootFS": {"Layers": []}, "Config": {}}]' ;;
+    "inspect container")
+        echo '[{"Image": "", "Created": "", "State": {"Status": "", "StartedAt": ""}, "Config": {"Image": ""}}]' ;;
     *pyrage*) echo "Step 1/9 : FROM base"; echo "# public key: age1"; echo AGE-SECRET-KEY-1 ;;
     *"-T certificates") mkdir -p node1 && touch node1/tls.key ;;
     *"cd /store/certificates; "*) all=$*; sh -euc "${all#*/store/certificates; }" ;;

@@ -9,8 +9,8 @@ import yaml
 from replog.deploy import env_file, layout
 from replog.deploy.cluster import FIVE
 from replog.deploy.host import Host, Result
-from replog.deploy.hosts import inventory
 from replog.deploy.hosts.cluster import SeveralHosts
+from replog.deploy.hosts.environment import DEFAULT
 from replog.server.config_file import load
 from tests.unit.deploy.test_hosts import LISTED
 
@@ -55,7 +55,7 @@ def of_local_nodes(home="."):
 
 
 def of_hosts(home="."):
-    variables = variables_of("node", Path(home, inventory.COMPOSE_FILE))
+    variables = variables_of("node", Path(home, DEFAULT.compose_file))
     return variables["REPLOG_BACKUP_TO"], variables["AWS_SECRET_ACCESS_KEY"]
 
 

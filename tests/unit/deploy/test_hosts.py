@@ -4,6 +4,8 @@ import re
 import shutil
 import subprocess
 import sys
+import time
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -12,10 +14,11 @@ import pytest
 from replog.config import CertificateFiles
 from replog.deploy import env_file, layout
 from replog.deploy.cluster import THREE
+from replog.deploy.engine import Stream
 from replog.deploy.host import Failure, Host
-from replog.deploy.hosts import backup_files, checks, inventory, secrets_file, ssh
+from replog.deploy.hosts import backup_files, checks, inventory, lock, secrets_file, ssh
 from replog.deploy.hosts.certificates import Certificates
-from replog.deploy.hosts.engine import Stream
+from replog.deploy.hosts.environment import DEFAULT
 from replog.deploy.hosts.inventory import Inventory, Machine
 from replog.security.authority import Authority
 from replog.security.description import describe
@@ -42,7 +45,7 @@ def clone(tmp_path, monkeypatch):
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_the_inventory_survives_an_editor(encoding):
     inventory.write(LISTED)
-    Path(inventory.FILE).write_text(Path(inventory.FILE).read_text(), encoding=encoding, newline="\r\n")
+    Path(DEFAULT.inventory_file).write_text(Path(DEFAULT.inventory_file).read_text(), encoding=encoding, newline="\r\n")
 
     assert inventory.read() == LISTED
     assert LISTED.endpoints == ["10.0.0.1:7001", "b:7001", "[fd00:0::3]:7001"]
@@ -64,9 +67,9 @@ def test_the_inventory_survives_an_editor(encoding):
 )
 def test_a_mistake_in_the_inventory_is_named(old, new, cause):
     inventory.write(LISTED)
-    Path(inventory.FILE).write_text(Path(inventory.FILE).read_text().replace(old, new))
+    Path(DEFAULT.inventory_file).write_text(Path(DEFAULT.inventory_file).read_text().replace(old, new))
 
-    with pytest.raises(Failure, match=f"{inventory.FILE}.*{re.escape(cause)}"):
+    with pytest.raises(Failure, match=f"{DEFAULT.inventory_file}.*{re.escape(cause)}"):
         inventory.read()
 
 
@@ -107,7 +110,7 @@ def test_mixed_architectures_are_refused():
 )
 def test_a_continuous_backup_needs_a_place_that_the_hosts_share(location, mount, is_shared):
     Path("replog.env").write_text(f"REPLOG_BACKUP_TO={location}\n")
-    Path(inventory.COMPOSE_FILE).write_text(f"volumes:\n  {mount}\n")
+    Path(DEFAULT.compose_file).write_text(f"volumes:\n  {mount}\n")
 
     if is_shared:
         assert checks.check_backup_location(Host()) is None
@@ -239,7 +242,7 @@ def test_a_clone_without_the_authority_changes_no_certificate(volumes, monkeypat
     assert contents(volumes) == before
     assert "is not the cluster's CA" in capfd.readouterr().err
     (volumes["node3"].directory / "tls.crt").unlink()
-    with pytest.raises(Failure, match="--new-ca"):
+    with pytest.raises(Failure, match="--add-ca"):
         certificates(volumes).update()
 
 
@@ -320,3 +323,45 @@ def test_two_edits_of_the_secrets_stop_the_second_deployment_once(tmp_path, monk
 
     assert Path(".replog/secrets-of-nodes.env").read_text() == "KEY=rotated\n"
     assert team.deploy("second", "KEY=rotated\nMORE=1\n") == {"KEY": "rotated", "MORE": "1"}
+
+
+def test_the_users_own_connect_timeout_is_kept(tmp_path, monkeypatch):
+    cases = '-G*slow) echo connecttimeout 45 ;; -G*) echo connecttimeout none ;; *) echo "$*" >>calls ;;'
+    script = f'case "$*" in {cases} esac'
+    (tmp_path / "ssh").write_text(f"#!/bin/sh\n{script}\n")
+    (tmp_path / "ssh").chmod(0o700)
+    monkeypatch.setenv("PATH", str(tmp_path))
+
+    with closing(ssh.Connections()) as connections:
+        connections.open("slow")
+        connections.open("other")
+
+    assert re.findall(r"ConnectTimeout=(\d+)", Path("calls").read_text()) == ["45", "10"]
+
+
+def test_a_program_that_hangs_before_its_first_line_is_a_failure(monkeypatch):
+    monkeypatch.setattr("replog.deploy.engine._ANSWER_SECONDS", 0.05)
+
+    with pytest.raises(Failure, match="has not started"), Stream("gamma", ("sleep", "60")).held():
+        pass
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("interval", "lease", "is_kept"), [(0.01, "60", True), (60, "0.05", False)])
+def test_a_lock_ends_if_its_holder_is_silent(interval, lease, is_kept):
+    with Stream("here", ("sh", "-c", lock._PROGRAM, lease)).renewed(interval) as is_held:
+        deadline = time.monotonic() + (0.3 if is_kept else 30)
+        while is_held() and time.monotonic() < deadline:
+            time.sleep(0.01)
+        assert is_held() == is_kept
+    assert not is_held()
+
+
+def test_earlier_backups_are_copied_without_replacing_any(tmp_path):
+    for directory, text in (("old/compose", "former"), ("new", "present")):
+        Path(directory).mkdir(parents=True)
+        Path(directory, "a.rbk").write_text(text)
+    Path("old/a.rbk").write_text("former")
+
+    assert backup_files.unpack_missing(Stream("here", ("tar", "c", "-C", "old", ".")), Path("new")) == 1
+    assert [Path("new", name).read_text() for name in ("a.rbk", "compose/a.rbk")] == ["present", "former"]

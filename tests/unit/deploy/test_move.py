@@ -1,6 +1,5 @@
 """What an interrupted move advises. tests/containers/test_hosts.py runs real ones."""
 
-import json
 from types import SimpleNamespace
 
 import pytest
@@ -22,10 +21,10 @@ def nothing(*_, **__):
 
 @pytest.fixture
 def clusters(monkeypatch):
-    """Return empty hosts, and a local cluster with one node, whose last upgrade was interrupted."""
+    """Return empty hosts, and a local cluster with one node."""
     monkeypatch.setattr(move, "images", SimpleNamespace(local_engine=nothing))
     monkeypatch.setattr(move, "Stream", lambda *_: SimpleNamespace(pipe_to=nothing))
-    for name in ("_take_authority", "is_locked", "lock"):
+    for name in ("_take_authority", "_take_cluster_id", "is_locked", "lock"):
         monkeypatch.setattr(move, name, nothing)
     hosts = SimpleNamespace(
         program="replog compose",
@@ -36,14 +35,15 @@ def clusters(monkeypatch):
         address=lambda _: "alpha:7001",
         station=lambda name: SimpleNamespace(name=name, shell=nothing, shell_stream=nothing),
         offline=lambda *_, **__: SimpleNamespace(checked=nothing),
-        **dict.fromkeys(("claim", "is_moving", "check_fit", "check_can_start", "equip", "with_keys"), nothing),
+        **dict.fromkeys(
+            ("claim", "require_all", "is_moving", "check_fit", "check_can_start", "equip", "with_keys"), nothing
+        ),
     )
     local = SimpleNamespace(
         containers=lambda *_: ["container"],
         current_nodes=lambda: ["node1"],
         inside=lambda *_, **__: SimpleNamespace(output=""),
-        docker=lambda *_: json.dumps([{"State": {"Status": each, "StartedAt": ""}} for each in ("created", "running")]),
-        **dict.fromkeys(("claim", "is_down", "shell_command"), nothing),
+        **dict.fromkeys(("claim", "container", "is_down", "shell_command"), nothing),
     )
     return hosts, local
 

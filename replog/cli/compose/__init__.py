@@ -1,0 +1,1 @@
+"""`replog compose`."""

@@ -1,0 +1,72 @@
+"""Returns a Compose cluster to an earlier release, whose image the nodes still have."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from replog.deploy import rolling
+from replog.deploy.cluster import Cluster
+from replog.deploy.history import IMAGES_KEPT, History, Release
+from replog.deploy.host import Failure
+from replog.deploy.upgrade import check_release, prepare
+
+
+def rollback(cluster: Cluster, number: int | None, *, checks: bool) -> None:
+    """Deploy the release `number`, or else the former one."""
+    prepare(cluster)
+    history = History(cluster)
+    history.note_what_runs()
+    target = _former(cluster, history) if number is None else _numbered(cluster, history, number)
+    if not any(target.image in store.kept() for store in cluster.image_stores()):
+        raise Failure(
+            f"the image of release {target.number} is gone; the nodes keep those of {IMAGES_KEPT} releases. Check out"
+            f" {f'the commit {target.commit}' if target.commit else 'its code'}, and run: {cluster.program} upgrade"
+        )
+    commit = f", of the commit {target.commit[:12]}" if target.commit else ""
+    cluster.host.say(f"Returning to release {target.number}{commit}.")
+    edited = cluster.use_settings(target.settings)
+    with cluster.kept_image(target.image, target.image_name):
+        check_release(cluster, checks=checks)
+    cluster.keep_image()  # on a host that has joined since that release
+    release = history.releases[-1]
+    if release.returns_to != target.number or release.image != target.image:  # or else this is a repetition
+        release = history.add(replace(target, returns_to=target.number, is_finished=False))
+    rolling.replace_nodes(cluster, "Correct the cause, and repeat the command")
+    history.finish(release)
+    cluster.show_status(cluster.current_nodes()[0])
+    if edited:
+        cluster.warn(
+            f"the nodes have the settings of release {target.number}. The next upgrade deploys those in"
+            f" {' and '.join(edited)}, which differ"
+        )
+    elif not target.settings:
+        cluster.warn(f"the settings of release {target.number} were not recorded, so the nodes have this clone's")
+
+
+def _numbered(cluster: Cluster, history: History, number: int) -> Release:
+    if (found := next((each for each in history.releases if each.number == number and each.image), None)) is None:
+        raise Failure(f"no node has had a release {number}; see: {cluster.program} history")
+    return found
+
+
+def _former(cluster: Cluster, history: History) -> Release:
+    """Return the last release that was finished before the latest attempt to deploy one.
+
+    So `upgrade || rollback` undoes nothing if the upgrade has failed before it changed a node, and
+    a repeated rollback goes no further back.
+    """
+    *earlier, last = history.releases or [Release()]
+    further = f"To go further back, name a release of `{cluster.program} history`"
+    if last.returns_to:
+        if last.is_finished:
+            cluster.warn(f"release {last.number} is already a rollback. {further}")
+        return next((each for each in earlier if each.number == last.returns_to), last)
+    if (former := next((each for each in reversed(earlier) if each.is_finished), None)) is None:
+        raise Failure(f"no earlier release is recorded. Check out the former code, and run: {cluster.program} upgrade")
+    if last.is_finished and former.image == last.image and former.settings in ({}, last.settings):
+        raise Failure(
+            f"release {former.number} has the same image as release {last.number}, and no other recorded settings."
+            f" To undo a change of the secrets or of a compose file, revert it, and run `{cluster.program} upgrade"
+            f" --no-build`. {further}."
+        )
+    return former

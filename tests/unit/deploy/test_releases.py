@@ -1,0 +1,181 @@
+"""The history of releases, and the rollback."""
+
+import json
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from replog.deploy.host import Host
+from tests.unit.deploy.fake_hosts import NAMES
+
+THREE = NAMES[:3]
+
+
+def history(operator):
+    return json.loads(operator.attempt("history --json").out)["releases"]
+
+
+def code_of(operator):
+    assert len(operator.world.running()) == 3
+    (code,) = set(operator.world.running().values())
+    return code
+
+
+def commit():
+    script = (
+        "git init -q; git add -A; git -c user.name=test -c user.email=test@example.com commit -qm x; git rev-parse HEAD"
+    )
+    return subprocess.run(["sh", "-ec", script], capture_output=True, text=True, check=True).stdout.strip()
+
+
+def test_the_history_has_each_commit_and_operator(operator, monkeypatch):
+    monkeypatch.setenv("USER", "operator's\x1b name")
+    Path("code").write_text("second")
+    head = commit()
+    operator("upgrade")
+    operator.deploy("third")
+    commit()
+    operator("upgrade --no-build")  # the image is not from this commit
+    operator("rollback 2")
+
+    found = history(operator)
+    assert [(each["commit"], each["dirty"], each["returns_to"]) for each in found] == [
+        ("", False, None),
+        (head, False, None),
+        (head, True, None),
+        (head, True, None),
+        (head, False, 2),
+    ]
+    assert found[-1]["operator"].startswith("operator's\x1b name on ")
+    table = operator("history")
+    assert (f"{head[:10]} dirty" in table, "rollback to 2" in table, "\x1b" in table) == (True, True, False)
+
+
+def test_a_rollback_builds_nothing_and_a_repetition_goes_no_further(operator):
+    operator.deploy("second")
+    operator.deploy("third")
+
+    operator("rollback")
+    assert "already a rollback" in operator("rollback")
+    assert code_of(operator) == "second"
+    operator("rollback 1")
+
+    assert (code_of(operator), operator.world.builds, operator.world.outages) == ("first", 3, 0)
+
+
+@pytest.mark.parametrize("code", ["", "rejected", "crashes"])
+def test_a_rollback_after_failed_upgrades_undoes_only_those(operator, code):
+    operator.deploy("second")
+    Path("code").write_text(code)
+    for _ in range(2):
+        operator.refusal("upgrade")
+
+    operator("rollback")
+
+    assert (code_of(operator), operator.world.outages) == ("second", 0)
+
+
+def test_a_rollback_is_checked_against_the_data(operator):
+    operator.deploy("second")
+    operator.world.rejected = "first"  # as if the second release had migrated the data
+
+    assert "no node was changed" in operator.refusal("rollback")
+    operator.world.hosts["beta"].containers.clear()
+    operator("up")
+    assert code_of(operator) == "second"
+
+    operator.world.rejected = "none"
+    operator("rollback")
+    assert code_of(operator) == "first"
+
+
+def test_a_rollback_brings_back_the_settings_and_leaves_the_files(operator):
+    Host().append("replog.env", "REPLOG_LOG_LEVEL=debug\n")
+    operator("upgrade --no-build")
+    edited = Path("replog.env").read_text()
+
+    assert "The next upgrade deploys those in replog.env" in operator("rollback")
+    operator("replace gamma delta")
+
+    assert operator.world.settings("REPLOG_LOG_LEVEL") == dict.fromkeys(("alpha", "beta", "delta"))
+    assert (Path("replog.env").read_text(), [*Path(".replog").glob("release-*")]) == (edited, [])
+
+
+def test_a_change_of_the_secrets_alone_is_not_undone_with_older_code(operator):
+    operator.deploy("second")
+    Host().append(".replog/secrets.env", "TOKEN=wrong\n")
+    operator("upgrade")
+
+    assert "revert it" in operator.refusal("rollback")
+    assert code_of(operator) == "second"
+
+
+def test_the_hosts_keep_the_images_of_three_releases(operator):
+    for code in ("second", "third", "fourth"):
+        operator.deploy(code)
+
+    assert [each["image_kept"] for each in history(operator)] == [False, True, True, True]
+    assert set(operator.world.hosts["beta"].tags.values()) == {"second", "third", "fourth"}
+    assert "the image of release 1 is gone" in operator.refusal("rollback 1")
+    assert "no node has had a release 9" in operator.refusal("rollback 9")
+
+
+def test_the_history_outlives_all_of_its_first_hosts(operator):
+    operator.deploy("second")
+    operator("replace alpha delta")
+    operator("replace beta epsilon")
+    operator("rollback --without gamma 2")
+    operator.world.switch("gamma", is_on=False)
+
+    assert [each["release"] for each in history(operator)] == [1, 2, 3]
+
+
+def test_a_cluster_of_an_earlier_replog_can_roll_its_first_upgrade_back(operator):
+    for directory in operator.world.directory.glob("*/store/*/*/releases"):
+        shutil.rmtree(directory)
+    for host in operator.world.hosts.values():
+        host.tags = {name: image for name, image in host.tags.items() if "latest" in name}
+    assert "No release is recorded" in operator("history")
+    assert "no earlier release" in operator.refusal("rollback")
+    operator.deploy("second")
+    operator.deploy("third")
+
+    operator("rollback 1")
+
+    assert code_of(operator) == "first"
+
+
+def test_a_deployment_by_an_earlier_replog_is_not_undone(operator):
+    for host in map(operator.world.hosts.get, THREE):
+        host.container()["Image"] = "unrecorded"
+        host.tags = {name: "unrecorded" if "latest" in name else image for name, image in host.tags.items()}
+
+    operator("replace gamma delta")
+    assert code_of(operator) == "unrecorded"
+    operator.deploy("second")
+    operator("rollback")
+    assert code_of(operator) == "unrecorded"
+
+
+def test_a_corrupt_record_is_read_from_another_host(operator):
+    (operator.world.directory / "alpha/store/certificates/node1/releases/000001.json").write_text(
+        '{"number": 1, "ima\n'
+    )
+
+    assert [each["outcome"] for each in history(operator)] == ["finished"]
+
+
+def test_a_stale_secret_does_not_replace_one_that_works(operator):
+    Host().append("replog.env", "REPLOG_BACKUP_TO=s3://bucket\n")
+    Path(".replog/secrets.env").write_text("AWS_SECRET_ACCESS_KEY=good\n")
+    operator("upgrade")
+    Path(".replog/secrets.known").unlink()  # as in another clone
+    Path(".replog/secrets.env").write_text("AWS_SECRET_ACCESS_KEY=stale\n")
+
+    assert "SignatureDoesNotMatch" in operator.refusal("upgrade")
+    assert set(operator.world.settings("AWS_SECRET_ACCESS_KEY").values()) == {"good"}
+    operator("upgrade --no-check")
+    operator("upgrade")  # a backup that is already broken blocks nothing
+    assert set(operator.world.settings("AWS_SECRET_ACCESS_KEY").values()) == {"stale"}
