@@ -18,7 +18,11 @@ from replog.deploy.one_host import MARKER, PROJECT_VARIABLE, OneHost, marked_dir
 
 def _record(host: Host, values: dict[str, str], directory: str = ".") -> None:
     comment = f"{MARKER}{host.real_path(directory)}".replace("\n", " ")
-    env_file.record(host, values, comment=comment, path=f"{directory}/{env_file.FILE}")
+    path = f"{directory}/{env_file.FILE}"
+    former = env_file.recorded(host, path)
+    if former.get(layout.KEEP_VARIABLE) == "true" and values[PROJECT_VARIABLE] != former.get(PROJECT_VARIABLE):
+        values = values | {layout.KEEP_VARIABLE: ""}  # the next start may have to create volumes
+    env_file.record(host, values, comment=comment, path=path)
 
 
 def _new_name(base: str) -> str:

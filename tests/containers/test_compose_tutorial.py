@@ -86,7 +86,9 @@ class Clone:
     def remove(self):
         for path in sorted(self.directory.glob("**/.env"), key=lambda path: len(path.parts)):
             print(self.shell(f"cd {path.parent} && docker compose logs --tail 20"))
-            self.shell(f"cd {path.parent} && docker compose down --volumes --remove-orphans --timeout 1")
+            self.shell(
+                f"cd {path.parent} && REPLOG_KEEP_VOLUMES=false docker compose down --volumes --remove-orphans --timeout 1"
+            )
             images.succeeds("docker", "image", "rm", env_file.parse(path.read_text())["REPLOG_IMAGE"])
 
 
@@ -169,6 +171,10 @@ def test_from_a_class_to_a_restore(clones):
     with traffic(first, "change"):
         first.follow("Deploy a change")
     assert first.visit("HOME") == 2
+    with traffic(first, "rollback"):
+        assert "node3 | " in first.follow("Roll a release back")
+        assert first.visit("Home") == 1
+        first.shell("replog compose rollback 2")
     with traffic(first, "backup"):
         first.follow("Turn on an encrypted backup")
 
@@ -185,9 +191,12 @@ def test_from_a_class_to_a_restore(clones):
 
     check_secrets(first)
     check_a_second_clone(first, second)
+    check_a_copy(first)
 
-    first.shell("replog compose backup create /backups/last.rbk && docker compose down --volumes")
+    first.shell("replog compose backup create /backups/last.rbk")
+    first.shell("sed -i /^REPLOG_KEEP_VOLUMES/d .env && docker compose down --volumes")
     project = first.setting("COMPOSE_PROJECT_NAME")
+    assert project not in images.run("docker", "volume", "ls")
     first.shell(f"git clean -xdfq && replog init && replog compose setup {project}")
     first.prepare()
     first.shell("replog compose restore /backups/last.rbk")
@@ -225,8 +234,8 @@ def test_the_store_of_its_own_tutorial(clones):
         assert "node1 keeps stopping" in clone.shell("replog compose upgrade 2>&1 || true")
         assert clone.shell("docker compose ps --quiet node2 node3") == others
         advance()
-        protocol.write_text(source)
-        clone.shell("replog compose upgrade")
+        clone.shell("replog compose rollback")
+        assert clone.shell("docker compose ps --quiet node2 node3") == others
 
 
 def test_an_application_reaches_two_services(clones):
@@ -278,6 +287,14 @@ def check_secrets(clone):
         *(".dockerignore", ".gitignore", "Dockerfile", "compose.yaml", "compose.override.yaml", "replog.env"),
         *("pyproject.toml", "visits.py"),
     }
+
+
+def check_a_copy(clone):
+    """The copy has the original's `.env`, so Compose takes it for the same project."""
+    clone.shell("cp -a . ../copy && cd ../copy && docker compose down --volumes && rm -r ../copy")
+    clone.shell(f"docker volume rm {clone.setting('COMPOSE_PROJECT_NAME')}_node2")
+    clone.shell("replog compose up")
+    assert clone.status()["voters"] == list(FIVE[:3])
 
 
 def check_a_second_clone(first, second):
