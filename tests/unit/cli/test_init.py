@@ -198,8 +198,8 @@ def test_the_backups_are_outside_of_the_repository(init, tmp_path, monkeypatch):
     backups = layout.kept_directory(recorded["COMPOSE_PROJECT_NAME"]) / "backups"
     assert (recorded["REPLOG_BACKUP_VOLUME"], backups.is_dir()) == (str(backups), True)
     services = yaml.safe_load(Path("compose.yaml").read_text())["services"]
-    mounts = [each for service in services.values() for each in service["volumes"] if each.endswith(":/backups")]
-    assert mounts == ["${REPLOG_BACKUP_VOLUME:-./replog-backups}:/backups"] * 6
+    mounts = [each for service in services.values() for each in service["volumes"] if ":/backups" in each]
+    assert mounts == ["${REPLOG_BACKUP_VOLUME:-./replog-backups}:/backups:z"] * 6
 
 
 def test_a_lost_project_gets_its_backups_back(init, replog, monkeypatch):
