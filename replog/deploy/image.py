@@ -170,9 +170,12 @@ def _report_unused(directory: Path, origin: str | None, tool: Uv | Poetry | None
         reason = "requirements.txt takes precedence"
     else:
         reason = f"{origin} takes precedence" if origin in ("uv.lock", "poetry.lock") else "replog cannot install it"
-    for lock in locks.lock_files(directory):
-        if not tool or lock.name != origin:
-            warn(f"the lock file {lock.name} is not used, since {reason}; its export to requirements.txt would be")
+    unused = [lock.name for lock in locks.lock_files(directory) if not tool or lock.name != origin]
+    warnings = [f"the lock file {name} is not used, since {reason}; export it to requirements.txt" for name in unused]
+    for warning in warnings:
+        warn(warning)
+    # Docker hides the output of a step that succeeds, so `replog compose upgrade` shows this file.
+    Path(sys.prefix, "build-warnings.txt").write_text("".join(f"warning: {each}\n" for each in warnings), "utf-8")
     if origin in ("[tool.uv]", "[tool.poetry]") and not tool:
         warn(f"pip installs the project, and follows only the local paths in {origin}")
 

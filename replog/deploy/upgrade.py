@@ -13,6 +13,7 @@ from replog.deploy.host import Failure, Streams
 from replog.deploy.layout import SETTINGS
 
 _CHECK: Final = r"""
+    [ ! -e /opt/replog/build-warnings.txt ] || cat /opt/replog/build-warnings.txt >&2
     settings=$(exec replog config check --json)
     app=$(printf %s "$settings" | python3 -c "import json, sys; print(json.load(sys.stdin)[\"process\"][\"app\"])")
     [ -z "$1" ] || [ "$app" = kv ] || [ ! -e $REPLOG_DATA_DIR/hard_state ] ||

@@ -148,6 +148,9 @@ def build(wheels, tmp_path, served):
                 return done.stdout + done.stderr
             build.warnings += [line for line in done.stderr.splitlines() if line.startswith("WARNING: the lock")]
         assert requirements or settings or then or not build.warnings
+        if not only_dependencies:
+            kept = Path(python).parents[1].joinpath("build-warnings.txt").read_text().splitlines()
+            assert {line.lower() for line in build.warnings} == {line.lower() for line in kept}
         return done.stdout.strip()
 
     build.warnings = []
