@@ -237,6 +237,7 @@ def test_a_wrong_release_is_taken_back_while_a_host_is_broken(operators, machine
     project = inventory.read(operator.directory).project
 
     def level_and_image(name):
+        """The wrong release has two lines with `lower`."""
         script = f"docker exec {project} sh -c 'echo $REPLOG_LOG_LEVEL; grep -c lower visits.py || true'"
         return machines.shell(name, script).split()
 
@@ -249,7 +250,7 @@ def test_a_wrong_release_is_taken_back_while_a_host_is_broken(operators, machine
         operator.shell("replog compose rollback --without alpha")
         assert [operator.visit(page) for page in ("page", "PAGE")] == [1, 1]
         machines.boot("alpha")
-        assert level_and_image("alpha") == ["warning", "1"]
+        assert level_and_image("alpha") == ["warning", "2"]
         operator.shell("replog compose up")
         machines.power_off("gamma")
         operator.follow("Replace a host")

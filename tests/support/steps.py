@@ -96,6 +96,7 @@ STEPS = {
         "compose-application": ["containers/test_compose_application.py"],
         "compose-tutorial": ["containers/test_compose_tutorial.py"],
         "hosts-tutorial": ["containers/test_hosts.py::test_the_tutorial"],
+        "hosts-rollback": ["containers/test_hosts.py::test_a_wrong_release"],
         "hosts-operations": ["containers/test_hosts.py"],
         "memory-limits": ["containers/test_memory_limit.py", "containers/test_sql_memory.py"],
         "systemd-guide": ["containers/test_systemd_guide.py"],
