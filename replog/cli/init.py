@@ -195,7 +195,7 @@ def _set_up_clone(
         outcomes |= hosts_setup.write_inventory(deployment.home, environment, name, machines, homes)
     # A compose file can have been deleted to get the current one, but the settings cannot.
     is_new_project = outcomes[str(deployment.home / layout.SETTINGS)] == "created"
-    for path, outcome in hosts_setup.write_files(host, deployment.home, is_new=is_new_project).items():
+    for path, outcome in hosts_setup.write_files(host, deployment.home, deployment.port, is_new=is_new_project).items():
         outcomes[path] = "created" if outcomes.get(path) == "created" else outcome
     endpoints, certificates = access_to(home, environment)
     report = {"project": name, "service": deployment.service, "app": deployment.app, "directory": home}
@@ -207,7 +207,9 @@ def _set_up_clone(
 def _service_addresses(host: Host, deployment: Deployment, environment: Environment) -> list[str]:
     """Where clients reach the service's own port. A node on a host uses that host's network."""
     if (listed := inventory.read(deployment.home, environment)) is not None:
-        return [f"{each.rpartition(':')[0]}:{deployment.port}" for each in listed.endpoints if deployment.port]
+        settings = env_file.recorded(host, str(deployment.home / environment.settings_files[-1]))
+        port = settings.get(hosts_setup.SERVICE_ADDRESS, "").rpartition(":")[2] or deployment.port
+        return [f"{each.rpartition(':')[0]}:{port}" for each in listed.endpoints if port]
     if not _publishes_service_port(host, home := str(deployment.home)):
         return []
     variables = map(layout.SERVICE_PORT_VARIABLE.format, (1, 2, 3))

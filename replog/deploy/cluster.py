@@ -45,6 +45,8 @@ class Cluster(ABC):
         self.without: set[str] = set()
         """Those among them that the user has named, and so accepts the risk of."""
         self.settings_files: tuple[str, ...] = (SETTINGS,)
+        self.other_settings: dict[str, str] = {}
+        """The text that new containers get instead of each of those files."""
         self._file_options: tuple[str, ...] = ()
         """Compose gets these to read the settings of a release instead of the clone's."""
         self._held = ExitStack()
@@ -103,7 +105,7 @@ class Cluster(ABC):
 
     def way_to_catch_up(self) -> str:
         """Say how a node that was left out gets the current release."""
-        return f"Once it works again, run: {self.program} upgrade --no-build"
+        return "Once it works again, repeat this command with all nodes"
 
     @abstractmethod
     def reachable_nodes(self) -> tuple[str, ...]:
@@ -156,7 +158,7 @@ class Cluster(ABC):
         own = {name: text for name, text in settings.items() if name in self.settings_files}
         if differing := {name: text for name, text in own.items() if self.host.read(name) != text}:
             copies = release_settings.substituted(self.host, self.compose_files(), differing)
-            self._file_options = self._held.enter_context(copies)
+            self._file_options, self.other_settings = self._held.enter_context(copies), differing
         return [*differing]
 
     @abstractmethod
@@ -231,15 +233,6 @@ class Cluster(ABC):
     def keep_image(self) -> str:
         """Protect the image that new containers get, for a later rollback. Returns its digest."""
         return max(store.keep(self.image_name()) for store in self.image_stores())
-
-    def running_images(self, nodes: Sequence[str]) -> dict[str, str]:
-        """Return the digest of the image of each node that has a container."""
-        found = {}
-        for node in nodes:
-            store = self.image_store(node)
-            if (container := self.container(node)) is not None and (digest := store.digest(store.image_of(container))):
-                found[node] = digest
-        return found
 
     @abstractmethod
     def build(self) -> None:

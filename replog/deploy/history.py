@@ -6,6 +6,7 @@ along. A deployment needs a majority of the nodes, so any two deployments share 
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import re
@@ -16,7 +17,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields, replace
 from datetime import UTC, datetime
-from typing import Final
+from typing import Any, Final, NamedTuple
 
 from replog.deploy.cluster import Cluster
 from replog.deploy.host import Host, Streams
@@ -25,6 +26,7 @@ IMAGES_KEPT: Final = 3
 _RELEASES_KEPT: Final = 100
 _SCRIPT_CHARACTERS: Final = 20_000
 """A script is one argument of a command, whose length every system limits."""
+_OF_ONE_NODE: Final = re.compile(r"REPLOG_(NODE_ID|ADVERTISE_ADDRESS|BIND_ADDRESS|ENDPOINTS|JOIN|INITIAL_MEMBERS)=")
 _COPY: Final = re.compile(r"(?m)^(node\d)/releases/\d+\.json:(.*)$")
 
 
@@ -36,6 +38,8 @@ class Release:
     image_name: str = ""
     settings: Mapping[str, str] = field(default_factory=dict)
     """The text of each settings file. It is empty if another tool has deployed the release."""
+    variables: str = ""
+    """Once it is finished, a digest of the variables that the nodes have got."""
     commit: str = ""
     is_dirty: bool = False
     operator: str = ""
@@ -45,9 +49,35 @@ class Release:
     is_finished: bool = False
     """All nodes that took part have become ready with it."""
 
+    def is_among(self, deployed: Mapping[str, Deployed]) -> bool:
+        """Whether any node still runs this finished release. Another tool may have replaced it."""
+        return (self.image, self.variables) in deployed.values()
+
     @property
     def outcome(self) -> str:
         return "finished" if self.is_finished else "unfinished" if self.image else "no node changed"
+
+
+class Deployed(NamedTuple):
+    """The digests that tell whether a container belongs to a release."""
+
+    image: str
+    variables: str
+
+
+def deployed_on(cluster: Cluster, nodes: Sequence[str]) -> dict[str, Deployed]:
+    """Describe each of these nodes that has a container."""
+    found = {}
+    for node in nodes:
+        store = cluster.image_store(node)
+        if (container := cluster.container(node)) is not None and (image := store.digest(store.image_of(container))):
+            found[node] = Deployed(image, _variables_of(container))
+    return found
+
+
+def _variables_of(container: Mapping[str, Any]) -> str:
+    shared = sorted(each for each in container["Config"].get("Env") or () if not _OF_ONE_NODE.match(each))
+    return hashlib.sha256(json.dumps(shared).encode()).hexdigest()[:32]
 
 
 def this_operator() -> str:
@@ -61,7 +91,8 @@ def of_this_clone(cluster: Cluster) -> Release:
     head = host.run("git", "rev-parse", "HEAD", streams=Streams.SILENT)
     commit = head.output.strip() if head.has_succeeded else ""
     changes = host.run("git", "status", "--porcelain", streams=Streams.SILENT).output
-    return Release(commit=commit, is_dirty=bool(commit and changes), settings=_texts(host, cluster.settings_files))
+    settings = _texts(host, cluster.settings_files) | cluster.other_settings
+    return Release(commit=commit, is_dirty=bool(commit and changes), settings=settings)
 
 
 def _texts(host: Host, files: Sequence[str]) -> dict[str, str]:
@@ -122,21 +153,22 @@ class History:
 
     def finish(self, release: Release) -> None:
         """Record that all nodes in use have `release`, and delete the images of old releases."""
-        self._record(replace(release, is_finished=True))
+        container = next(filter(None, map(self._cluster.container, self._cluster.current_nodes())))
+        self._record(replace(release, is_finished=True, variables=_variables_of(container)))
         self.copy_to(self._cluster.current_nodes())
         finished = dict.fromkeys(each.image for each in reversed(self.releases) if each.is_finished)
         for store in self._cluster.image_stores():
             store.keep_only([*finished][:IMAGES_KEPT])
 
     def note_what_runs(self) -> None:
-        """Record and keep the nodes' image if something else, such as Compose, has deployed it."""
+        """Record the nodes' release if something else, such as Compose, has deployed it."""
         cluster, current = self._cluster, self.current
         if current is not None and not current.is_finished:
             return
-        running = cluster.running_images(cluster.current_nodes())
-        if running and (current is None or current.image not in running.values()):
-            digest = Counter(running.values()).most_common(1)[0][0]
-            for node in (node for node in running if running[node] == digest):
+        running = deployed_on(cluster, cluster.current_nodes())
+        if running and (current is None or not current.is_among(running)):
+            digest, variables = Counter(running.values()).most_common(1)[0][0]
+            for node in (node for node in running if running[node].image == digest):
                 container, store = cluster.container(node) or {}, cluster.image_store(node)
                 store.keep(store.image_of(container))
             origin = self._origin_of(digest)
@@ -144,6 +176,7 @@ class History:
                 Release(
                     number=max(self._releases, default=0) + 1,
                     image=digest,
+                    variables=variables,
                     image_name=container["Config"]["Image"],
                     commit=origin.commit,
                     is_dirty=origin.is_dirty,
@@ -171,6 +204,18 @@ class History:
             )
         for node in nodes:
             self._copies.setdefault(node, {}).update({each.number: each for each in releases})
+
+
+def keep_rollback(cluster: Cluster, history: History) -> None:
+    """Before a restore or a recovery, keep the settings of a rollback, unless a build has ended it.
+
+    The clone still has the settings of the release that was undone.
+    """
+    if (current := history.current) is None or not current.returns_to:
+        return
+    is_same = cluster.image_stores()[0].digest(cluster.image_name()) == current.image
+    if is_same and (files := cluster.use_settings(current.settings)):
+        cluster.warn(f"the nodes keep the settings of release {current.returns_to}, and not those in {files[0]}")
 
 
 def record_start(cluster: Cluster, *, is_built: bool) -> None:

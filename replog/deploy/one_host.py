@@ -252,7 +252,8 @@ class OneHost(Cluster):
 
     @cached_property
     def _store(self) -> ImageStore:
-        project = self._of_container('{{index .Config.Labels "com.docker.compose.project"}}')
+        label = '{{index .Config.Labels "com.docker.compose.project"}}'
+        project = env_file.setting(self.host, PROJECT_VARIABLE) or self._of_container(label)
         return ImageStore(lambda *words: run_docker("this machine", None, words).decode(errors="replace"), project)
 
     def image_store(self, node: str) -> ImageStore:  # noqa: ARG002 - all are on this machine

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from replog.deploy.backups import BackupOptions, parse_options
 from replog.deploy.cluster import DATA, FIVE, THREE, Cluster
-from replog.deploy.history import History, record_start
+from replog.deploy.history import History, keep_rollback, record_start
 from replog.deploy.host import Failure, Streams
 from replog.deploy.scaling import reset, set_members, start_voter
 from replog.deploy.start_lock import lock
@@ -18,7 +18,8 @@ def restore(cluster: Cluster, arguments: Sequence[str]) -> None:
     cluster.claim()
     cluster.equip(cluster.reachable_nodes())
     if cluster.is_generated:
-        cluster.align_images(History(cluster).nodes_up_to_date())
+        cluster.align_images((history := History(cluster)).nodes_up_to_date())
+        keep_rollback(cluster, history)
     with options.readable_in(cluster) as readable:
         _restore(cluster, readable)
 
@@ -84,6 +85,8 @@ def show_logs(cluster: Cluster) -> None:
 
 def recover(cluster: Cluster, survivor: str) -> None:
     _stop(cluster)
+    if cluster.is_generated:
+        keep_rollback(cluster, History(cluster))
     cluster.offline(survivor, "recover", DATA, streams=Streams.CAPTURED).checked()  # an empty node locks nothing
     lock(cluster)
     cluster.show_without_advice(cluster.offline(survivor, "recover", DATA, "--yes", streams=Streams.CAPTURED))

@@ -36,8 +36,8 @@ def rollback(cluster: Cluster, number: int | None, *, checks: bool) -> None:
     cluster.show_status(cluster.current_nodes()[0])
     if edited:
         cluster.warn(
-            f"the nodes have the settings of release {target.number}. The next upgrade deploys those in"
-            f" {' and '.join(edited)}, which differ"
+            f"the nodes have the settings of release {target.number}, which differ from {' and '.join(edited)}. Revert"
+            f" that, or the next upgrade deploys it again. On one host, `{cluster.compose_name} up` does so too"
         )
     elif not target.settings:
         cluster.warn(f"the settings of release {target.number} were not recorded, so the nodes have this clone's")
@@ -63,6 +63,8 @@ def _former(cluster: Cluster, history: History) -> Release:
         return next((each for each in earlier if each.number == last.returns_to), last)
     if (former := next((each for each in reversed(earlier) if each.is_finished), None)) is None:
         raise Failure(f"no earlier release is recorded. Check out the former code, and run: {cluster.program} upgrade")
+    if not last.image and history.current == former:
+        cluster.warn(f"the last upgrade has changed no node, so all keep release {former.number}. {further}")
     if last.is_finished and former.image == last.image and former.settings in ({}, last.settings):
         raise Failure(
             f"release {former.number} has the same image as release {last.number}, and no other recorded settings."

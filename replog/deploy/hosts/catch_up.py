@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from replog.deploy.history import History, Release
+from replog.deploy.history import History, Release, deployed_on
 from replog.deploy.host import Failure
 from replog.deploy.hosts.cluster import SeveralHosts
 from replog.deploy.start_lock import is_locked
@@ -48,8 +48,8 @@ def _in_force(cluster: SeveralHosts, history: History) -> Release | None:
         )
         return None
     # An earlier replog deploys without a record, and must not be undone.
-    running = cluster.running_images(cluster.member_nodes())
-    return release if not running or release.image in running.values() else None
+    running = deployed_on(cluster, cluster.member_nodes())
+    return release if not running or release.is_among(running) else None
 
 
 def _update(cluster: SeveralHosts, node: str, release: Release) -> None:

@@ -132,7 +132,11 @@ class Certificates:
 
     def replace_authority(self) -> None:
         """Issue every certificate from a new CA. The files of the former one are set aside."""
+        ended = [_line(step, each) for each in self._trusted() for step in ("superseded", "dropped")]
         set_aside(self._inventory)
+        make_kept_directory(self._inventory)
+        self._authority.mkdir(mode=0o700)
+        self._record(_REPLACED, ended)
         self.update(is_new_cluster=True)
 
     def add_authority(self) -> None:

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from replog.deploy import env_file
-from replog.deploy.cluster import FIVE, THREE, Cluster, members_in
+from replog.deploy.cluster import FIVE, Cluster, members_in
 from replog.deploy.engine import BRIEFLY, Engine, for_each
 from replog.deploy.host import Failure, Host, Result, Streams
 from replog.deploy.hosts import backup_files, checks, images, inventory, local_cluster, secrets_file
@@ -298,7 +298,7 @@ class SeveralHosts(Cluster):
             self.host.say(f"{self.file} has changed; commit it.")
         for_each([self.stations[node] for node in lacking], Station.create_volumes)
         self.host.say("Checking the certificates.", stderr=True)
-        self.certificates().update(is_new_cluster=is_new)
+        self.certificates(nodes).update(is_new_cluster=is_new)
 
     def nodes_with_data(self) -> list[str]:
         kept = [
@@ -396,7 +396,7 @@ class SeveralHosts(Cluster):
         if missing := [node for node in self.stations if node in self._joining or not self.has_volumes(node)]:
             raise Failure(
                 f"the cluster lacks {', '.join(missing)}. Fetch the current {self.file} from git; if yours is current,"
-                f" run `{self.program} {'up' if missing[0] in THREE else 'scale 5'}`, or add --without {missing[0]}"
+                f" run `{self.program} up`, or add --without {missing[0]}"
             )
 
     def check_links(self) -> None:
@@ -510,8 +510,11 @@ class SeveralHosts(Cluster):
         found = for_each(self.stations.values(), lambda station: station.has_volumes() and station.has_image())
         return {station.node: station for station, is_equipped in found.items() if is_equipped}
 
-    def certificates(self) -> Certificates:
-        return Certificates(self.host, self.inventory, self._equipped())
+    def certificates(self, joining: Sequence[str] = ()) -> Certificates:
+        """Return those of the members, and of the nodes that this command is `joining`."""
+        outside = self._joining - {*joining}
+        stations = {node: station for node, station in self._equipped().items() if node not in outside}
+        return Certificates(self.host, self.inventory, stations)
 
     def issue_certificates(self, *, is_quiet: bool = False) -> None:  # noqa: ARG002 - only changes are shown
         self.certificates().update()

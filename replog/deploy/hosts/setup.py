@@ -15,6 +15,7 @@ from replog.deploy.hosts.certificates import make_kept_directory
 from replog.deploy.hosts.environment import DEFAULT, Environment
 from replog.deploy.hosts.inventory import Inventory, Machine
 
+SERVICE_ADDRESS: Final = "REPLOG_SERVICE_BIND_ADDRESS"
 _TEMPLATES: Final = Path(__file__).parents[1] / "templates"
 
 
@@ -55,15 +56,16 @@ def write_inventory(
     return {str(home / environment.inventory_file): "created"}
 
 
-def write_files(host: Host, home: Path, *, is_new: bool) -> dict[str, str]:
+def write_files(host: Host, home: Path, service_port: int | None, *, is_new: bool) -> dict[str, str]:
     """Write what the environments of `home` lack. Returns each file's outcome.
 
-    `is_new` says that this command has written the deployment, so no clone has a cluster yet.
+    `service_port` is the `default_port` of a service that has one. `is_new` says that this
+    command has written the deployment, so no clone has a cluster yet.
     """
     outcomes = {}
     for listed in inventory.read_all(home):
         outcomes[str(home / listed.environment.inventory_file)] = "kept"
-        outcomes |= _write_environment(host, home, listed.environment)
+        outcomes |= _write_environment(host, home, listed, service_port)
         make_kept_directory(listed, home)
     # A cluster that has run here may be the production one, which needs its backup until it moves.
     is_production = local_cluster.has_been_started(home) and local_cluster.shares_settings(host, home)
@@ -72,8 +74,19 @@ def write_files(host: Host, home: Path, *, is_new: bool) -> dict[str, str]:
     return outcomes
 
 
-def _write_environment(host: Host, home: Path, environment: Environment) -> dict[str, str]:
+def _own_service_address(listed: Inventory, default_port: int | None) -> str:
+    """Return the setting that keeps a named environment from the service's port of the others."""
+    if not default_port:
+        return ""
+    everywhere = "[::]" if any(":" in each.address for each in listed.machines.values()) else "0.0.0.0"  # noqa: S104
+    port = default_port + 1 + abs(listed.port - layout.FIRST_PORT)
+    return f"\n# Environments on the same hosts need different ports.\n{SERVICE_ADDRESS}={everywhere}:{port}\n"
+
+
+def _write_environment(host: Host, home: Path, listed: Inventory, service_port: int | None) -> dict[str, str]:
+    environment = listed.environment
     values = {
+        "@service_address@": _own_service_address(listed, service_port),
         "@name@": environment.name,
         "@option@": environment.option,
         "@inventory@": environment.inventory_file,

@@ -6,6 +6,7 @@ for the cluster to add it, and only `_found` can begin a new cluster.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Final
 
@@ -59,8 +60,11 @@ def _start(cluster: SeveralHosts, *, may_be_empty: bool) -> str:
             cluster.remedy = ""
             raise Failure(no_leader(cluster, holders))
     members = cluster.members(contact)
-    # An outdated file must not bring back the hosts that `scale 3` has retired.
-    nodes = [node for node in cluster.reachable_nodes() if is_new or is_resumed or node in (*THREE, *members)]
+    # An outdated file must not bring back the hosts that `scale 3` has retired. Those have no
+    # certificate, unlike one that has missed a restore or a recovery.
+    certified = re.findall(r"node\d", cluster.with_keys("find . -maxdepth 2 -name tls.crt"))
+    wanted = (*THREE, *members, *certified)
+    nodes = [node for node in cluster.reachable_nodes() if is_new or is_resumed or node in wanted]
     if left_out := [node for node in cluster.reachable_nodes() if node not in nodes]:
         cluster.warn(
             f"warning: the cluster lacks {', '.join(left_out)}. Fetch the current {cluster.file} from git; if yours"

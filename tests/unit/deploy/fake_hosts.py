@@ -152,7 +152,7 @@ class Daemon:
             case [*_, "member", "set", listed]:
                 with self.world.step():
                     cluster["members"] = dict(each.split("=") for each in listed.split(","))
-                    voters &= cluster["members"].keys()
+                    voters.intersection_update(cluster["members"])
         rows = [{"node": node, "address": address} for node, address in members.items()]
         spare = len(voters & self.world.answering(self.history)) - len(voters) // 2 - 1
         listed = {"voters": sorted(voters), "learners": sorted(members.keys() - voters), "nodes": rows}

@@ -129,3 +129,18 @@ def test_a_failed_disk_on_the_first_host_blocks_no_other_command(operator, line)
 
 def test_an_unknown_host_is_named(operator):
     assert "has no node or host gama. It has node1 on alpha" in operator.refusal("upgrade --without gama")
+
+
+def test_the_fourth_host_returns_after_a_restore_but_not_after_its_retirement(operator):
+    operator("scale 5 --hosts delta,epsilon")
+    with_five = Path("replog-hosts.toml").read_text()
+    operator("restore s3://bucket --without delta")
+
+    operator("up")
+    assert [*operator.world.running()] == [*NAMES]
+
+    operator("scale 3")
+    Path("replog-hosts.toml").write_text(with_five)
+    for _ in range(2):
+        assert "the cluster lacks node4, node5" in operator("up")
+    assert [*operator.world.running()] == [*THREE]

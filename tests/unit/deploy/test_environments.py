@@ -106,3 +106,12 @@ def test_the_hosts_take_the_cluster_id_of_the_data_that_moves(new_operator):
 
     assert env_file.recorded(Host(), "replog.env")["REPLOG_CLUSTER_ID"] == "compose-local"
     assert Path("replog.env").read_text().count("compose-local") == 1
+
+
+def test_a_service_with_a_port_gets_another_one_in_each_environment(new_operator, monkeypatch):
+    monkeypatch.setattr("replog.cli.init.declared_port", lambda _: 6379)
+
+    outputs = [new_operator.run("init", "--env", name, "--hosts", "alpha,beta,gamma").out for name in ("one", "two")]
+
+    found = [env_file.recorded(Host(), f"replog.{name}.env")["REPLOG_SERVICE_BIND_ADDRESS"] for name in ("one", "two")]
+    assert (found, "alpha:6382" in outputs[1]) == (["0.0.0.0:6381", "0.0.0.0:6382"], True)

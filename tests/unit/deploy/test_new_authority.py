@@ -116,3 +116,17 @@ def test_a_host_that_has_missed_both_steps_gets_a_new_key(volumes):
 
     assert reached_by(issue("new"), volumes | {"node3": absent}) == ["node1", "node2", "node3"]
     assert len(read_certificates(str(Path(absent.directory, "ca.crt")))) == 1
+
+
+@pytest.mark.parametrize("step", ["update", "add_authority"])
+def test_a_host_that_has_missed_a_replacement_does_not_bring_a_leaked_ca_back(volumes, monkeypatch, tmp_path, step):
+    old, all_nodes = issue("old"), dict(volumes)
+    become_a_teammate(monkeypatch, with_authority=True)
+    volumes.clear()  # they do not trust each other meanwhile
+    present = {node: all_nodes[node] for node in ("node1", "node2")}
+    certificates(present).replace_authority()
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "first"))
+
+    getattr(certificates(all_nodes), step)()
+
+    assert not any(accepts(each.directory, old) for each in present.values())

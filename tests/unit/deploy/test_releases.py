@@ -72,7 +72,7 @@ def test_a_rollback_after_failed_upgrades_undoes_only_those(operator, code):
     for _ in range(2):
         operator.refusal("upgrade")
 
-    operator("rollback")
+    assert ("all keep release 2" in operator("rollback")) == (code != "crashes")
 
     assert (code_of(operator), operator.world.outages) == ("second", 0)
 
@@ -96,8 +96,9 @@ def test_a_rollback_brings_back_the_settings_and_leaves_the_files(operator):
     operator("upgrade --no-build")
     edited = Path("replog.env").read_text()
 
-    assert "The next upgrade deploys those in replog.env" in operator("rollback")
+    assert "which differ from replog.env" in operator("rollback")
     operator("replace gamma delta")
+    operator("restore s3://bucket")
 
     assert operator.world.settings("REPLOG_LOG_LEVEL") == dict.fromkeys(("alpha", "beta", "delta"))
     assert (Path("replog.env").read_text(), [*Path(".replog").glob("release-*")]) == (edited, [])
@@ -157,6 +158,17 @@ def test_a_deployment_by_an_earlier_replog_is_not_undone(operator):
     operator.deploy("second")
     operator("rollback")
     assert code_of(operator) == "unrecorded"
+
+
+def test_settings_that_another_tool_has_deployed_are_not_undone(operator):
+    Host().append("replog.env", "REPLOG_BACKUP_TO=s3://bucket\n")
+    for host in map(operator.world.hosts.get, THREE):
+        host.container()["Config"]["Env"].append("REPLOG_BACKUP_TO=s3://bucket")
+    operator.deploy("second")
+
+    operator("rollback")
+
+    assert (code_of(operator), set(operator.world.settings("REPLOG_BACKUP_TO").values())) == ("first", {"s3://bucket"})
 
 
 def test_a_corrupt_record_is_read_from_another_host(operator):
