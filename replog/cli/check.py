@@ -16,6 +16,7 @@ from replog.errors import ReplogError, Unavailable, WrongClass
 from replog.server.state_machine import MACHINE_HELP, load_application, module_names
 from replog.statemachine import StateMachine
 from replog.statemachine.hooks import hooks_of
+from replog.validation import parsing
 
 app = Commands()
 _LEFT_BEHIND: Final = (
@@ -39,6 +40,12 @@ def check(
         str,
         typer.Option(
             "--code-version", envvar="REPLOG_CODE_VERSION", help="The new `code_version`, if your nodes set one."
+        ),
+    ] = "",
+    discard: Annotated[
+        str,
+        typer.Option(
+            "--discard", envvar="REPLOG_DISCARD", help="The setting `discard`, if your nodes will start with one."
         ),
     ] = "",
     request: Request = Request(),
@@ -67,6 +74,8 @@ def check(
                 say("only the code version was compared, because a StateMachine has no schema")
             return
         code = trial_machine(loaded, keeps_objects=False)
+        if paths := [each for each in parsing.items("--discard", discard) if each.strip("[]")]:
+            code._replog_discard(paths)
     except WrongClass as error:
         findings = [UpgradeFinding(str(error))]
     else:
