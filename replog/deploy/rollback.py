@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Mapping
 from dataclasses import replace
+from typing import Final
 
-from replog.deploy import rolling
+from replog.deploy import env_file, rolling
 from replog.deploy.cluster import Cluster
 from replog.deploy.history import IMAGES_KEPT, History, Release
 from replog.deploy.host import Failure
 from replog.deploy.upgrade import check_release, prepare
+
+_DISCARD: Final = "REPLOG_DISCARD"
+_DISCARDING: Final = re.compile(rf"(?m)^[ \t]*(?:export +)?{_DISCARD}[ \t]*=.*\n?")
 
 
 def rollback(cluster: Cluster, number: int | None, *, checks: bool) -> None:
@@ -24,13 +30,18 @@ def rollback(cluster: Cluster, number: int | None, *, checks: bool) -> None:
         )
     commit = f", of the commit {target.commit[:12]}" if target.commit else ""
     cluster.host.say(f"Returning to release {target.number}{commit}.")
-    edited = cluster.use_settings(target.settings)
+    settings = _with_own_confirmation(cluster, target.settings)
+    edited = [name for name in cluster.use_settings(settings) if _differs(cluster, name, settings[name])]
+    cluster.remedy = (
+        f"no node was changed. If the error asks for the setting `discard`, write {_DISCARD}=PATH,PATH into"
+        f" {cluster.settings_files[-1]}, and repeat the command"
+    )
     with cluster.kept_image(target.image, target.image_name):
         check_release(cluster, checks=checks)
     cluster.keep_image()  # on a host that has joined since that release
     release = history.releases[-1]
-    if release.returns_to != target.number or release.image != target.image:  # or else this is a repetition
-        release = history.add(replace(target, returns_to=target.number, is_finished=False))
+    if (release.returns_to, release.settings) != (target.number, settings):  # or else this is a repetition
+        release = history.add(replace(target, settings=settings, returns_to=target.number, is_finished=False))
     rolling.replace_nodes(cluster, "Correct the cause, and repeat the command")
     history.finish(release)
     cluster.show_status(cluster.current_nodes()[0])
@@ -41,6 +52,23 @@ def rollback(cluster: Cluster, number: int | None, *, checks: bool) -> None:
         )
     elif not target.settings:
         cluster.warn(f"the settings of release {target.number} were not recorded, so the nodes have this clone's")
+
+
+def _with_own_confirmation(cluster: Cluster, settings: Mapping[str, str]) -> dict[str, str]:
+    """Take `REPLOG_DISCARD` from the clone, and never from the release.
+
+    It lets the former code delete what a later release has added. Only the user who rolls back can
+    confirm that.
+    """
+    texts = {name: _DISCARDING.sub("", text) for name, text in settings.items()}
+    for name, text in texts.items():
+        if own := _DISCARDING.findall(cluster.host.read(name) or ""):
+            texts[name] = f"{text.rstrip()}\n{own[-1].rstrip()}\n"
+    return texts
+
+
+def _differs(cluster: Cluster, name: str, text: str) -> bool:
+    return env_file.recorded(cluster.host, name) != env_file.parse(text)
 
 
 def _numbered(cluster: Cluster, history: History, number: int) -> Release:

@@ -104,6 +104,23 @@ def test_a_rollback_brings_back_the_settings_and_leaves_the_files(operator):
     assert (Path("replog.env").read_text(), [*Path(".replog").glob("release-*")]) == (edited, [])
 
 
+def test_only_the_clone_confirms_that_a_rollback_deletes_values(operator):
+    settings = Path("replog.env").read_text()
+    Path("replog.env").write_text(f"{settings}REPLOG_DISCARD=Shop.old\n")
+    operator.deploy("second")
+    Path("replog.env").write_text(settings)
+    operator.deploy("third")
+    operator("rollback")
+    assert set(operator.world.settings("REPLOG_DISCARD").values()) == {None}
+
+    Path("replog.env").write_text(f"export REPLOG_DISCARD='Shop.promos'\r\n{settings}")
+    assert "differ from" not in operator("rollback 1 --without gamma")
+    Path("replog.env").write_text(settings)
+    operator("up")
+
+    assert operator.world.settings("REPLOG_DISCARD") == dict.fromkeys(THREE, "Shop.promos")
+
+
 def test_a_change_of_the_secrets_alone_is_not_undone_with_older_code(operator):
     operator.deploy("second")
     Host().append(".replog/secrets.env", "TOKEN=wrong\n")
