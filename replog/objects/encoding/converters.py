@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from copy import copy
 from dataclasses import dataclass
@@ -34,6 +34,8 @@ _FACTORIES: Final[dict[Any, Any]] = {None: None} | {
 }
 """The default factories that a `defaultdict` may have."""
 _FEW: Final = 16
+_BATCH: Final = 256
+"""Records are processed in several passes, which are faster while they stay in the CPU cache."""
 Role = Literal["argument", "result", "response", "state"]
 """A result is that of a command, and a response that of a query."""
 
@@ -51,6 +53,11 @@ class Options:
     """`Any` accepts a `msgspec.msgpack.Ext`."""
     stores_defaults: bool = False
     """`fits` stores the defaults that a record only inherits; see `ValueCodec.store_defaults`."""
+    fits_in_batches: bool = True
+    """Values fit if each batch of them does. Not so in `Literal["a"] | Literal["b"]`.
+
+    All values of a path must fit the same member there, and stored bytes depend on that answer.
+    """
 
 
 class Mismatch(msgspec.ValidationError):
@@ -133,6 +140,10 @@ class Converter(ABC):
 Replace = Callable[[Converter], Converter]
 
 
+def _batches(values: list[Any]) -> Iterator[list[Any]]:
+    return (values[start : start + _BATCH] for start in range(0, len(values), _BATCH))
+
+
 def _each(convert: Callable[[Any], Any], values: Iterable[Any], keys: Iterable[Any] | None = None) -> list[Any]:
     """Convert `values`, adding the position or key of a failing one to the error."""
     done: list[Any] = []
@@ -175,7 +186,7 @@ class Native(Converter):
 
     def fits(self, values: list[Any]) -> bool:
         if self._is_clock:
-            return {*map(type, values)} <= {*self.classes} and all(map(scalars.needs_no_tag, values))
+            return {*map(type, values)} <= {*self.classes} and scalars.need_no_tags(values)
         return super().fits(values)
 
     def meets_constraints(self, values: list[Any]) -> bool:
@@ -570,6 +581,8 @@ class Record(Converter):
     def fits(self, values: list[Any]) -> bool:
         if not values:
             return True
+        if len(values) > _BATCH and self._options.fits_in_batches:
+            return all(map(self.fits, _batches(values)))
         if not self._may_fit or {*map(type, values)} != {*self.classes}:
             return False
         if dict in self.classes:

@@ -212,6 +212,9 @@ class TypeModel:
         members = [self._compile(each) for each in members_of(hint) if each is not msgspec.UnsetType]
         only = next((each for each in members if isinstance(each, Anything) or len(members) == 1), None)
         is_native = _is_native(hint) and not any(isinstance(each, Registered) for each in members)
+        self._options.fits_in_batches &= len({cls for each in members for cls in each.classes}) == sum(
+            len(each.classes) for each in members
+        )
         return only or Alternatives(members, is_labelled=_overlap(members) and not is_native)
 
 

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from datetime import MAXYEAR, MINYEAR, UTC, date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
 from functools import cache
+from operator import attrgetter
 from pathlib import Path, PurePosixPath, PureWindowsPath
 from typing import Any, Final, NamedTuple, TypeVar
 from uuid import UUID
@@ -23,6 +24,10 @@ _T = TypeVar("_T")
 _E = TypeVar("_E")
 _MINUTE: Final = timedelta(minutes=1)
 _MICROSECOND: Final = timedelta(microseconds=1)
+_UNTAGGED_ZONES: Final = frozenset({id(None), id(UTC)})
+"""By `id`, because a zone may be unhashable, or equal UTC and have another name."""
+_fold: Final = attrgetter("fold")
+_tzinfo: Final = attrgetter("tzinfo")
 
 logger = named_logger("replog")
 
@@ -92,6 +97,13 @@ def _decoder(cls: type) -> Callable[[bytes], Any]:
 def needs_no_tag(value: datetime | time) -> bool:
     """Whether msgspec's encoding keeps the time zone and the fold."""
     return not value.fold and (value.tzinfo is None or value.tzinfo is UTC)
+
+
+def need_no_tags(values: list[Any]) -> bool:
+    """`needs_no_tag` for all of `values`."""
+    if any(map(_fold, values)):
+        return False
+    return _UNTAGGED_ZONES.issuperset(map(id, map(_tzinfo, values)))
 
 
 # -- time zones -----------------------------------------------------------------------------------

@@ -14,7 +14,7 @@ import datetime
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from itertools import chain, islice
+from itertools import chain, islice, repeat
 from operator import attrgetter
 from sys import getrefcount
 from typing import Any, Final
@@ -76,7 +76,8 @@ def survey(name: str, attributes: Mapping[str, object], values_max: int | None =
                 if seen[path] <= _PLAIN_ENOUGH:
                     _check_fields(path, kind, same)
             if issubclass(kind, _ZONED):
-                types.update(getattr(value.tzinfo, "key", value.tzinfo) for value in same)
+                zones = list(map(attrgetter("tzinfo"), same))
+                types.update(map(getattr, zones, repeat("key"), zones))
             if depth == _DEPTH_MAX:
                 raise TypeError(f"{path[:80]}...: values are nested more than {_DEPTH_MAX} deep")
             for part, inside in parts(kind, same):
