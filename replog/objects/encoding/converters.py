@@ -8,6 +8,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from contextvars import ContextVar
 from copy import copy
 from dataclasses import dataclass
@@ -21,6 +22,7 @@ import msgspec
 from msgspec import inspect as types
 
 from replog.objects.encoding import records, scalars
+from replog.objects.encoding.columns import as_maps, unset_fields
 from replog.objects.encoding.loading import Columns, load_records
 from replog.objects.encoding.tags import CODE, Misfit, Pairs, Tagged, write
 
@@ -58,6 +60,8 @@ class Options:
 
     All values of a path must fit the same member there, and stored bytes depend on that answer.
     """
+    is_recursive: bool = False
+    """A record may contain another of its class."""
 
 
 class Mismatch(msgspec.ValidationError):
@@ -83,6 +87,8 @@ class Converter(ABC):
     """The msgpack types that it produces. Union members need no label if these are disjoint."""
     unchecked: frozenset[type] = frozenset()
     """Every value of these types `fits`."""
+    may_fit = True
+    """False if no value `fits`."""
 
     def fits(self, values: list[Any]) -> bool:
         """Whether msgspec encodes all `values` correctly, so that `encode` can be skipped.
@@ -112,6 +118,13 @@ class Converter(ABC):
     def decode_all(self, trees: list[Any]) -> list[Any]:
         """`decode` for all values of one path. It is faster, but its errors lack their path."""
         return list(map(self.decode, trees))
+
+    def encode_all(self, values: list[Any]) -> list[Any]:
+        """`encode` for all values of one path. It is faster, and `tags.write` gives the same bytes.
+
+        Its errors lack their path, and it may refuse unusual values that `encode` accepts.
+        """
+        return values if self.unchecked.issuperset(map(type, values)) else list(map(self.encode, values))
 
     def encode_each(self, values: list[Any], keys: list[Any] | None = None) -> list[Any]:
         """`encode` for the items of one container. An error names the item's key or position."""
@@ -209,6 +222,9 @@ class Native(Converter):
             return value.value
         raise self.expected(value)
 
+    def encode_all(self, values: list[Any]) -> list[Any]:
+        return values if self.fits(values) else list(map(self.encode, values))
+
     def decode(self, tree: Any) -> Any:
         if type(tree) is self._as_is:
             return tree
@@ -266,6 +282,9 @@ class Choice(Converter):
         if not self.fits([value]):
             raise Mismatch(f"Invalid enum value {value!r:.80}")
         return value
+
+    def encode_all(self, values: list[Any]) -> list[Any]:
+        return values if self.fits(values) else super().encode_all(values)
 
     def decode(self, tree: Any) -> Any:
         return self.encode(tree)
@@ -363,6 +382,14 @@ class Items(Converter):
         details = [value.maxlen] if cls is deque and value.maxlen is not None else []
         tag = Misfit if cls in self._misfits else Tagged
         return items if cls is self._cls and not details else tag(cls.__name__, items, *details)
+
+    def encode_all(self, values: list[Any]) -> list[Any]:
+        if self._cls not in (list, tuple) or {*map(type, values)} != {self._cls}:
+            return super().encode_all(values)
+        items = list(chain.from_iterable(values))
+        if not self._item.may_fit:
+            return _regrouped(list, self._item.encode_all(items), values)
+        return values if self._item.fits(items) else super().encode_all(values)
 
     def decode(self, tree: Any) -> Any:
         cls, content, details = _container(self, tree, self._accepted)
@@ -503,6 +530,15 @@ class Map(Converter):
             raise Mismatch(f"the default factory {factory!r:.80} cannot be encoded; use a built-in type such as list")
         return Tagged(cls.__name__, content, name)
 
+    def encode_all(self, values: list[Any]) -> list[Any]:
+        if {*map(type, values)} == {dict} == {*self.classes} and self._key.fits(keys := [*chain.from_iterable(values)]):
+            items = list(chain.from_iterable(map(dict.values, values)))
+            if not self._value.may_fit:
+                return _regrouped(dict, zip(keys, self._value.encode_all(items), strict=True), values)
+            if self._value.fits(items):
+                return values
+        return super().encode_all(values)
+
     def decode(self, tree: Any) -> Any:
         cls, content, details = _container(self, tree, MAPPINGS)
         if type(content) not in (dict, Pairs):
@@ -565,13 +601,13 @@ class Record(Converter):
         )
         cls = self._cls
         # msgspec does not know pydantic, and skips the private fields of attrs classes.
-        self._may_fit = not records.is_model(cls) and not (
+        self.may_fit = not records.is_model(cls) and not (
             hasattr(cls, "__attrs_attrs__") and any(name.startswith("_") for name in self._by_name)
         )
         # A stored value must not depend on a default, which the next version may change. msgspec
         # omits defaults on request, and those that an instance only inherits from its dataclass.
         is_state = self._options.role == "state"
-        self._may_fit &= not (is_state and issubclass(cls, msgspec.Struct) and cls.__struct_config__.omit_defaults)
+        self.may_fit &= not (is_state and issubclass(cls, msgspec.Struct) and cls.__struct_config__.omit_defaults)
         self._inherited = [name for name in self._by_name if is_state and cls.__dictoffset__ and hasattr(cls, name)]
         # `__post_init__` restores attributes that are not fields; `survey` checks the state's.
         self._checks_attributes = (
@@ -583,7 +619,7 @@ class Record(Converter):
             return True
         if len(values) > _BATCH and self._options.fits_in_batches:
             return all(map(self.fits, _batches(values)))
-        if not self._may_fit or {*map(type, values)} != {*self.classes}:
+        if not self.may_fit or {*map(type, values)} != {*self.classes}:
             return False
         if dict in self.classes:
             return all(self._required <= each.keys() <= self._by_name.keys() for each in values) and all(
@@ -605,7 +641,7 @@ class Record(Converter):
             return False
 
     def fits_one(self, value: Any) -> bool:
-        if type(value) is not self._cls or not self._may_fit or self._inherited:
+        if type(value) is not self._cls or not self.may_fit or self._inherited:
             return self.fits([value])
         for field, converter in self._fields:
             part = getattr(value, field.name, msgspec.UNSET)
@@ -625,6 +661,35 @@ class Record(Converter):
             return [self._tag] * (self._tag is not None) + list(encoded.values())
         named = {self._by_name[name][0].encoded_name: each for name, each in encoded.items()}
         return named if self._tag is None else {self._tag_field: self._tag, **named}
+
+    @cached_property
+    def _encodes_by_column(self) -> bool:
+        """In a recursive type, each level would repeat the work after an error."""
+        is_plain_map = not self._is_array and self._tag is None and records.is_record(self._cls)
+        return is_plain_map and self._options.role == "state" and not self._options.is_recursive
+
+    def encode_each(self, values: list[Any], keys: list[Any] | None = None) -> list[Any]:
+        if self._encodes_by_column and len(values) >= _FEW:
+            # The slower way finds the path of an error. Writing at once frees each batch's tree.
+            with suppress(AttributeError, TypeError, ValueError, OverflowError):
+                trees = chain.from_iterable(map(self.encode_all, _batches(values)))
+                return list(map(msgspec.Raw, map(write, trees)))
+        return _each(self.encode, values, keys)
+
+    def encode_all(self, values: list[Any]) -> list[Any]:
+        if not self._encodes_by_column or {*map(type, values)} != {self._cls}:
+            return super().encode_all(values)
+        columns = {}
+        for name in records.field_names(self._cls):
+            field, converter = self._by_name[name]
+            columns[field.encoded_name] = converter.encode_all([*map(attrgetter(name), values)])
+        optional = {}
+        if records.is_model(self._cls):
+            optional = {records.UNSET_KEY: unset} if (unset := unset_fields(self._cls, values)) else {}
+            for name, attribute in records.OPTIONAL_PARTS.items():
+                if any(parts := [*map(attrgetter(attribute), values)]):
+                    optional[name] = [self._by_name[name][1].encode(it) if it else msgspec.UNSET for it in parts]
+        return as_maps(columns | optional, len(values))
 
     def decode(self, tree: Any) -> Any:
         return attempt(records.build, self._cls, self._convert(self._fields_in(tree), "decode"))
@@ -707,6 +772,11 @@ def _repeated(outcome: Any) -> Any:
     return outcome
 
 
+def _skipping_none(convert_all: Callable[[list[Any]], list[Any]], values: list[Any]) -> list[Any]:
+    converted = iter(convert_all([each for each in values if each is not None]))
+    return [None if each is None else next(converted) for each in values]
+
+
 class Alternatives(Converter):
     """A union. If the encodings of its members overlap, a value is `[member's name, value]`."""
 
@@ -776,6 +846,15 @@ class Alternatives(Converter):
             tried[id(self), id(value)] = value, outcome
         return _repeated(outcome) if isinstance(outcome, Mismatch) else outcome
 
+    def encode_all(self, values: list[Any]) -> list[Any]:
+        return super().encode_all(values) if self._optional is None else _skipping_none(self._optional.encode_all, values)
+
+    @cached_property
+    def _optional(self) -> Converter | None:
+        """The member besides None, if there is only one."""
+        others = [each for each in self._members if each.classes != (type(None),)]
+        return others[0] if len(others) == 1 and not self._labels else None
+
     def decode(self, tree: Any) -> Any:
         if self._labels:
             match tree:
@@ -793,11 +872,7 @@ class Alternatives(Converter):
         raise failure or self.expected(tree)
 
     def decode_all(self, trees: list[Any]) -> list[Any]:
-        others = [each for each in self._members if each.classes != (type(None),)]
-        if self._labels or len(others) != 1:
-            return super().decode_all(trees)
-        values = iter(others[0].decode_all([each for each in trees if each is not None]))
-        return [None if each is None else next(values) for each in trees]
+        return super().decode_all(trees) if self._optional is None else _skipping_none(self._optional.decode_all, trees)
 
     def meets_constraints(self, values: list[Any]) -> bool:
         own = {member: member.classes for member in self._members}

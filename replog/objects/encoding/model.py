@@ -74,6 +74,8 @@ class TypeModel:
         """
         self._where, self._options, self.keeps_stored = where, options, keeps_stored
         self._records: dict[Any, Record] = {}
+        self._enclosing: set[Any] = set()
+        """The annotations of the records whose fields are being compiled."""
         self.classes: set[type] = set()
         """The classes that the annotation names, also in the fields of records."""
         self._has_extensions = False
@@ -205,16 +207,18 @@ class TypeModel:
         if hint not in self._records:
             record = self._records[hint] = (StoredRecord if self.keeps_stored else Record)(hint, self._options)
             self.has_post_init |= records.post_init(cls) is not None
+            self._enclosing.add(hint)
             record.set_fields([(field, self._compile(field.hint)) for field in records.fields_of(hint)])
+            self._enclosing.remove(hint)
+        self._options.is_recursive |= hint in self._enclosing
         return self._records[hint]
 
     def _union(self, hint: Any) -> Converter:
         members = [self._compile(each) for each in members_of(hint) if each is not msgspec.UnsetType]
         only = next((each for each in members if isinstance(each, Anything) or len(members) == 1), None)
         is_native = _is_native(hint) and not any(isinstance(each, Registered) for each in members)
-        self._options.fits_in_batches &= len({cls for each in members for cls in each.classes}) == sum(
-            len(each.classes) for each in members
-        )
+        classes = [cls for each in members for cls in each.classes]
+        self._options.fits_in_batches &= len(classes) == len(set(classes))
         return only or Alternatives(members, is_labelled=_overlap(members) and not is_native)
 
 

@@ -19,6 +19,7 @@ UNSET_KEY: Final = "__unset__"
 EXTRA_KEY: Final = "__extra__"
 PRIVATE_KEY: Final = "__private__"
 """The parts of a pydantic model besides its fields. They are encoded like optional fields."""
+OPTIONAL_PARTS: Final = {EXTRA_KEY: "__pydantic_extra__", PRIVATE_KEY: "__pydantic_private__"}
 Variables = Mapping[Any, Any]
 """The bindings of a generic class's type variables."""
 
