@@ -15,7 +15,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import chain, compress, islice
+from itertools import chain, compress, islice, repeat
 from operator import itemgetter, mul
 from typing import Any, Final
 from zlib import crc32
@@ -183,7 +183,9 @@ def _normal_column(values: Sequence[Any], layout: Layout) -> Sequence[Any]:
     types = {*map(type, values)}
     if types.isdisjoint(_NORMALIZED) or (types == {float} and not any(map(float.is_integer, values))):
         return values
-    if types == {dict} and len({*map(len, values)}) == 1 and _are_fields(values[0]) and UNSET_KEY not in values[0]:
+    if types == {dict}:
+        deque(map(dict.pop, values, repeat(UNSET_KEY), repeat(None)), 0)
+    if types == {dict} and len({*map(len, values)}) == 1 and _are_fields(values[0]):
         names = sorted(values[0])
         with suppress(KeyError):  # they have different keys
             columns = [list(map(itemgetter(name), values)) for name in names]
