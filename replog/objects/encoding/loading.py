@@ -40,6 +40,8 @@ def load_records(
     cls: Any, columns: Columns, count: int, decode_again: Callable[[str, int], tuple[Any, Any]], *, is_state: bool
 ) -> list[Any]:
     """Return `count` records. `decode_again` returns a new copy of a field, and its tree."""
+    if _is_plain_model(cls) and columns.keys() - {records.UNSET_KEY} == {*records.field_names(cls)}:
+        return _models(cls, columns, count)
     if not records.is_record(cls) or records.is_model(cls):
         return [records.build(cls, each) for each in _rows(columns, count)]
     made = _assembled(cls, columns, count)
@@ -87,6 +89,28 @@ def _completed(changed: Any, stored: Any, tree: Any) -> Any:
 def _rows(columns: Columns, count: int) -> Iterator[dict[str, Any]]:
     rows = zip(*columns.values(), strict=True) if columns else repeat((), count)
     return map(dict, map(zip, repeat(columns), rows))
+
+
+@records.cached_per_class
+def _is_plain_model(cls: Any) -> bool:
+    """Whether `cls` is a pydantic model without private attributes, which no code of its own creates."""
+    if not records.is_model(cls) or cls.__private_attributes__ or cls.__new__ is not object.__new__:
+        return False
+    return bool(cls.__setstate__.__module__ == "pydantic.main")
+
+
+def _models(cls: Any, columns: Columns, count: int) -> list[Any]:
+    """`records.build` for plain models that have all their fields, and no extra ones."""
+    names, made = records.field_names(cls), list(map(object.__new__, repeat(cls, count)))
+    parts = {
+        "__dict__": _rows({name: columns[name] for name in names}, count),
+        "__pydantic_fields_set__": map({*names}.difference, columns.get(records.UNSET_KEY, repeat(()))),
+        "__pydantic_extra__": _rows({}, count) if cls.model_config.get("extra") == "allow" else repeat(None),
+        "__pydantic_private__": repeat(None),
+    }
+    for name, values in parts.items():
+        deque(map(object.__setattr__, made, repeat(name), values), 0)
+    return made
 
 
 def _assembled(cls: Any, columns: Columns, count: int) -> list[Any]:

@@ -18,7 +18,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from replog.objects.encoding import converters
+from replog.objects.encoding import converters, loading
 from replog.objects.encoding.mistyped import AttributeCodec, KnownClasses
 from tests.unit.objects.value_samples import Colour, T, annotated, exact
 
@@ -57,6 +57,10 @@ class Order(pydantic.BaseModel, extra="allow"):
     @pydantic.computed_field
     def total(self) -> int:
         return len(self.lines)
+
+
+class Open(pydantic.BaseModel, extra="allow"):
+    number: int = 0
 
 
 class Empty(pydantic.BaseModel):
@@ -112,6 +116,7 @@ SAMPLES = {
     "tagged": (deque[Order], deque(ORDERS[:40], 50)),
     "nested": (defaultdict[str, list[Order]], defaultdict(list, few=ORDERS[:3], many=ORDERS[3:40])),
     "all set": (list[Line], [Line(item="a", price=Decimal(at)) for at in range(20)]),
+    "none set": (list[Open], [Open() for _ in range(20)]),
     "no fields": (list[Empty], [Empty() for _ in range(20)]),
     "root": (list[pydantic.RootModel[int]], [pydantic.RootModel[int](at) for at in range(20)]),
     "renamed": (list[Renamed], [Renamed(Path("a"), at) for at in range(20)]),
@@ -133,6 +138,7 @@ def one_by_one():
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(converters.Record, "_encodes_by_column", False)
         patch.setattr(converters, "_BATCH", 10**9)
+        patch.setattr(loading, "_is_plain_model", lambda _: False)
         yield
 
 
@@ -151,6 +157,20 @@ def test_the_bytes_and_the_reported_mismatch_are_the_same(hint, value):
     with one_by_one():
         expected = stored(hint, value)
     assert stored(hint, value) == expected
+
+
+@pytest.mark.parametrize(("hint", "value"), SAMPLES.values(), ids=SAMPLES)
+def test_the_loaded_values_are_the_same(hint, value):
+    data = stored(hint, value).data
+    with one_by_one():
+        expected = codec_of(hint).load(data)
+    assert exact(codec_of(hint).load(data)) == exact(expected) == exact(value)
+
+
+def test_loaded_models_share_nothing():
+    first, second, *_ = codec_of(list[Open]).load(stored(list[Open], [Open() for _ in range(20)]).data)
+    first.number, first.other = 1, 2
+    assert exact(second) == exact(Open())
 
 
 @settings(max_examples=60)
