@@ -156,7 +156,7 @@ class Writer:
         versions, keeps = self._versions, never if self._versions.keeps_ints else None
         objects: dict[str, Attributes] = {}
         for names, generation, survey, attributes in self._states:
-            generation.hosted.state.check_restored(survey, attributes)
+            generation.hosted.state.check_snapshot(survey, attributes)
             stored = versions.stored(names)
             if stored is not None:
                 objects[stored.name] = generation.downgraded(attributes, stored.state, keeps)

@@ -26,10 +26,10 @@ from replog.errors import SnapshotCorrupt, WrongClass
 from replog.objects.calls import ObjectMethod, encode
 from replog.objects.encoding.annotations import attribute_types, check_constants, classes_in, type_variables
 from replog.objects.encoding.canonical import comparable, round_trips, round_trips_tagged
-from replog.objects.encoding.converters import Mismatch
+from replog.objects.encoding.converters import Items, Map, Mismatch
 from replog.objects.encoding.mistyped import AttributeCodec, KnownClasses, StoredValue, has_mistyped
 from replog.objects.encoding.survey import Survey, difference, survey
-from replog.objects.encoding.tags import is_extension
+from replog.objects.encoding.tags import is_extension, slices
 from replog.objects.encoding.values import ValueCodec, describe
 from replog.objects.replicated import Replicated
 from replog.text.loggers import named_logger
@@ -40,6 +40,7 @@ SMALL: Final = 10_000
 """The number of values that can be verified in a few milliseconds, or 50 with pydantic models."""
 TINY: Final = 1_000
 """The number of values that can be copied in a millisecond or two."""
+_SLICE_BYTES: Final = 64 * 1024
 
 logger = named_logger("replog")
 
@@ -162,6 +163,9 @@ class StateCodec:
         Before cluster version 15, checks and conversions let hooks recompute the fields, and the
         log must replay as it did. An untagged snapshot may rely on them to restore its types.
         """
+        return self._decode_given({**self._in_order, **self._initial, **encoded}, is_snapshot=is_snapshot)
+
+    def _decode_given(self, encoded: Attributes, *, is_snapshot: bool = False) -> dict[str, Any]:
         keeps_stored = self._version() >= (VERSION_4 if is_snapshot else VERSION_15)
         with _without_collections():
             try:
@@ -173,7 +177,7 @@ class StateCodec:
 
     def _decode(self, encoded: Attributes, *, keeps_stored: bool) -> dict[str, Any]:
         attributes = {}
-        for name, raw in {**self._in_order, **self._initial, **encoded}.items():
+        for name, raw in encoded.items():
             if name in self.codecs:
                 try:
                     codec, is_initial = self.codecs[name], raw is self._initial.get(name)
@@ -213,6 +217,34 @@ class StateCodec:
                     " when a snapshot is restored, so it must not change existing values"
                 )
                 raise TypeError(f"{self._class}.{name} would have another value after a restart. {cause}")
+
+    def check_snapshot(self, now: Survey, encoded: Attributes) -> None:
+        """Like `check_restored`, for a thread beside the event loop.
+
+        The decoder blocks all threads until it returns, so a large container is checked in slices.
+        One that fails is checked again as a whole, which decides, and gives the error its position.
+        """
+        if self.stores_mistyped() and not now:  # earlier versions check a container's length only here
+            encoded = {name: raw for name, raw in encoded.items() if not self._restores_in_slices(name, raw)}
+        self.check_restored(now, encoded)
+
+    def _restores_in_slices(self, name: str, raw: msgspec.Raw) -> bool:
+        if len(raw) <= _SLICE_BYTES or not isinstance(self.codecs[name].model.root, Items | Map):
+            return False
+        keys, has_slices = set[Any](), False
+        for part in slices(raw, _SLICE_BYTES):
+            try:
+                value = self._decode_given({name: part})[name]
+            except SnapshotCorrupt:
+                return False
+            if not self._encodes_to(name, value, part):
+                return False
+            if isinstance(value, dict | set | frozenset):
+                if not keys.isdisjoint(value):  # two keys have become equal
+                    return False
+                keys.update(value)
+            has_slices = True
+        return has_slices
 
     def _encodes_to(self, name: str, value: Any, encoded: msgspec.Raw) -> bool:
         codec = self.codecs[name]

@@ -24,6 +24,8 @@ MAP_HEADERS: Final = {**dict.fromkeys(range(0x80, 0x90), 1), 0xDE: 3, 0xDF: 5}
 """The length of a msgpack map's header, by its first byte."""
 _ARRAY_HEADERS: Final = frozenset((*range(0x90, 0xA0), 0xDC, 0xDD))
 _EXTENSION_HEADERS: Final = frozenset((0xC7, 0xC8, 0xC9, *range(0xD4, 0xD9)))
+_SLICE_ITEMS_MAX: Final = 2**16 - 1
+"""The most that a header of three bytes can count."""
 
 
 class Tagged:
@@ -96,6 +98,23 @@ def split_container(raw: msgspec.Raw) -> tuple[list[msgspec.Raw], bool] | None:
     if first in MAP_HEADERS:
         return split_map(bytes(raw))[1], True
     return (_split(raw), False) if first in _ARRAY_HEADERS else None
+
+
+def slices(raw: msgspec.Raw, size_bytes: int) -> Iterator[msgspec.Raw]:
+    """Divide an array or a map into smaller ones with its tag. Other values have no slices."""
+    opened = open_tags(raw)
+    tag, content = (opened, opened.content) if isinstance(opened, Tagged) else (None, opened)
+    if type(content) is not msgspec.Raw or (tag is not None and tag.name == MISTYPED):
+        return
+    parts, is_map = split_container(content) or ([], False)
+    width = 2 if is_map else 1
+    step = width * min(max(1, size_bytes * len(parts) // width // len(raw)), _SLICE_ITEMS_MAX)
+    for start in range(0, len(parts), step):
+        count = len(some := parts[start : start + step]) // width
+        short, long = (0x80, 0xDE) if is_map else (0x90, 0xDC)
+        header = bytes([short + count]) if count < 16 else bytes([long]) + count.to_bytes(2)
+        made = msgspec.Raw(b"".join([header, *map(memoryview, some)]))
+        yield made if tag is None else msgspec.Raw(write(Tagged(tag.name, made, *tag.details)))
 
 
 def parse_extension(code: int, data: memoryview) -> Tagged | Ext:
