@@ -8,21 +8,32 @@ from __future__ import annotations
 
 from collections import deque
 from contextlib import suppress
+from datetime import date, timedelta
+from decimal import Decimal
 from enum import Enum
 from itertools import chain, compress, islice
-from operator import attrgetter, is_
+from operator import attrgetter, is_, itemgetter
 from typing import Any, Final
+from uuid import UUID
+
+import msgspec
 
 from replog.objects.encoding import records
 from replog.objects.encoding.canonical import comparable
 from replog.objects.encoding.converters import MAPPINGS
+from replog.objects.encoding.scalars import CLOCK_TYPES
 from replog.objects.encoding.survey import UNSHARED, reference_counts
 from replog.objects.rollback.copying import IMMUTABLE
 
-_EQUAL_IS_SAME: Final = frozenset({str, int, bool, bytes, type(None)})
+_EQUAL_IS_SAME: Final = frozenset({str, int, bool, bytes, type(None), date, timedelta})
 """Unlike 0.0 and -0.0, or one instant in two time zones, equal values of these are the same."""
+_ENCODED_EXACTLY: Final = frozenset({float, Decimal, UUID})
 _MODEL_PARTS: Final = ("__dict__", "__pydantic_extra__", "__pydantic_private__")
 _fields_set: Final = attrgetter("__pydantic_fields_set__")
+_fold: Final = attrgetter("fold")
+_tzinfo: Final = attrgetter("tzinfo")
+_encode: Final = msgspec.msgpack.Encoder().encode
+_FIELDS_MAX: Final = 64
 _BATCH: Final = 1_000
 """Values compared at a time, which fit into the CPU cache."""
 
@@ -58,14 +69,15 @@ def are_same(live: list[Any], shadow: list[Any], seen: set[int] | None, other_re
     `seen` has the `id` of each value of the live state that may be aliased. The caller holds
     `other_references` to each value in `shadow`, besides that list.
     """
-    classes = list(map(type, shadow))
-    if classes != list(map(type, live)):
+    distinct = {*map(type, shadow)}
+    if len(live) != len(shadow) or distinct != {*map(type, live)}:
         return False
-    distinct = set(classes)
+    if len(distinct) > 1 and list(map(type, live)) != list(map(type, shadow)):
+        return False
     if distinct <= _EQUAL_IS_SAME:
         return live == shadow
-    if all(cls in IMMUTABLE or issubclass(cls, Enum) for cls in distinct):
-        return all(map(is_, live, shadow)) or repr(live) == repr(shadow)
+    if len(distinct) == 1 and (distinct <= IMMUTABLE or issubclass(type(shadow[0]), Enum)):
+        return all(map(is_, live, shadow)) or _are_equal_natively(live, shadow) or repr(live) == repr(shadow)
     unshared = UNSHARED + (len(distinct) > 1)
     for cls in distinct:
         one, other = (
@@ -80,6 +92,15 @@ def are_same(live: list[Any], shadow: list[Any], seen: set[int] | None, other_re
         if not is_same:
             return False
     return True
+
+
+def _are_equal_natively(live: list[Any], shadow: list[Any]) -> bool:
+    """For immutable values of one class: whether a test that is faster than `repr` shows equality."""
+    cls = type(shadow[0])
+    if cls in CLOCK_TYPES:
+        have_same_zones = all(map(is_, map(_tzinfo, live), map(_tzinfo, shadow)))
+        return have_same_zones and live == shadow and list(map(_fold, live)) == list(map(_fold, shadow))
+    return cls in _ENCODED_EXACTLY and _encode(live) == _encode(shadow)
 
 
 def _have_no_aliases(
@@ -100,7 +121,9 @@ def _have_no_aliases(
 
 def _have_same_parts(cls: Any, live: list[Any], shadow: list[Any], seen: set[int] | None) -> bool:
     columns: list[list[Any]]
-    if cls in MAPPINGS or cls in (list, deque, set) or issubclass(cls, tuple):
+    if cls is dict and (names := _common_keys(live, shadow)):
+        columns = [[map(itemgetter(name), each) for name in names] for each in (live, shadow)]
+    elif cls in MAPPINGS or cls in (list, deque, set) or issubclass(cls, tuple):
         option = {"deque": "maxlen", "defaultdict": "default_factory"}.get(cls.__name__)
         keys: list[Any] = [len, attrgetter(option)] if option else [len]
         for key in keys:
@@ -113,7 +136,7 @@ def _have_same_parts(cls: Any, live: list[Any], shadow: list[Any], seen: set[int
             return False
         columns = [[map(attrgetter(name), each) for name in _MODEL_PARTS] for each in (live, shadow)]
     elif records.is_record(cls):
-        if cls.__dictoffset__ and max(map(len, map(vars, live + shadow))) > len(records.field_names(cls)):
+        if cls.__dictoffset__ and max(map(len, map(attrgetter("__dict__"), live + shadow))) > len(records.field_names(cls)):
             return False
         columns = [_fields(cls, each) for each in (live, shadow)]
     else:
@@ -123,6 +146,14 @@ def _have_same_parts(cls: Any, live: list[Any], shadow: list[Any], seen: set[int
             if not are_same(list(islice(one, _BATCH)), batch, seen):
                 return False
     return True
+
+
+def _common_keys(live: list[Any], shadow: list[Any]) -> list[str]:
+    """The keys of dicts that all have the same strings in the same order, as those of models do."""
+    if len(shadow) == 1 or len(shadow[0]) > _FIELDS_MAX or {*map(len, live), *map(len, shadow)} != {len(shadow[0])}:
+        return []
+    names, keys = list(shadow[0]), list(chain(*live, *shadow))
+    return names if {*map(type, keys)} == {str} and keys == names * (2 * len(shadow)) else []
 
 
 def _fields(cls: type, values: list[Any]) -> list[Any]:
