@@ -2,11 +2,12 @@
 
 That run shows whether the shadow copy has drifted, but destroys the previous state, which both the
 object and the shadow copy must get back. Each of them keeps its own values where the two agree, so
-only the parts of a container that the step has changed are copied.
+only the items of a container that the step has changed are copied.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from itertools import islice
 from operator import is_
 from typing import Any, Final, NamedTuple
@@ -15,7 +16,9 @@ from replog.objects.encoding.converters import MAPPINGS
 from replog.objects.rollback.comparison import are_same, looks_flat, unchanged_attributes
 from replog.objects.rollback.copying import Copier, DeepCopier
 
-_ITEMS_PER_PART: Final = 500
+_ITEMS_PER_PART: Final = 250
+_SPLITS_MAX: Final = 200
+"""A part that differs is bisected, which finds about 20 changed items. For more, copying is faster."""
 _CONTAINERS: Final = (*MAPPINGS, list)
 
 
@@ -45,6 +48,7 @@ class _Saver:
     def __init__(self) -> None:
         self._copiers = Copier(), Copier()
         self.seen: set[int] = set()
+        self._splits_left = _SPLITS_MAX
 
     def both(self, live: Any, before: Any) -> tuple[Any, Any]:
         cls = type(before)
@@ -60,19 +64,32 @@ class _Saver:
         olds, news = (iter(before), iter(live)) if cls is list else (iter(before.values()), map(live.get, before))
         keys, start = iter(range(0) if cls is list else before), 0
         while old := list(islice(olds, _ITEMS_PER_PART)):
-            new = list(islice(news, _ITEMS_PER_PART))
-            # The two results also refer to the items of `before`.
-            is_same = are_same(new, old, self.seen, other_references=2)
-            parts = [new] if is_same else [copier.each(old) for copier in self._copiers]
-            own_keys = list(islice(keys, _ITEMS_PER_PART))
-            for result, part in zip(results, parts, strict=False):
-                if cls is list:
-                    result[start : start + len(old)] = part
-                else:
-                    for key, value in zip(own_keys, part, strict=True):
-                        result[key] = value
-            start += len(old)
+            for parts in self._parts(list(islice(news, _ITEMS_PER_PART)), old):
+                count = len(parts[0])
+                own_keys = list(islice(keys, count))
+                for result, part in zip(results, parts, strict=False):
+                    if cls is list:
+                        result[start : start + count] = part
+                    else:
+                        for key, value in zip(own_keys, part, strict=True):
+                            result[key] = value
+                start += count
         return results
+
+    def _parts(self, new: list[Any], old: list[Any]) -> Iterator[list[list[Any]]]:
+        """Yield, for each run of items, those for the object, and those for the shadow copy if it needs others."""
+        # The two results of `both` also refer to the items of `old`.
+        if are_same(new, old, self.seen, other_references=2):
+            yield [new]
+        elif len(old) == 1 or not self._splits_left:
+            yield [copier.each(old) for copier in self._copiers]
+        else:
+            self._splits_left -= 1
+            middle = len(old) // 2
+            rest = new[middle:], old[middle:]
+            del new[middle:], old[middle:]  # a further reference to an item would look like an alias
+            yield from self._parts(new, old)
+            yield from self._parts(*rest)
 
     def _copies(self, value: Any) -> tuple[Any, Any]:
         return self._copiers[0].one(value), self._copiers[1].one(value)

@@ -186,7 +186,7 @@ def test_a_slow_failure_keeps_values_from_an_unrecognized_source():
 
 
 @pytest.mark.parametrize("kind", [Ticket, Model])
-def test_the_verification_copies_only_the_part_of_a_container_that_has_changed(kind, monkeypatch, caplog):
+def test_the_verification_copies_only_the_record_that_has_changed(kind, monkeypatch, caplog):
     desk = Desk(12_000, codes := Dict[int, int](), kind)
     machine, copied, one = hosting([desk, codes]), [], Copier.one
     apply(machine, desk.issue, 0, False)
@@ -197,7 +197,7 @@ def test_the_verification_copies_only_the_part_of_a_container_that_has_changed(k
         apply(machine, desk.fail, -6_000)
 
     assert vars(desk) == acknowledged
-    assert 0 < copied.count(kind) <= 2_000
+    assert copied.count(kind) == 4  # for the object and its shadow copy, in each rollback
     assert "ERROR" not in caplog.text
 
 
