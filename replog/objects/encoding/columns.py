@@ -17,7 +17,7 @@ _fields_set: Final = attrgetter("__pydantic_fields_set__")
 
 
 def as_maps(columns: Columns, count: int) -> list[Any]:
-    """Return `count` values that encode like dicts of the `columns`, without any `msgspec.UNSET`."""
+    """Return `count` values that encode like dicts of the `columns`, less each `msgspec.UNSET`."""
     if not columns:
         return [{}] * count
     # A struct is created several times faster than a dict, but its header has room for all fields.
@@ -35,7 +35,7 @@ def _struct(keys: tuple[str, ...]) -> Any:
 
 
 def unset_fields(cls: Any, models: list[Any]) -> list[Any] | None:
-    """Return the names of each model's unset fields, or `msgspec.UNSET`; None if no model has any."""
+    """Return the unset fields of each model, or `msgspec.UNSET`; None if no model has any."""
     names = records.field_names(cls)
     every_name, given = frozenset(names), list(map(_fields_set, models))
     if all(map(every_name.issubset, given)):

@@ -847,7 +847,9 @@ class Alternatives(Converter):
         return _repeated(outcome) if isinstance(outcome, Mismatch) else outcome
 
     def encode_all(self, values: list[Any]) -> list[Any]:
-        return super().encode_all(values) if self._optional is None else _skipping_none(self._optional.encode_all, values)
+        return (
+            super().encode_all(values) if self._optional is None else _skipping_none(self._optional.encode_all, values)
+        )
 
     @cached_property
     def _optional(self) -> Converter | None:

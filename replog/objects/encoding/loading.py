@@ -93,7 +93,7 @@ def _rows(columns: Columns, count: int) -> Iterator[dict[str, Any]]:
 
 @records.cached_per_class
 def _is_plain_model(cls: Any) -> bool:
-    """Whether `cls` is a pydantic model without private attributes, which no code of its own creates."""
+    """Whether `cls` is a pydantic model without private attributes or its own way to be created."""
     if not records.is_model(cls) or cls.__private_attributes__ or cls.__new__ is not object.__new__:
         return False
     return bool(cls.__setstate__.__module__ == "pydantic.main")

@@ -113,7 +113,7 @@ def slices(raw: msgspec.Raw, size_bytes: int) -> Iterator[msgspec.Raw]:
         count = len(some := parts[start : start + step]) // width
         short, long = (0x80, 0xDE) if is_map else (0x90, 0xDC)
         header = bytes([short + count]) if count < 16 else bytes([long]) + count.to_bytes(2)
-        made = msgspec.Raw(b"".join([header, *map(memoryview, some)]))
+        made = msgspec.Raw(b"".join([header, *some]))
         yield made if tag is None else msgspec.Raw(write(Tagged(tag.name, made, *tag.details)))
 
 

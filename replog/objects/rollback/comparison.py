@@ -95,7 +95,7 @@ def are_same(live: list[Any], shadow: list[Any], seen: set[int] | None, other_re
 
 
 def _are_equal_natively(live: list[Any], shadow: list[Any]) -> bool:
-    """For immutable values of one class: whether a test that is faster than `repr` shows equality."""
+    """Whether a faster test than `repr` shows that immutable values of one class are the same."""
     cls = type(shadow[0])
     if cls in CLOCK_TYPES:
         have_same_zones = all(map(is_, map(_tzinfo, live), map(_tzinfo, shadow)))
@@ -136,7 +136,9 @@ def _have_same_parts(cls: Any, live: list[Any], shadow: list[Any], seen: set[int
             return False
         columns = [[map(attrgetter(name), each) for name in _MODEL_PARTS] for each in (live, shadow)]
     elif records.is_record(cls):
-        if cls.__dictoffset__ and max(map(len, map(attrgetter("__dict__"), live + shadow))) > len(records.field_names(cls)):
+        if cls.__dictoffset__ and max(map(len, map(attrgetter("__dict__"), live + shadow))) > len(
+            records.field_names(cls)
+        ):
             return False
         columns = [_fields(cls, each) for each in (live, shadow)]
     else:
