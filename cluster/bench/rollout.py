@@ -53,10 +53,10 @@ async def measure(directory: str, app: type, rows: int, width: int) -> list[str]
                 writer = _Writer(client, app)
                 for first in range(0, rows, _FILL_ROWS):
                     await writer.fill(first, min(_FILL_ROWS, rows - first), width)
-                await _settled(cluster)
+                await settled(cluster)
                 for version, fee in _DEPLOYMENTS:
                     async with asyncio.TaskGroup() as tasks:
-                        deploying = tasks.create_task(_deploy(cluster, version, fee))
+                        deploying = tasks.create_task(deploy(cluster, version, fee))
                         pause = await writer.longest_pause(deploying, fee)
                     cells += [f"{pause:.2f}", f"{deploying.result() / chunks_per_state:.1f}"]
         finally:
@@ -93,7 +93,7 @@ class _Writer:
         return longest
 
 
-async def _deploy(cluster: LocalCluster, version: str, fee: int) -> int:
+async def deploy(cluster: LocalCluster, version: str, fee: int) -> int:
     """Restart the nodes as the guide says, the leader last. Returns the most chunks one got."""
     leader = await cluster.wait_leader()
     received = Counter({node: -await _chunks_received(cluster, node) for node in cluster.nodes})
@@ -106,7 +106,7 @@ async def _deploy(cluster: LocalCluster, version: str, fee: int) -> int:
         cluster.start(node)
         await cluster.wait_serving(node)
         await _ready(cluster, node)
-    await _settled(cluster)
+    await settled(cluster)
     return max([received[node] + await _chunks_received(cluster, node) for node in cluster.nodes])
 
 
@@ -119,7 +119,7 @@ async def _ready(cluster: LocalCluster, node: str) -> None:
                 await pages.get("/readyz")
 
 
-async def _settled(cluster: LocalCluster) -> None:
+async def settled(cluster: LocalCluster) -> None:
     """Wait until no rollout remains, and all nodes have applied what was committed 0.5 s before."""
     committed = None
     async with asyncio.timeout(_SECONDS_MAX):

@@ -34,6 +34,7 @@ from cluster.bench.catch_up import catch_up
 from cluster.bench.disk_engine import Workload, engines
 from cluster.bench.etcd_cluster import etcd_version
 from cluster.bench.fast_paths import fast_paths
+from cluster.bench.object_pauses import object_pauses
 from cluster.bench.outages import failover
 from cluster.bench.pages import CHART, LATENCY_CHART
 from cluster.bench.peers import OPENRAFT, PEERS, Peer
@@ -310,6 +311,11 @@ SECTIONS: Final = {
         lambda run: sql.statement_costs(Path(run.directory), runs=run.pick(7, 1)), 20, is_published=False
     ),
     "rejections": Section(lambda run: rejections(run.pick(LARGE_ITEMS, 1_000)), 60, is_published=False),
+    "object-pauses": Section(
+        lambda run: object_pauses(run.directory, [run.pick(100_000, 1_000)], steady_seconds=run.pick(40.0, 0.2)),
+        240,
+        is_published=False,
+    ),
     "digest-overhead": Section(
         lambda run: digest_overhead(run.directory, seconds=run.seconds, pairs=run.rounds), 50, is_published=False
     ),
