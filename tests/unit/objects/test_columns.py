@@ -20,6 +20,7 @@ from hypothesis import strategies as st
 
 from replog.objects.encoding import converters, loading
 from replog.objects.encoding.mistyped import AttributeCodec, KnownClasses
+from tests.unit.objects.test_digest import digest, whole_digest
 from tests.unit.objects.value_samples import Colour, T, annotated, exact
 
 
@@ -190,3 +191,17 @@ def test_valid_models_are_not_converted_one_by_one(monkeypatch):
     for each in orders:
         each.either = Decimal(1)
     assert not stored(list[Order], orders).mismatch
+
+
+@pytest.mark.parametrize(
+    ("sample", "expected"),
+    [
+        ("list", (3088579217, 232002371)),
+        ("dict", (3088579217, 3975822178)),
+        ("nested", (3461974022, 4123082237)),
+        ("none set", (3129388957, 1732196124)),
+        ("15 fields", (2206592667, 2595401436)),
+    ],
+)
+def test_the_digests_are_those_of_release_0_17(sample, expected):
+    assert (digest(*SAMPLES[sample]), whole_digest(*SAMPLES[sample])) == expected
