@@ -617,7 +617,8 @@ class Record(Converter):
     def fits(self, values: list[Any]) -> bool:
         if not values:
             return True
-        if len(values) > _BATCH and self._options.fits_in_batches:
+        # The batches end at the first that does not fit, but all records need their defaults.
+        if len(values) > _BATCH and self._options.fits_in_batches and not self._options.stores_defaults:
             return all(map(self.fits, _batches(values)))
         if not self.may_fit or {*map(type, values)} != {*self.classes}:
             return False

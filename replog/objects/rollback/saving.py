@@ -18,7 +18,7 @@ from replog.objects.rollback.copying import Copier, DeepCopier
 
 _ITEMS_PER_PART: Final = 250
 _SPLITS_MAX: Final = 200
-"""A part that differs is bisected. This finds about 25 changed items; for more, copying is faster."""
+"""A part that differs is bisected. This finds about 25 changed items; beyond, a copy is faster."""
 _CONTAINERS: Final = (*MAPPINGS, list)
 
 
@@ -77,7 +77,7 @@ class _Saver:
         return results
 
     def _parts(self, new: list[Any], old: list[Any]) -> Iterator[list[list[Any]]]:
-        """Yield each run of items for the object, and also for the shadow copy if it has changed."""
+        """Yield each run of items for the object, and also for the shadow copy if it differs."""
         # The two results of `both` also refer to the items of `old`.
         if are_same(new, old, self.seen, other_references=2):
             yield [new]

@@ -205,3 +205,17 @@ def test_valid_models_are_not_converted_one_by_one(monkeypatch):
 )
 def test_the_digests_are_those_of_release_0_17(sample, expected):
     assert (digest(*SAMPLES[sample]), whole_digest(*SAMPLES[sample])) == expected
+
+
+@dataclass
+class Document:
+    path: Path
+    added: int = 0
+
+
+def test_all_records_get_a_missing_default_even_if_msgspec_cannot_encode_them():
+    documents = [Document(Path("a")) for _ in range(600)]
+    for each in documents:
+        del each.added
+    codec_of(list[Document]).store_defaults(documents)
+    assert all("added" in vars(each) for each in documents)
