@@ -26,7 +26,7 @@ class Writer:
 
     def __init__(self, name, ports, certificates):
         self.name, self.ports, self.certificates = name, ports, certificates
-        self.acknowledged, self.count, self.is_stopped = [], 0, False
+        self.acknowledged, self.count, self.is_stopped, self.error = [], 0, False, None
         self._numbers = itertools.count()
 
     def run(self):
@@ -37,7 +37,8 @@ class Writer:
                 try:
                     while not self.is_stopped:
                         self._write_batch(connection.pipeline(transaction=False))
-                except RedisError:
+                except RedisError as error:
+                    self.error = error
                     time.sleep(0.1)
                 else:
                     return
@@ -52,6 +53,7 @@ class Writer:
         assert all(earlier < later for earlier, later in itertools.pairwise([self.count, *counts])), counts
         self.count = replies[-1]
         self.acknowledged += keys
+        time.sleep(0.01)  # leaves the processor to the nodes and to builds
 
     def check(self):
         with closing(client(self.ports[0], self.certificates)) as connection:
@@ -69,9 +71,10 @@ def writing(ports, certificates):
 
     def advance():
         for writer, run in zip(writers, runs, strict=True):
-            count = len(writer.acknowledged)
+            count, deadline = len(writer.acknowledged), time.monotonic() + 300
             while len(writer.acknowledged) < count + 2 * BATCH:
                 assert not run.done(), run.result()
+                assert time.monotonic() < deadline, f"{writer.name} makes no progress: {writer.error!r}"
                 time.sleep(0.05)
 
     with ThreadPoolExecutor(len(writers)) as pool:
