@@ -11,7 +11,7 @@ Digests are sent to peers and recorded, so the cluster version selects their rul
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator, Mapping
 from contextlib import suppress
 from copy import copy
 from functools import cached_property
@@ -295,9 +295,10 @@ class Digests:
         self._code = code
         self._plans: dict[str, _DigestPlan] = {}
 
-    def steps(self, versions: Versions) -> Generator[None, None, Digest]:
-        """The first step captures the state."""
-        captured = [each for lineage in self._code.lineages.values() for each in self._capture(lineage, versions)]
+    def steps(self, versions: Versions, encoded: Mapping[Generation, Attributes]) -> Generator[None, None, Digest]:
+        """The first step captures the state. It encodes the objects that are not in `encoded`."""
+        lineages = self._code.lineages.values()
+        captured = [each for it in lineages for each in self._capture(it, versions, encoded.get(it.active))]
         expected = sum(len(_held_attributes(lineage, versions)) for lineage in self._code.lineages.values())
         found, strict = Parts(), Parts()
         while captured:
@@ -312,7 +313,9 @@ class Digests:
                 continue  # the attribute is not compared
         return Digest(found, has_gaps=len(found) < expected, strict_parts=strict)
 
-    def _capture(self, lineage: ObjectLineage, versions: Versions) -> Iterator[tuple[str, msgspec.Raw, Layout]]:
+    def _capture(
+        self, lineage: ObjectLineage, versions: Versions, encoded: Attributes | None
+    ) -> Iterator[tuple[str, msgspec.Raw, Layout]]:
         stored, active = versions.stored(lineage.names), lineage.active
         if stored is None or stored.state is None:
             return  # its values are provisional, or members may know no schemas
@@ -323,7 +326,7 @@ class Digests:
         if plan is None or plan.record is not record or plan[2:] != basis:
             plan = self._plans[stored.name] = _plan(record, *basis)
         try:
-            attributes = active.downgraded(active.hosted.state.encode(active.hosted.instance), stored.state)
+            attributes = active.downgraded(encoded or active.hosted.state.encode(active.hosted.instance), stored.state)
         except Exception:  # noqa: BLE001 - encoding may call the application; a snapshot reports it
             attributes = {} if is_version_6 else _one_by_one(active, stored.state)
         for name, (part, layout) in plan.layouts.items():

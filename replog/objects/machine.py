@@ -464,7 +464,12 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         return Writer(self.code, self.versions, self.__commands.checked, self.__position.clock)
 
     def _replog_digest(self, sweep: int) -> Generator[None, None, Digest]:  # noqa: ARG002 - it covers the whole state
-        return self.__digests.steps(self.versions)
+        return self.__digests.steps(self.versions, {})
+
+    def _replog_snapshot_digest(self, sweep: int, snapshot: object) -> Generator[None, None, Digest]:
+        if isinstance(snapshot, Writer):  # a subclass may have wrapped it
+            return self.__digests.steps(self.versions, snapshot.encoded)
+        return self._replog_digest(sweep)
 
     def _replog_whole_digest(self) -> Generator[None, None, Digest]:
         return whole_digest(self.code, self.versions)

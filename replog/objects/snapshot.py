@@ -22,6 +22,7 @@ from replog.objects.encoding.shapes import field_shapes
 from replog.objects.encoding.tags import untagged
 from replog.objects.evolution import remedies
 from replog.objects.evolution.compatibility import Code
+from replog.objects.evolution.lineage import Generation
 from replog.objects.evolution.versions import Versions
 from replog.objects.joint import report_missed_sharing
 from replog.objects.moments import LoggedClock
@@ -147,6 +148,11 @@ class Writer:
             codec, instance = lineage.active.hosted.state, lineage.active.hosted.instance
             self._states.append((lineage.names, lineage.active, codec.survey(instance), codec.encode(instance)))
         report_missed_sharing((each.active.hosted for each in code.lineages.values()), checked)
+
+    @property
+    def encoded(self) -> dict[Generation, Attributes]:
+        """The captured attributes of each object."""
+        return {generation: attributes for _, generation, _, attributes in self._states}
 
     def write(self, sink: BinaryIO) -> None:
         """Raises `SnapshotCorrupt` or `TypeError` if the snapshot would restore a different state.

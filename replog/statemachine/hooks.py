@@ -89,6 +89,10 @@ class BuiltInStateMachine(StateMachine, HasTraits, FormatHooks):
         yield from ()
         return Digest({})
 
+    def _replog_snapshot_digest(self, sweep: int, snapshot: object) -> Generator[None, None, Digest]:  # noqa: ARG002 - for subclasses
+        """Like `_replog_digest`, for the state that `snapshot` has just captured."""
+        return self._replog_digest(sweep)
+
     def _replog_whole_digest(self) -> Generator[None, None, Digest]:
         """Digest the whole state in short steps, with one part per table or attribute.
 

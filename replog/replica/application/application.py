@@ -189,10 +189,11 @@ class Application:
         """False if the hook fails."""
         return self.guard.attempt("frees_space", None, lambda: self.state_machine.frees_space(command)) is True
 
-    def digest(self, index: Index, sweep: int | None) -> Generator[None, None, Digest]:
+    def digest(self, index: Index, sweep: int | None, snapshot: object = None) -> Generator[None, None, Digest]:
         """See `BuiltInStateMachine._replog_digest`. A `state_digest` that fails is left out.
 
-        Without a `sweep`, the digest covers the whole state.
+        Without a `sweep`, the digest covers the whole state. `snapshot` is a writer that has just
+        captured the same state.
         """
         began = self.now()
         own = self.guard.attempt("state_digest", index, self.state_machine.state_digest, b"")
@@ -200,7 +201,12 @@ class Application:
         if not isinstance(own, bytes):
             self.failures.add("state_digest", index, wrong_type("it", own))
         steps = self.hooks.steps
-        found = yield from steps._replog_whole_digest() if sweep is None else steps._replog_digest(sweep)
+        if sweep is None:
+            found = yield from steps._replog_whole_digest()
+        elif snapshot is None:
+            found = yield from steps._replog_digest(sweep)
+        else:
+            found = yield from steps._replog_snapshot_digest(sweep, snapshot)
         if own and isinstance(own, bytes):
             return found._replace(parts={OWN_PART: crc32(own), **found.parts})
         return found

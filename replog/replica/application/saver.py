@@ -53,18 +53,18 @@ class StateSaver:
             raise self._guard.failed(
                 "snapshot", index, f"it returned {type(writer).__name__}, which has no method `write`"
             )
-        digest = self._begin_snapshot_digest(index) if with_digest else None
+        digest = self._begin_snapshot_digest(index, writer) if with_digest else None
         self.snapshot_seconds = self._now() - began
         return _Writer(self._application, self._code, index, writer, digest, listing, may_be_empty=may_be_empty)
 
-    def _begin_snapshot_digest(self, index: Index) -> Callable[[], Digest] | None:
+    def _begin_snapshot_digest(self, index: Index, writer: SnapshotWriter) -> Callable[[], Digest] | None:
         """Capture the state, and return the rest of the work for the snapshot's thread."""
         is_wanted = (
             self._application.cluster_version >= VERSION_9 and self._application.may_change and self._code.is_compared
         )
         if not (is_wanted and self._application.snapshot_digests.take(self._now())):
             return None
-        steps = self._application.digest(index, index)
+        steps = self._application.digest(index, index, writer)
         try:
             next(steps)
         except StopIteration as end:

@@ -216,3 +216,13 @@ def test_a_large_value_is_decoded_in_slices_with_the_same_result(hint, make, mon
     monkeypatch.setattr("replog.objects.digest._STEP_BYTES_MIN", 2**30)
     assert [*finish(machine._replog_digest(0)).parts.values()] == [*in_slices.values()]
     assert any(name.startswith("Holder.value") for name in in_slices)
+
+
+@pytest.mark.parametrize("recorded", [None, list[int]])
+def test_the_digest_of_a_snapshot_does_not_encode_the_state_again(recorded, monkeypatch):
+    machine = hosting(list[float], recorded)
+    machine.own_objects[0].value = [1, 2]
+    expected, writer = finish(machine._replog_digest(0)), machine.snapshot()
+    monkeypatch.setattr(machine.hosted["Holder"].state, "encode", lambda _: {})
+
+    assert finish(machine._replog_snapshot_digest(0, writer)) == expected != finish(machine._replog_digest(0))
