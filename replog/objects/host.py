@@ -117,14 +117,19 @@ class ObjectHost:
         try:
             saved = {each: save(vars(each.instance), vars(shadow.instance)) for each, shadow in shadows.items()}
             # How far a step gets before it exhausts the stack or the memory shows no drift.
-            is_trusted = is_proven or isinstance(repeat(), RecursionError | MemoryError)
+            is_exhausted = not is_proven and isinstance(repeat(), RecursionError | MemoryError)
+            is_trusted = is_proven or is_exhausted
             for each, shadow in shadows.items():
                 drifted = [] if is_trusted else differing_attributes(vars(each.instance), vars(shadow.instance))
                 if drifted := [name for name in drifted if name in saved[each].live]:
                     shadow.undo_drifted(saved[each], drifted)
                     drifts.append((each, drifted[0]))
-                else:
-                    shadow.undo(saved[each])
+                    continue
+                if not is_trusted:
+                    saved[each].replace_displaced(vars(shadow.instance))
+                shadow.undo(saved[each])
+                if is_exhausted:
+                    shadow.reset()  # the repetition may have changed values that the step did not reach
         except Exception:
             for shadow in shadows.values():
                 shadow.reset()

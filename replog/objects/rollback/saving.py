@@ -7,9 +7,9 @@ only the items of a container that the step has changed are copied.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from itertools import islice
-from operator import is_
+from collections.abc import Collection, Iterator, Mapping
+from itertools import chain, compress, islice, repeat
+from operator import is_, is_not
 from typing import Any, Final, NamedTuple
 
 from replog.objects.encoding.converters import MAPPINGS
@@ -27,6 +27,37 @@ class SavedState(NamedTuple):
 
     live: dict[str, Any]
     shadow: dict[str, Any]
+    kept: Collection[str]
+    """The attributes of `shadow` that are the shadow copy's own values."""
+    copied_items: Mapping[str, set[int]]
+    """For each container that has the shadow copy's own items, the `id` of its other items."""
+
+    def replace_displaced(self, after: dict[str, Any]) -> None:
+        """Replace the shadow copy's own values that the repeated step has moved from their places.
+
+        `after` is the state that the repetition has left, which equals the object's. A value that
+        is still in its place there is therefore unchanged. Any other may have changed unnoticed:
+        `jobs.pop(0).attempts += 1` changes a job, and the next job may equal its former value.
+        """
+        displaced = [name for name in self.kept if after.get(name) is not self.shadow[name]]
+        _copy_to_both(self.live, self.shadow, displaced)
+        for name, copied in self.copied_items.items():
+            saved, now = self.shadow[name], after.get(name)
+            if type(now) is not type(saved):
+                now = type(saved)()
+            if type(saved) is list:
+                keys: Any = compress(range(len(saved)), map(is_not, saved, chain(now, repeat(None))))
+            else:
+                keys = compress(saved, map(is_not, saved.values(), map(now.get, saved)))
+            _copy_to_both(self.live[name], saved, [key for key in keys if id(saved[key]) not in copied])
+
+
+def _copy_to_both(live: Any, shadow: Any, keys: list[Any]) -> None:
+    """The object gets copies too, because a copy of a set has another order than the set."""
+    values = [live[key] for key in keys]
+    for container in live, shadow:
+        for key, value in zip(keys, DeepCopier().each(values), strict=True):
+            container[key] = value
 
 
 def save(live: dict[str, Any], shadow: dict[str, Any]) -> SavedState:
@@ -36,21 +67,23 @@ def save(live: dict[str, Any], shadow: dict[str, Any]) -> SavedState:
         others = {name: live[name] for name in live if type(shadow.get(name)) not in _CONTAINERS}
         kept = unchanged_attributes(others, shadow, saver.seen)
         pairs = {
-            name: (live[name], value) if name in kept else saver.both(live.get(name), value)
+            name: (live[name], value) if name in kept else saver.both(name, live.get(name), value)
             for name, value in shadow.items()
         }
     except Exception:  # noqa: BLE001 - deep nesting, or an application's `__eq__` or `__hash__`
-        return SavedState(DeepCopier().one(shadow), DeepCopier().one(shadow))
-    return SavedState(*({name: pair[side] for name, pair in pairs.items()} for side in (0, 1)))
+        return SavedState(DeepCopier().one(shadow), DeepCopier().one(shadow), (), {})
+    for_object, for_shadow = ({name: pair[side] for name, pair in pairs.items()} for side in (0, 1))
+    return SavedState(for_object, for_shadow, kept, saver.copied_items)
 
 
 class _Saver:
     def __init__(self) -> None:
         self._copiers = Copier(), Copier()
         self.seen: set[int] = set()
+        self.copied_items: dict[str, set[int]] = {}
         self._splits_left = _SPLITS_MAX
 
-    def both(self, live: Any, before: Any) -> tuple[Any, Any]:
+    def both(self, name: str, live: Any, before: Any) -> tuple[Any, Any]:
         cls = type(before)
         if type(live) is not cls or cls not in _CONTAINERS or looks_flat(before):
             return self._copies(before)
@@ -63,9 +96,11 @@ class _Saver:
             copier.copies[id(before)] = result
         olds, news = (iter(before), iter(live)) if cls is list else (iter(before.values()), map(live.get, before))
         keys, start = iter(range(0) if cls is list else before), 0
+        copied = self.copied_items[name] = set()
         while old := list(islice(olds, _ITEMS_PER_PART)):
             for parts in self._parts(list(islice(news, _ITEMS_PER_PART)), old):
                 count = len(parts[0])
+                copied.update(map(id, chain(*parts[1:])))
                 own_keys = list(islice(keys, count))
                 for result, part in zip(results, parts, strict=False):
                     if cls is list:

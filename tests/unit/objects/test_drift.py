@@ -201,6 +201,53 @@ def test_the_verification_copies_only_the_record_that_has_changed(kind, monkeypa
     assert "ERROR" not in caplog.text
 
 
+class Pool(replog.Replicated):
+    """Each failing command changes a ticket, and leaves an equal one in its former place."""
+
+    def __init__(self, size: int) -> None:
+        self.waiting: list[Ticket] = [Ticket(0) for _ in range(size)]
+        self.by_key: dict[int, Ticket] = {key: Ticket(0) for key in range(size)}
+        self.current: Ticket = Ticket(0)
+        self.count = 0
+
+    @replog.command
+    def succeed(self) -> None:
+        self.count += 1
+
+    @replog.command
+    def fail(self, place: str) -> None:
+        self.count += 1
+        if place == "list":
+            self.waiting.pop(0).notes.append("failed")
+        elif place == "dict":
+            self.by_key[0].notes.append("failed")
+            self.by_key[0] = Ticket(0)
+        elif place == "attribute":
+            self.current.notes.append("failed")
+            self.current = Ticket(0)
+        raise ValueError
+
+    @replog.command
+    def overflow(self) -> None:
+        self.count += 1
+        for ticket in self.waiting[: OUTSIDE["number"]()]:  # each run gets further
+            ticket.notes.append("failed")
+        raise RecursionError
+
+
+@pytest.mark.parametrize("place", ["list", "dict", "attribute", "overflow"])
+def test_a_later_rollback_does_not_bring_back_the_change_of_a_failed_command(place):
+    machine = hosting(pool := Pool(2_000))
+    for _ in range(CHECKED_CALLS + 1):
+        apply(machine, pool.succeed)
+    acknowledged = copy.deepcopy(vars(pool))
+
+    apply(machine, *((pool.overflow,) if place == "overflow" else (pool.fail, place)))
+    assert vars(pool) == acknowledged
+    apply(machine, pool.fail, "nowhere")
+    assert vars(pool) == acknowledged
+
+
 class Tree(replog.Replicated):
     def __init__(self) -> None:
         self.trail: list[int] = []
