@@ -114,8 +114,9 @@ class ObjectHost:
         shadows = {each: each.shadow for each in members if each.shadow is not None}
         is_proven = all(shadow.is_proven for shadow in shadows.values())
         drifts: list[tuple[Hosted, str]] = []
+        seen: set[int] = set()
         try:
-            saved = {each: save(vars(each.instance), vars(shadow.instance)) for each, shadow in shadows.items()}
+            saved = {each: save(vars(each.instance), vars(shadow.instance), seen) for each, shadow in shadows.items()}
             # How far a step gets before it exhausts the stack or the memory shows no drift.
             is_exhausted = not is_proven and isinstance(repeat(), RecursionError | MemoryError)
             is_trusted = is_proven or is_exhausted

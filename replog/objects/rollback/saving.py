@@ -60,12 +60,16 @@ def _copy_to_both(live: Any, shadow: Any, keys: list[Any]) -> None:
             container[key] = value
 
 
-def save(live: dict[str, Any], shadow: dict[str, Any]) -> SavedState:
-    """Return the state `shadow` twice. The first reuses parts of `live`, the second its own."""
+def save(live: dict[str, Any], shadow: dict[str, Any], seen: set[int]) -> SavedState:
+    """Return the state `shadow` twice. The first reuses parts of `live`, the second its own.
+
+    All objects of a step need the same `seen` (see `are_same`). If the step has put one value into
+    two of them, its repetition does so in their shadow copies, and only one may keep that value.
+    """
     try:
-        saver = _Saver()
+        saver = _Saver(seen)
         others = {name: live[name] for name in live if type(shadow.get(name)) not in _CONTAINERS}
-        kept = unchanged_attributes(others, shadow, saver.seen)
+        kept = unchanged_attributes(others, shadow, seen)
         pairs = {
             name: (live[name], value) if name in kept else saver.both(name, live.get(name), value)
             for name, value in shadow.items()
@@ -77,9 +81,9 @@ def save(live: dict[str, Any], shadow: dict[str, Any]) -> SavedState:
 
 
 class _Saver:
-    def __init__(self) -> None:
+    def __init__(self, seen: set[int]) -> None:
         self._copiers = Copier(), Copier()
-        self.seen: set[int] = set()
+        self._seen = seen
         self.copied_items: dict[str, set[int]] = {}
         self._splits_left = _SPLITS_MAX
 
@@ -114,7 +118,7 @@ class _Saver:
     def _parts(self, new: list[Any], old: list[Any]) -> Iterator[list[list[Any]]]:
         """Yield each run of items for the object, and also for the shadow copy if it differs."""
         # The two results of `both` also refer to the items of `old`.
-        if are_same(new, old, self.seen, other_references=2):
+        if are_same(new, old, self._seen, other_references=2):
             yield [new]
         elif len(old) == 1 or not self._splits_left:
             yield [copier.each(old) for copier in self._copiers]

@@ -89,8 +89,8 @@ def test_both_saved_states_are_the_previous_one_whatever_has_changed(cls, contai
                 items[one].notes.append("b")
     del items[695]
 
-    saved = save(live, shadow)
+    saved = save(live, shadow, set())
 
     assert exact(saved.live) == exact(saved.shadow) == exact(state())
     assert survey("live", saved.live)  # it raises for an alias
-    check_disjoint(saved._asdict())
+    check_disjoint({"live": saved.live, "shadow": saved.shadow})

@@ -270,3 +270,42 @@ def test_a_recursion_that_overflows_at_another_depth_on_the_copy_is_rolled_back(
     apply(machine, tree.walk, True)
 
     assert (len(tree.trail), "differs" in caplog.text) == (CHECKED_CALLS + 1, False)
+
+
+class Archive(replog.Replicated):
+    def __init__(self) -> None:
+        self.tickets: list[Ticket] = [Ticket(0)]
+
+    @replog.command
+    def note(self, is_refused: bool) -> None:
+        self.tickets[0].notes.append("noted")
+        if is_refused:
+            raise ValueError
+
+
+class Office(Archive):
+    def __init__(self, archive: Archive) -> None:
+        super().__init__()
+        self.archive = archive
+
+    @replog.command
+    def share(self) -> None:
+        self.archive.tickets[0].notes = self.tickets[0].notes
+        raise ValueError
+
+
+def test_a_failed_command_leaves_no_value_in_the_shadow_copies_of_two_objects(caplog):
+    office = Office(archive := Archive())
+    machine = hosting([office, archive])
+    for each in [office, archive] * (CHECKED_CALLS + 1):
+        apply(machine, each.note, False)
+    apply(machine, office.share)
+    for each in office, archive:
+        apply(machine, each.note, False)
+    acknowledged = copy.deepcopy([office.tickets, archive.tickets])
+
+    for each in office, archive:
+        apply(machine, each.note, True)
+
+    assert [office.tickets, archive.tickets] == acknowledged
+    assert "ERROR" not in caplog.text
