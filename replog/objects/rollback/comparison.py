@@ -30,6 +30,7 @@ _EQUAL_IS_SAME: Final = frozenset({str, int, bool, bytes, type(None), date, time
 _ENCODED_EXACTLY: Final = frozenset({float, Decimal, UUID})
 _MODEL_PARTS: Final = ("__dict__", "__pydantic_extra__", "__pydantic_private__")
 _fields_set: Final = attrgetter("__pydantic_fields_set__")
+_extra_fields: Final = attrgetter("__pydantic_extra__")
 _fold: Final = attrgetter("fold")
 _tzinfo: Final = attrgetter("tzinfo")
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -108,6 +109,8 @@ def _have_no_aliases(
 ) -> bool:
     if issubclass(cls, tuple) or (records.is_record(cls) and records.is_frozen(cls)):
         columns = [chain.from_iterable(shadow)] if issubclass(cls, tuple) else _fields(cls, shadow)
+        if records.is_model(cls):
+            columns += map(dict.values, filter(None, map(_extra_fields, shadow)))
         if IMMUTABLE.issuperset(map(type, chain.from_iterable(columns))):
             return True
     if max(reference_counts(shadow)) > unshared + other_references:
@@ -136,9 +139,7 @@ def _have_same_parts(cls: Any, live: list[Any], shadow: list[Any], seen: set[int
             return False
         columns = [[map(attrgetter(name), each) for name in _MODEL_PARTS] for each in (live, shadow)]
     elif records.is_record(cls):
-        if cls.__dictoffset__ and max(map(len, map(attrgetter("__dict__"), live + shadow))) > len(
-            records.field_names(cls)
-        ):
+        if cls.__dictoffset__ and not {*records.field_names(cls)}.issuperset(chain(*map(vars, live + shadow))):
             return False
         columns = [_fields(cls, each) for each in (live, shadow)]
     else:

@@ -272,6 +272,43 @@ def test_a_recursion_that_overflows_at_another_depth_on_the_copy_is_rolled_back(
     assert (len(tree.trail), "differs" in caplog.text) == (CHECKED_CALLS + 1, False)
 
 
+@dataclass
+class Job:
+    attempts: int = field(default=0, init=False)  # only the class has this attribute
+
+
+class Label(pydantic.BaseModel, frozen=True, extra="allow"):
+    pass
+
+
+class Board(replog.Replicated):
+    def __init__(self) -> None:
+        self.jobs: list[Job] = [Job(), Job()]
+        self.labels: list[Label] = [Label(notes=[]), Label(notes=[])]
+
+    @replog.command
+    def mark(self) -> None:
+        self.jobs[0].is_marked = True
+        raise ValueError
+
+    @replog.command
+    def share(self) -> None:
+        self.labels[1] = self.labels[0]
+        raise ValueError
+
+
+def test_a_rollback_removes_an_undeclared_attribute_from_a_record_that_inherits_a_default():
+    machine = hosting(board := Board())
+    apply(machine, board.mark)
+    assert not hasattr(board.jobs[0], "is_marked")
+
+
+def test_a_rollback_separates_frozen_models_with_mutable_extra_fields():
+    machine = hosting(board := Board())
+    apply(machine, board.share)
+    assert board.labels[0].notes is not board.labels[1].notes
+
+
 class Archive(replog.Replicated):
     def __init__(self) -> None:
         self.tickets: list[Ticket] = [Ticket(0)]
