@@ -1,15 +1,12 @@
 """`redis-benchmark` against the example store, and against Redis with two replicas.
 
-    python -m cluster.bench.beside_redis DIRECTORY
-
-It needs `redis-server`, `redis-cli`, `redis-benchmark` and the package lmdb. Neither side uses TLS.
-Redis syncs each write (`appendfsync always`), but replies before its replicas have it, and reads
-without asking them. The store replies once a majority has synced, and its reads are linearizable.
+Neither side uses TLS. Redis syncs each write (`appendfsync always`), but replies before its
+replicas have it, and reads without asking them. The store replies once a majority has synced, and
+its reads are linearizable.
 """
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import csv
 import subprocess
@@ -20,7 +17,6 @@ from contextlib import ExitStack, contextmanager
 from itertools import product
 from pathlib import Path
 from statistics import median
-from tempfile import TemporaryDirectory
 from typing import Final
 
 from cluster.bench.tables import alternating, header, progress, row, with_range
@@ -89,6 +85,7 @@ def _measure(port: str, command: str, pipeline: int, requests: int) -> dict[str,
 
 def table(directory: Path, *, requests: int, rounds: int) -> str:
     titles = ("replog, per second", "Redis, per second", "Ratio", "replog, p99 in ms", "Redis, p99 in ms")
+    directory = directory.resolve()  # the nodes run in the example's directory
     lines = [header("Command", "Pipeline", *titles)]
     with _store(directory / "replog") as ours, _redis(directory / "redis") as theirs:
         for command, pipeline in product(_COMMANDS, _PIPELINES):
@@ -103,17 +100,3 @@ def table(directory: Path, *, requests: int, rounds: int) -> str:
             progress(lines[-1])
         version = _run("redis-cli", theirs, "INFO", "server").stdout.partition("redis_version:")[2].split()[0]
     return "\n".join([*lines, "", f"The server is Redis {version}. Each run has {_CLIENTS} connections."])
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("directory", help="a directory on the disk to measure")
-    parser.add_argument("--requests", type=int, default=100_000, help="the number of requests in each run")
-    parser.add_argument("--rounds", type=int, default=3, help="the number of runs on each side")
-    options = parser.parse_args()
-    with TemporaryDirectory(dir=options.directory) as scratch:
-        print(table(Path(scratch).resolve(), requests=options.requests, rounds=options.rounds))
-
-
-if __name__ == "__main__":
-    main()

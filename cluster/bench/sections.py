@@ -17,6 +17,7 @@ from typing import Final, TypeVar
 from cluster.bench import (
     beside_etcd,
     beside_postgres,
+    beside_redis,
     bytecodes,
     compare,
     delays,
@@ -129,6 +130,13 @@ def _django_installed(_: str) -> None:
         raise OperatorError("Django is not installed (replog's extra `django` has it)")
 
 
+def _redis_tools(etcd: str) -> None:
+    _program("redis-server", "redis-server")(etcd)
+    _program("redis-benchmark", "redis-tools")(etcd)
+    if find_spec("lmdb") is None:
+        raise OperatorError("lmdb is not installed (replog's extra `dev` has it)")
+
+
 def _nats(etcd: str) -> None:
     _program("nats-server", "nats-server")(etcd)
     if find_spec("nats") is None:
@@ -229,6 +237,11 @@ async def _postgres(run: Run) -> Lines:
     yield await asyncio.to_thread(beside_postgres.table, Path(run.directory), seconds=seconds, rounds=run.rounds)
 
 
+async def _redis(run: Run) -> Lines:
+    requests = run.pick(100_000, 800)
+    yield await asyncio.to_thread(beside_redis.table, Path(run.directory), requests=requests, rounds=run.rounds)
+
+
 async def _django(run: Run) -> Lines:
     yield await django_admin.table(Path(run.directory), pages=run.pick(200, 5))
 
@@ -291,6 +304,7 @@ SECTIONS: Final = {
     "catch-up": Section(lambda run: catch_up(run.directory, run.pick([200, 2048], [100])), 600),
     "wal": Section(_wal, 25),
     "workloads": Section(lambda run: workloads(run.directory, rounds=run.rounds, seconds=0.7 * run.seconds), 85),
+    "redis": Section(_redis, 240, [_redis_tools]),
     "watches": Section(lambda run: watches(run.directory, seconds=3 * run.seconds, rate=run.pick(5_000, 200)), 20),
     "backup": Section(lambda run: backup(run.directory, keys=run.keys), 50),
     "backup-growth": Section(
