@@ -1,6 +1,6 @@
 """The features that SQLAlchemy's compliance suite tests.
 
-docs/reference/sql.md lists the exclusions.
+docs/internals/sql.md lists the exclusions.
 """
 
 from sqlalchemy.testing import exclusions
