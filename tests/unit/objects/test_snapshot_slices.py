@@ -1,6 +1,7 @@
 """A snapshot of a large container is verified in slices, which find what a whole check would."""
 
 from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Sized
 from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
@@ -54,7 +55,7 @@ def holding(hint, value, initial=None):
         (Counter[int], Counter(NUMBERS)),
         (dict[Cell, Any], {Cell(each, date.min): (each,) for each in NUMBERS}),
     ],
-    ids=lambda each: str(each)[:30],
+    ids=lambda each: type(each).__name__ if isinstance(each, Sized) else str(each)[:30],
 )
 def test_no_call_of_the_decoder_gets_a_large_container(hint, value, monkeypatch):
     machine, instance = holding(hint, value)
