@@ -237,7 +237,10 @@ def _replay(machine: TrialMachine, directory: str) -> None:
         replay = _TrialReplay(application, marks, index, machine, directory)
         machine.recorded_index = replay.last_index
         with shifted_clocks(lambda: DISTANT_SECONDS * (moments.current.source is not None)):
-            applier.replay(log.last_index, replay)
+            try:
+                applier.replay(log.last_index, replay)
+            except IncompatibleSchema as error:
+                raise IncompatibleSchema([remedies.in_replay(each) for each in error.problems]) from error
 
 
 class _TrialReplay(Replay):

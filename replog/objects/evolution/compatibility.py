@@ -306,7 +306,8 @@ class Code:
 
     def revivals(self, versions: Versions) -> list[str]:
         """Return those of the `mistakes` that concern something which a release has deleted."""
-        return list(dict.fromkeys(self._mistakes.revivals(versions, self.discard)))
+        checks = self._mistakes.revivals, self._mistakes.outdated_removals
+        return list(dict.fromkeys(each for check in checks for each in check(versions, self.discard)))
 
     def add_history(self, news: Announcement, versions: Versions) -> None:
         """Let `news` state the removals and migrations of this code, unless it is refused."""
@@ -426,7 +427,8 @@ class Code:
         }
         for schema in versions.schemas.values():
             for method in schema.methods():
-                if ":" not in method.tag or versions.admits(method.tag):
+                is_query = ":" not in method.tag
+                if versions.stored([object_of(method.tag)]) if is_query else versions.admits(method.tag):
                     signatures[method.tag] = (method.parameters, method.result)
         for tag, (parameters, result) in signatures.items():
             found += self._method_findings(versions, tag, parameters, result, may_be_logged=is_untried and ":" in tag)

@@ -503,8 +503,7 @@ def _reporting(doing: str) -> Iterator[None]:
         yield
     except BaseException as error:
         reraise_if_interrupt(error)
-        problem = f"{doing} failed: {type(error).__name__}: {readable(error)}; deploy a corrected version"
-        raise IncompatibleSchema([problem]) from error
+        raise IncompatibleSchema([remedies.failed(doing, error)]) from error
 
 
 def _record_of(

@@ -1,7 +1,8 @@
 """Finds the releases that could hold a cluster's state, but would silently lose data in it.
 
-Such code would continue on a value that was deleted, or would skip or repeat a migration. It is
-judged only by the latest announcement: the log may pass through states that a rollback has undone.
+Such code would continue on a value that was deleted, delete one that was added anew, or skip or
+repeat a migration. It is judged only by the latest announcement: the log may pass through states
+that a rollback has undone.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from replog.cluster_version import VERSION_16
 from replog.objects.code_search import names_used
 from replog.objects.declarations import Migration, declared
 from replog.objects.encoding import records
-from replog.objects.encoding.schema import Schema, current_name, differences
+from replog.objects.encoding.schema import Schema, current_name, differences, places
 from replog.objects.evolution import remedies
 from replog.objects.evolution.history import (
     KnownMigration,
@@ -41,9 +42,29 @@ class Mistakes:
         }
 
     def removals(self, versions: Versions, discard: Mapping[str, str]) -> list[str]:
-        """Return the paths that this code deletes, except those that the operator has given up."""
+        """Return the paths that this code declares as removed, except the discarded ones."""
         renames = with_declared(versions.renames, [self._schema])
-        return [path for path in declared_removals(self._schema) if discard.keys().isdisjoint(spellings(path, renames))]
+        paths = [*declared_removals(self._schema), *filter(self._declares_anew, versions.deleted)]
+        return [path for path in paths if discard.keys().isdisjoint(spellings(path, renames))]
+
+    def _declares_anew(self, path: str) -> bool:
+        """Whether this code has `path`, and also declares it as removed. The schema omits that."""
+        name, *steps = steps_of(path)
+        lineage = next((each for each in self._lineages.values() if name in each.names), None)
+        if lineage is None or not steps:
+            return name in self._renewed
+        own = places(lineage.newest.schema.state, name, with_former=True)
+        return path in dict(own) and _is_added_anew(path, lineage.newest, [])
+
+    def outdated_removals(self, versions: Versions, discard: Mapping[str, str]) -> Iterator[str]:
+        """Yield a message for each removal that may predate the values which it would delete."""
+        if not versions.renewed:
+            return
+        renames = with_declared(versions.renames, [self._schema])
+        own = {name: each.state for name, each in self._schema.objects.items()}
+        for path in absent(self.removals(versions, discard), own, renames):
+            if not set(versions.renewed).isdisjoint(spellings(path, renames)):
+                yield remedies.removed_before_renewal(path)
 
     def revivals(self, versions: Versions, discard: Mapping[str, str]) -> Iterator[str]:
         """Yield a message for each deleted path that this code has without saying why."""
@@ -72,14 +93,21 @@ class Mistakes:
         """Yield a message for each migration that would never run, or would run a second time."""
         for name, stored, version, own, known in self._pairs(versions):
             if version > stored.version:
-                # One before the last may have been undone since, and then has to run again.
-                last = None if stored.version in self.migrations[name] else known.get(stored.version)
-                if last is not None and own.digest == last.digest != "" and own.names[0] in last.names:
-                    yield remedies.repeated_migration(f"{name}.{own.names[0]}", version, stored.version)
+                for earlier in self._dropped(name, stored, known):
+                    if own.digest == known[earlier].digest != "" and own.names[0] in known[earlier].names:
+                        yield remedies.repeated_migration(f"{name}.{own.names[0]}", version, earlier)
             elif version in known and (
                 _is_another(own, known[version]) or self._fills_addition(name, stored, version, known)
             ):
                 yield remedies.other_migration(f"{name}.{own.names[0]}", version, known[version].names, stored.version)
+
+    def _dropped(self, name: str, stored: Stored, known: dict[int, KnownMigration]) -> list[int]:
+        """Return the versions whose migration is still in effect, although this code lacks it.
+
+        One that the code declares as removed may have been undone by a later one.
+        """
+        removed = declared(type(self._lineages[name].newest.hosted.instance)).base_version
+        return [at for at in known if at not in self.migrations[name] and (at > removed or at == stored.version)]
 
     def _fills_addition(self, name: str, stored: Stored, version: int, known: dict[int, KnownMigration]) -> bool:
         """Whether a migration has a new body that names an attribute which the state lacks.

@@ -8,8 +8,10 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from replog.objects.encoding.schema import Difference
+from replog.text.escaping import readable
 
 _ROLLED_BACK: Final = "If this is an older version of the application, start the newer one"
+_CORRECTING: Final = "deploy a corrected version"
 _DISCARD_ADVICE: Final = re.compile(r"add '([^']+)' to the setting `discard`")
 
 
@@ -91,6 +93,14 @@ def revived(path: str) -> str:
     )
 
 
+def removed_before_renewal(path: str) -> str:
+    """The message for code that removes a name which a release has added anew."""
+    return (
+        f"{path} was added anew after a release had removed it, and this code would delete its new values."
+        f" {_ROLLED_BACK}{_discarding(path)}"
+    )
+
+
 def other_migration(migration: str, version: int, known: Sequence[str], stored_version: int) -> str:
     """The message for a migration whose number another one has taken, as on another branch."""
     return (
@@ -98,6 +108,20 @@ def other_migration(migration: str, version: int, known: Sequence[str], stored_v
         f" {known[0]}. If this one replaces that one, as after a rename or a squash, declare"
         f" @replog.renamed_from({known[0]!r}) on it. If it is new, keep that one as it was, and number this one"
         f" {stored_version + 1}"
+    )
+
+
+def failed(doing: str, error: BaseException) -> str:
+    """The message for an exception of the application's code during a migration."""
+    return f"{doing} failed: {type(error).__name__}: {readable(error)}; {_CORRECTING}"
+
+
+def in_replay(problem: str) -> str:
+    """Return `problem` with the remedy that applies if the log shows the migration as done."""
+    return problem.replace(
+        _CORRECTING,
+        "it has run before, and is repeated only to replay the log. Run `replog snapshot take` on each node while"
+        " the deployed code runs, and check again",
     )
 
 

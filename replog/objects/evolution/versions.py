@@ -156,6 +156,8 @@ class Versions(msgspec.Struct, omit_defaults=True):
     """From cluster version 15 on: the migrations that have led to each object's version."""
     deleted: list[str] = []
     """From cluster version 16 on: the paths that a release has removed, and none has added anew."""
+    renewed: list[str] = []
+    """From cluster version 16 on: the stored paths that a release has added anew on purpose."""
     known_migrations: KnownMigrations = {}
     """From cluster version 16 on: which migration each version of an object stands for."""
 
@@ -180,6 +182,8 @@ class Versions(msgspec.Struct, omit_defaults=True):
         self.schemas = {node: schemas[node] for node in news.members if node in schemas}
         if self.schemas:
             self._announce_schemas(news.migrate, news.switch, news.starts)
+            renewed = {*self.renewed, *set(self.deleted).intersection(news.removals)}
+            self.renewed = sorted(renewed.difference(absent(renewed, self.states(), self.renames)))
             self.deleted, self.known_migrations = self.history_with(news)
         else:
             self._announce_commands(news.targets)

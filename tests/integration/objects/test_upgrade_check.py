@@ -168,6 +168,30 @@ async def test_migrations_are_tried_on_the_data_of_a_directory_that_stays_as_it_
     assert contents(tmp_path) == before
 
 
+async def test_a_past_migration_that_cannot_be_replayed_leads_to_a_snapshot(node):
+    class Doubled(Store):
+        factor = 2
+
+        @replog.migration(2)
+        def double(self) -> None:
+            self.prices = {name: self.factor * price for name, price in self.prices.items()}
+
+    class Tidied(Doubled):
+        factor = None
+
+    def check():
+        objects = {"Store": Tidied(), "post": replog.removed()}
+        return asyncio.to_thread(check_upgrade, objects, data_dir=node.config.directory)
+
+    await node.stop()
+    async with replog.Node(node.cluster, node.config, {"Store": Doubled(), "post": replog.removed()}) as upgraded:
+        await upgraded.call(Store().put, "tea", 1.0)
+        with pytest.raises(IncompatibleSchema, match="replog snapshot take"):
+            await check()
+        await upgraded.take_snapshot()
+        await check()
+
+
 async def test_the_command_prints_its_findings_and_exits_with_1_for_an_error(node, capsys):
     async def replog_check(*arguments):
         code = await asyncio.to_thread(run, ["check", *arguments])

@@ -21,6 +21,7 @@ from tests.simulation.rollout.test_programs import deployment
 from tests.simulation.rollout.test_reads import direct_reads, direct_reads_without_a_digest
 from tests.simulation.rollout.test_release_mistakes import (
     a_removal_is_rolled_back,
+    a_renewal_is_rolled_back,
     branches_ship,
     stock_moves_to_a_new_object,
 )
@@ -160,6 +161,10 @@ MUTANTS = {
     "a removal is forgotten": (
         partial(a_removal_is_rolled_back, "alone"),
         Edit(f"{_EVOLUTION}.versions", "Versions.history_with", "*news.removals", ""),
+    ),
+    "a renewal is forgotten": (
+        partial(a_renewal_is_rolled_back, "alone"),
+        Edit(f"{_EVOLUTION}.versions", "Versions.announce", "intersection(news.removals)", "intersection(())"),
     ),
     "commands run on a view": (
         the_last_old_node_is_read_directly,

@@ -108,6 +108,23 @@ def test_the_rollback_of_a_removal_needs_a_confirmation(way):
     run(a_removal_is_rolled_back(way), seed=1)
 
 
+async def a_renewal_is_rolled_back(way="one by one"):
+    async with Depots(way) as cluster:
+        for release in UNCOUNTED, Depot(removed=("counter",)):
+            await cluster.release(release)
+            await cluster.compare()
+        assert "REPLOG_DISCARD=Shop.counter" in await cluster.refusal_of(UNCOUNTED)
+        await cluster.compare()
+        cluster._node_options["discard"] = ["Shop.counter"]
+        await cluster.release(UNCOUNTED)
+        await cluster.compare()
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_the_rollback_of_a_name_that_was_added_anew_needs_a_confirmation(way):
+    run(a_renewal_is_rolled_back(way), seed=1)
+
+
 def test_a_member_that_awaits_its_upgrade_restarts_after_the_removal():
     async def main():
         async with Depots("one by one") as cluster:

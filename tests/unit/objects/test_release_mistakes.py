@@ -1,7 +1,9 @@
 """Code neither continues on a deleted value, nor skips or repeats a migration."""
 
 from dataclasses import make_dataclass
+from functools import reduce
 from io import BytesIO
+from types import FunctionType
 
 import pytest
 
@@ -65,6 +67,27 @@ def test_a_release_that_keeps_the_declaration_adds_the_name_anew(path):
 
     assert not errors(ADDED_ANEW[path](), machine)
     assert not deployed(ADDED_ANEW[path](), machine).versions.deleted
+
+
+@pytest.mark.parametrize("path", REMOVALS)
+@pytest.mark.parametrize("is_tidied", [False, True])
+def test_a_name_that_was_added_anew_is_rolled_back_only_with_a_confirmation(path, is_tidied):
+    undeclared, removing = REMOVALS[path]
+    machine = deployed(ADDED_ANEW[path](), after_removal(path))
+    machine = deployed(undeclared(), machine) if is_tidied else machine
+    assert not errors(ADDED_ANEW[path](), machine)
+    assert_refused(removing, machine, "was added anew")
+
+    confirmed = deployed(removing(), machine, [path])
+
+    assert deployed(removing(), confirmed).versions.deleted == [path]
+
+
+@pytest.mark.parametrize("path", REMOVALS)
+def test_a_removal_that_was_rolled_back_is_deployed_again_without_a_confirmation(path):
+    old, removing = REMOVALS[path]
+
+    assert deployed(removing(), deployed(old(), after_removal(path), [path])).versions.deleted == [path]
 
 
 def test_a_migration_adds_anew_what_it_names():
@@ -147,6 +170,33 @@ def test_a_renumbered_migration_does_not_run_again():
     assert_refused(lambda: shop(migrate=double, version=3, a=Counts), migrated(), "has already run")
 
 
+def reordered(*declarations):
+    """The cluster has run `double` and then `count`, and this code has them in the other order."""
+
+    def with_migrations(migrations, *declarations):
+        body = {each.__name__: replog.migration(at)(copy_of(each)) for at, each in migrations.items()}
+        cls = type("Shop", (type(shop(a=Counts, b=Counts)),), body)
+        return reduce(lambda cls, each: each(cls), declarations, cls)()
+
+    def copy_of(function):
+        return FunctionType(function.__code__, globals())
+
+    machine = deployed(with_migrations({2: double, 3: count}), holding(shop(a=Counts), a={"tea": 1}))
+    return lambda: with_migrations({3: count, 4: double}, *declarations), machine
+
+
+def test_a_migration_before_the_last_does_not_run_again():
+    assert_refused(*reordered(), "has already run as the migration to version 2")
+
+
+def test_a_migration_that_is_declared_as_removed_can_run_again():
+    make, machine = reordered(replog.removed(migrations=2))
+
+    deployed(instance := make(), machine)
+
+    assert instance.a == {"tea": 4}
+
+
 def test_a_migration_can_be_renamed_and_get_its_name_back():
     @replog.renamed_from("double")
     def twice(self):
@@ -187,6 +237,10 @@ class Prices(replog.Replicated):
     def clear(self) -> None:
         self.prices.clear()
 
+    @replog.query
+    def count(self) -> int:
+        return len(self.prices)
+
     @replog.migration(2)
     def to_cents(self):
         self.unit *= 100
@@ -225,6 +279,13 @@ def test_an_added_object_waits_for_its_start_although_all_members_have_it():
     assert machine.versions.stored(["TakenPrices"]) is None
     switched(machine)
     assert added.prices == {"tea": 200}
+
+
+def test_the_check_accepts_the_former_code_if_an_added_object_has_never_started():
+    machine = started([source := Dict[str, int](), Mistyped(source)], with_source())
+    machine.announce(machine.announcement(["n1"], {"n1": machine.known_commands()}, follows_code=True))
+
+    assert not errors(Dict[str, int](), machine)
 
 
 def test_cluster_version_15_does_not_skip_the_migration_of_an_added_object():
