@@ -14,8 +14,6 @@ ROOT_PAGES: Final = {
     "cluster/README.md": "checkout.md",
 }
 """Files outside of `docs/` that the site includes, and their paths there."""
-MOVED: Final = "<!-- moved -->"
-"""This marks a page that only forwards the links of earlier releases."""
 
 _CODE_OR_LINK: Final = re.compile(
     r"(?P<fence>^ *`{3,})(?s:.*?)^(?P=fence)|`[^`\n]*`"

@@ -9,12 +9,14 @@ from functools import cache
 from pathlib import Path
 
 import pytest
+from docsite import redirects
 
 from replog.text.source import parse_source
 from tests import ROOT
 from tests.compat.releases import RELEASES
 
 PAGES = (*sorted(ROOT.glob("*.md")), ROOT / "cluster/README.md", *sorted((ROOT / "docs").rglob("*.md")))
+REDIRECTS = {f"docs/{page}": redirect for page, redirect in redirects.load().items()}
 ARCHITECTURE = (ROOT / "docs" / "internals" / "architecture.md").read_text(encoding="utf-8")
 
 
@@ -29,6 +31,17 @@ def anchors_in(text: str, heading: str = "#+") -> set[str]:
 @cache
 def anchors(page: Path) -> set[str]:
     return anchors_in(page.read_text(encoding="utf-8"))
+
+
+def leads_to_a_page(link: str) -> bool:
+    """Whether the file and the anchor exist. `link` is relative to the repository."""
+    path, _, anchor = link.partition("#")
+    return (ROOT / path).exists() and (not anchor or anchor in anchors(ROOT / path))
+
+
+def is_redirected(link: str) -> bool:
+    path, _, anchor = link.partition("#")
+    return path in REDIRECTS and (not anchor or anchor in REDIRECTS[path].sections)
 
 
 @cache
@@ -64,23 +77,27 @@ def test_every_link_leads_somewhere(page: Path) -> None:
     assert broken == []
 
 
+@pytest.mark.parametrize("former", REDIRECTS)
+def test_every_redirect_leads_to_a_page(former: str) -> None:
+    targets = [REDIRECTS[former].page, *REDIRECTS[former].sections.values()]
+
+    assert [each for each in targets if not leads_to_a_page(f"docs/{each}")] == [], (
+        "correct docs/docsite/redirects.toml"
+    )
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("commits", [(), RELEASES], ids=["working tree", "releases"])
 def test_every_link_in_a_message_or_an_alert_leads_somewhere(commits: tuple[str, ...]) -> None:
-    """A page that a release names must stay, at least as a page that forwards the reader."""
+    """A page that a release names must stay, or have a redirect. Current code needs no redirect."""
     pattern = r"docs/[a-z/-]+\.md(#[a-z0-9_-]+)?"
     command = ["git", "grep", "-ohE", pattern, *commits, "--", "replog", "cluster", "examples", ":!*.md"]
     links = set(subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout.split())
     if commits:  # only internal docstrings and the benchmark's output path named these pages
         links -= {"docs/benchmarks.md", "docs/history.md"}
+        links = {link for link in links if not is_redirected(link)}
 
-    broken = []
-    for link in sorted(links):
-        path, _, anchor = link.partition("#")
-        if not (ROOT / path).exists() or (anchor and anchor not in anchors(ROOT / path)):
-            broken.append(link)
-
-    assert broken == []
+    assert [link for link in sorted(links) if not leads_to_a_page(link)] == []
 
 
 @pytest.mark.long
@@ -90,10 +107,10 @@ def test_every_page_and_section_of_the_latest_release_can_still_be_linked() -> N
 
     pages = [path for path in git("ls-tree", "-r", "--name-only", RELEASES[-1], "docs").split() if path.endswith(".md")]
 
+    sections = [f"{path}#{name}" for path in pages for name in anchors_in(git("show", f"{RELEASES[-1]}:{path}"), "##+")]
+
     assert pages
-    assert [path for path in pages if not (ROOT / path).exists()] == []
-    lost = {path: anchors_in(git("show", f"{RELEASES[-1]}:{path}"), "##+") - anchors(ROOT / path) for path in pages}
-    assert {path: names for path, names in lost.items() if names} == {}
+    assert [link for link in sorted(pages + sections) if not leads_to_a_page(link) and not is_redirected(link)] == []
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
