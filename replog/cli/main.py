@@ -7,7 +7,7 @@
     2    invalid usage or input; nothing was changed
     130  interrupted by Ctrl-C
 
-Each module in `MODULES` defines its commands as `app`.
+Each module in `MODULES` defines its commands as `app`. `_TASKS` groups them in the help.
 """
 
 from __future__ import annotations
@@ -16,9 +16,10 @@ import os
 import sys
 from collections.abc import Callable, Sequence
 from importlib import import_module
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import typer
+from typer.core import TyperGroup
 
 from replog.cli.exit_codes import EXIT_FAILURE, EXIT_INTERRUPTED, EXIT_USAGE, NegativeAnswer
 from replog.cli.groups import Commands
@@ -50,6 +51,29 @@ MODULES: Final = (
 
 _ABOUT: Final = "Run and operate a Raft cluster, its key-value store and its write-ahead log."
 
+_TASKS: Final = {
+    "Start and deploy a cluster": ("up", "init", "compose", "serve", "config", "cert", "check"),
+    "Read and write data": ("objects", "kv", "sql", "events", "etcd"),
+    "Operate a cluster": ("status", "member", "transfer-leader", "alarm"),
+    "Back up and restore": ("backup", "snapshot"),
+    "Repair and recover": ("scrub", "accept", "reset", "moved", "recover", "wal"),
+}
+"""The headings of `replog --help`, and the commands under each."""
+
+
+class _GroupedByTask(TyperGroup):
+    """The top-level command, whose help has one list of commands for each task."""
+
+    # The module of the context and the formatter differs between typer versions.
+    def format_commands(self, ctx: Any, formatter: Any) -> None:  # noqa: ARG002 - typer's interface
+        width = max(map(len, self.commands))  # aligns the summaries of all lists
+        for task, names in _TASKS.items():
+            # `make_app` may have loaded the commands of only one module.
+            rows = [(name.ljust(width), self.commands[name].short_help) for name in names if name in self.commands]
+            if rows:
+                with formatter.section(task):
+                    formatter.write_dl(rows)
+
 
 def make_app(word: str = "") -> typer.Typer:
     """Build the command tree.
@@ -59,6 +83,7 @@ def make_app(word: str = "") -> typer.Typer:
     """
     app = Commands(
         name="replog",
+        cls=_GroupedByTask,
         help=_ABOUT,
         epilog="Start a local cluster with `replog up`. Other commands, such as `replog kv put` and `replog "
         "status`, find it when you run them in the same directory.",

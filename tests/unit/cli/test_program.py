@@ -1,5 +1,6 @@
 """The program `replog` in its first moments."""
 
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -52,5 +53,17 @@ def test_no_list_of_commands_cuts_a_summary_short() -> None:
     groups = [typer.main.get_command(make_app())]
     for group in groups:
         text = group.get_help(typer.Context(group, terminal_width=60))
-        assert "..." not in text.partition("Commands:")[2]
+        assert "..." not in text.partition("Show this message and exit.")[2]
         groups += [each for each in group.commands.values() if hasattr(each, "commands")]
+
+
+def test_the_help_lists_each_command_once_under_its_task() -> None:
+    program = typer.main.get_command(make_app())
+
+    text = program.get_help(typer.Context(program, terminal_width=200))
+
+    lists = dict(re.findall(r"(?m)^(\w.*):\n((?:  \w.*\n)+)", text))
+    tasks = {task: [line.split()[0] for line in lines.splitlines()] for task, lines in lists.items()}
+    assert sorted(name for names in tasks.values() for name in names) == sorted(program.commands)
+    assert tasks["Back up and restore"] == ["backup", "snapshot"]
+    assert all(command.short_help in text for command in program.commands.values())
