@@ -6,7 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
-from itertools import chain
+from itertools import chain, takewhile
 from time import perf_counter, thread_time
 from typing import Any, Final, NamedTuple, Protocol
 
@@ -316,13 +316,12 @@ class Hosted:
             if changed not in self._differed:
                 self._differed.add(changed)
                 logger.error(
-                    "%s.%s became %.100r, and %.100r when the same commands ran again, so the nodes have different"
+                    "%s.%s became %s, and %s when the same commands ran again, so the nodes have different"
                     " states. A command has used randomness, a clock or external state, or the object was changed"
                     " outside a command. %s%s",
                     self.name,
                     changed,
-                    vars(self.instance)[changed],
-                    state.get(changed),
+                    *_excerpts(repr(vars(self.instance)[changed]), repr(state.get(changed))),
                     f"{self._host.cause_of_drift(changed)}. " if self._verifies else "",
                     REPLACEMENTS,
                 )
@@ -603,3 +602,9 @@ def _wakes_at(instance: Replicated) -> int | None:
     if time is not None and type(time) is not int:
         raise TypeError(f"{instance!r} found {type(time).__name__} {time!r:.40} in wakes_at, allowed: an int or None")
     return time
+
+
+def _excerpts(one: str, other: str) -> list[str]:
+    """Return at most 100 characters of each text, around the first one in which they differ."""
+    same = sum(takewhile(bool, map(str.__eq__, one, other)))
+    return [each[:100] if same < 80 else f"...{each[same - 50 : same + 50]}" for each in (one, other)]

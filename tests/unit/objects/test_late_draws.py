@@ -57,6 +57,17 @@ def test_a_command_that_later_draws_a_number_or_asks_a_clock_is_named(
     assert watchdog.calls == 3 * CALLS, "nobody is stopped by it"
 
 
+def test_the_error_shows_where_long_values_differ(caplog: pytest.LogCaptureFixture) -> None:
+    watchdog = Watchdog()
+    watchdog.alarms = [0.5] * 40
+
+    run(alone(watchdog), encoded(watchdog.beat))
+
+    one, other = caplog.records[0].args[2:4]
+    assert one != other
+    assert len(one) < 110
+
+
 @pytest.mark.long
 def test_commands_that_do_the_same_each_time_are_not_blamed(caplog: pytest.LogCaptureFixture) -> None:
     accounts = Accounts()
