@@ -309,6 +309,10 @@ class Code:
         checks = self._mistakes.revivals, self._mistakes.outdated_removals
         return list(dict.fromkeys(each for check in checks for each in check(versions, self.discard)))
 
+    def early_reads(self, versions: Versions) -> list[str]:
+        """Return a note for each migration that sees another object before that one's migration."""
+        return list(dict.fromkeys(self._mistakes.early_reads(versions)))
+
     def add_history(self, news: Announcement, versions: Versions) -> None:
         """Let `news` state the removals and migrations of this code, unless it is refused."""
         if not self.mistakes(versions):

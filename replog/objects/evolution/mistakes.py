@@ -127,6 +127,20 @@ class Mistakes:
             if version in known and _is_edited(own, known[version]):
                 yield remedies.edited_migration(f"{name}.{own.names[0]}", stored.version)
 
+    def early_reads(self, versions: Versions) -> Iterator[str]:
+        """Yield a message for each pending migration that reads an object which migrates too."""
+        pending = {
+            name: _pending(lineage, stored, lineage.newest)
+            for name, lineage in self._lineages.items()
+            if (stored := versions.stored(lineage.names)) is not None
+        }
+        names = {id(lineage.newest.hosted.instance): name for name, lineage in self._lineages.items()}
+        for name, lineage in self._lineages.items():
+            for migration in pending.get(name, _migrations(lineage).values()):
+                for attribute, other in lineage.newest.hosted.instance._replog_references.items():
+                    if pending.get(source := names.get(id(other), "")) and attribute in names_used(migration.function):
+                        yield remedies.early_read(f"{name}.{migration.function.__name__}", source)
+
     def _pairs(
         self, versions: Versions
     ) -> Iterator[tuple[str, Stored, int, KnownMigration, dict[int, KnownMigration]]]:

@@ -132,6 +132,13 @@ def repeated_migration(migration: str, version: int, earlier: int) -> str:
     )
 
 
+def early_read(migration: str, source: str) -> str:
+    return (
+        f"{migration} reads {source} as it is before its own pending migrations. If it needs their results, first"
+        " deploy a release that has only those"
+    )
+
+
 def edited_migration(migration: str, stored_version: int) -> str:
     return (
         f"{migration} has changed since it ran, and does not run again. If the data needs that change, make it in a"

@@ -270,6 +270,17 @@ def test_an_added_object_starts_before_its_first_migration_that_reads_another(cl
     assert machine.versions.admitted[f"{cls.__name__}.clear"]
 
 
+def test_the_check_notes_a_migration_that_reads_an_object_before_its_migration():
+    def notes(after):
+        objects = [source := shop(migrate=double, a=Counts), TakenPrices(source)]
+        return ObjectMachine(objects).code.early_reads(after.versions)
+
+    (note,) = notes(deployed(shop(a=Counts)))
+
+    assert "TakenPrices.take_over reads Shop as it is before" in note
+    assert not notes(migrated())
+
+
 def test_an_added_object_waits_for_its_start_although_all_members_have_it():
     added = TakenPrices(source := Dict[str, int]())
     machine = started([source, added], with_source())
