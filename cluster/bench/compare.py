@@ -30,6 +30,13 @@ WIDTHS = (1, 64, 1024, 4096)
 _SCRIPT_PEERS = ("hashicorp", "etcd", "pysyncobj")
 _SCRIPT_SECONDS_MAX = 600
 COMPARABLE = "replog (embedded, counter)"
+BATCH = 64
+"""The commands in one `propose_many` of the series that is compared with other libraries."""
+BATCHED = "replog (propose_many)"
+BATCHED_NOTE = (
+    f"`propose_many` sends {BATCH} commands per call. Its rates and its numbers in flight count commands,\n"
+    "and its latency is that of a whole call. All other rows have one call per command."
+)
 CHART_TITLE = "Three nodes on one machine, 100-byte commands"
 
 Say = Callable[[str], None]
@@ -45,6 +52,17 @@ class Series:
     batch: int = 1
     operation: str = "write"
     widths: tuple[int, ...] = WIDTHS
+    """The numbers of calls in flight."""
+    compared_as: str = ""
+    """If set, the rows have this name and count commands in flight, as those of the peers do."""
+
+
+def comparable_series(widths: Sequence[int]) -> list[Series]:
+    """Single and batched writes, each with as many commands in flight as the peers have."""
+    single = Series(name="embedded, counter", widths=tuple(widths))
+    calls = tuple(width // BATCH for width in widths if width % BATCH == 0)
+    batched = Series(name="embedded, counter, propose_many", batch=BATCH, widths=calls, compared_as=BATCHED)
+    return [single, batched] if calls else [single]
 
 
 SERIES = (
@@ -124,7 +142,8 @@ async def _ours(found: Comparison, kind: Series, seconds: float, directory: str 
     with tempfile.TemporaryDirectory(prefix="replog-compare-", dir=directory) as where:
         try:
             async for result in run_bench(where, runs):
-                found.add(result)
+                renamed = {"system": kind.compared_as, "in_flight": result["in_flight"] * kind.batch}
+                found.add(result | renamed if kind.compared_as else result)
         except (ReplogError, OSError) as error:
             found.failures.append(f"replog, {kind.name}: {error}")
 
@@ -205,7 +224,7 @@ def table(found: Comparison) -> str:
     for (system, width), rows in found.rows.items():
         rates = [row["ops_per_second"] for row in rows]
         best = found.best_peer(width)
-        ratio = f"{median(rates) / best:.2f}" if best and system == COMPARABLE else ""
+        ratio = f"{median(rates) / best:.2f}" if best and rows[0]["system"] in (COMPARABLE, BATCHED) else ""
         durable = "" if rows[0]["durable"] else " (not durable)"
         latencies = _median_of(rows, "p50_ms", "mean_ms"), _median_of(rows, "p99_ms")
         lines.append(row(system + durable, f"{width:,}", with_range(rates), *latencies, ratio))

@@ -175,7 +175,7 @@ async def _compare(run: Run, libraries: Sequence[Peer]) -> Comparison:
         seconds=1,  # PySyncObj may finish nothing in less
         peers=None,
         say=progress,
-        series=[compare.Series(name="embedded, counter", widths=tuple(run.widths))],
+        series=compare.comparable_series(run.widths),
         libraries=libraries,
         widths=run.widths,
         directory=run.directory,
@@ -189,14 +189,14 @@ async def _libraries(run: Run) -> Lines:
     found = await _compare(run, PEERS)
     chart = picture(found, compare.CHART_TITLE)
     await asyncio.to_thread(Path(run.directory, CHART.name).write_text, chart, encoding="utf-8")
-    yield compare.table(found)
+    yield f"{compare.table(found)}\n\n{compare.BATCHED_NOTE}"
 
 
 async def _delays(run: Run) -> Lines:
     delays.preload(run.directory)
     found = await _compare(run, [OPENRAFT])
     delays.check_applied(found)
-    yield compare.table(found)
+    yield f"{compare.table(found)}\n\n{compare.BATCHED_NOTE}"
 
 
 async def _bytecodes(run: Run) -> Lines:
@@ -287,8 +287,8 @@ SECTIONS: Final = {
     "sustained": Section(_sustained, 280, [_recent_etcd]),
     "slower-disks": Section(_slower_disks, 450, [_recent_etcd, _COMPILER], chart=LATENCY_CHART),
     "etcd": Section(_etcd, 120, [_recent_etcd, _program("h2load", "nghttp2-client")]),
-    "libraries": Section(_libraries, 180, [*_BUILDS.values()], chart=CHART),
-    "delays": Section(_delays, 100, [_BUILDS[OPENRAFT], _COMPILER]),
+    "libraries": Section(_libraries, 215, [*_BUILDS.values()], chart=CHART),
+    "delays": Section(_delays, 135, [_BUILDS[OPENRAFT], _COMPILER]),
     "failover": Section(lambda run: failover(run.directory, times=run.pick(15, 1), etcd=run.etcd), 55, [_recent_etcd]),
     "silent-leader": Section(_silent_leader, 200, [_recent_etcd]),
     "engines": Section(_engines, 210, [_recent_etcd, _disk_engine]),

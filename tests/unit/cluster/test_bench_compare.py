@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.bench.compare import compare, report
+from cluster.bench.compare import comparable_series, compare, report
 from cluster.bench.machine import machine
 from cluster.bench.peers import Peer
 from cluster.bench.picture import apart, picture
@@ -56,6 +56,26 @@ def test_reads_and_other_workloads_get_no_ratio_to_the_writes_of_a_peer(found):
         found.add(a_row(system, 1024, 300_000))
 
         assert f"| {system} | 1,024 | 300,000 (300,000–300,000) | 1.00 | 2.00 |  |" in report(found, {})
+
+
+async def test_propose_many_is_compared_at_the_same_number_of_commands_in_flight(monkeypatch):
+    calls = []
+
+    async def run_bench(directory, runs):
+        for run in runs:
+            calls.append((run.in_flight, run.batch))
+            yield a_row("replog (embedded, counter)", run.in_flight, 1000 * run.batch, batch=run.batch)
+
+    monkeypatch.setattr("cluster.bench.compare.run_bench", run_bench)
+    series = comparable_series([1, 64, 1024])
+
+    found = await compare(rounds=1, seconds=0.1, peers=None, say=lambda _: None, series=series, libraries=())
+    found.add(a_row("openraft", 1024, 32_000))
+
+    assert calls == [(1, 1), (64, 1), (1024, 1), (1, 64), (16, 64)]
+    assert "| replog (propose_many) x 64 | 1,024 | 64,000 (64,000–64,000) | 1.00 | 2.00 | 2.00 |" in report(found, {})
+    assert found.best_peer(1024) == 32_000
+    assert "replog (propose_many) x 64" in picture(found, "")
 
 
 NODE = """
