@@ -57,16 +57,24 @@ def headline(blocks: Mapping[str, str]) -> str:
 
     lines = [header("Workload", "replog", "etcd", "openraft (Rust)")]
     for name, load, column in (
-        ("Mixed requests/s for a minute, with TLS, 64 in flight", "64 in flight", "Requests/s"),
-        ("The same at 2,000 requests/s: p99, ms", "2,000 requests/s", "p99,"),
+        (
+            "Requests/s for a minute: half puts, half linearizable reads, TLS, 64 in flight",
+            "64 in flight",
+            "Requests/s",
+        ),
+        ("p99 in ms: the same mix at 2,000 requests/s", "2,000 requests/s", "p99,"),
     ):
         lines.append(row(name, *(cell("sustained", f"{load};{each}[^;]*", column) for each in ("replog", "etcd")), ""))
     rates = (cell("slower-disks", f"2 ms;64 in flight;{each}[^;]*", "Requests/s") for each in ("replog", "etcd"))
-    lines.append(row("Mixed requests/s with 2 ms added to each sync, 64 in flight", *rates, ""))
+    lines.append(row("Requests/s: the same mix with 2 ms added to each sync, 64 in flight", *rates, ""))
     peaks = (cell("etcd", "put;1,024", f"{each}.*requests/s") for each in ("replog", "etcd"))
-    lines.append(row("Peak puts/s, 1,024 in flight", *peaks, ""))
-    pauses = (cell("failover", f"{each}[^;]*;etcd client", "Median") for each in ("replog", "etcd"))
-    lines.append(row("Writes resume after the leader's process dies", *pauses, ""))
+    lines.append(row("Peak puts/s: one key, no TLS, 1,024 in flight", *peaks, ""))
     ours, theirs = (cell("libraries", f"{re.escape(each)};1,024", "Operations/s") for each in (COMPARABLE, "openraft"))
-    lines.append(row("Embedded writes/s, 1,024 in flight", ours, "", theirs))
+    lines.append(row("Peak writes/s: a counter in the leader's process, no TLS, 1,024 in flight", ours, "", theirs))
+    for name, section in (
+        ("Median failover: the leader's process is killed", "failover"),
+        ("Median failover: the leader goes silent, as when its machine is lost", "silent-leader"),
+    ):
+        pauses = (cell(section, f"{each}[^;]*;etcd client", "Median") for each in ("replog", "etcd"))
+        lines.append(row(name, *pauses, ""))
     return "\n".join(lines)

@@ -142,9 +142,18 @@ def test_the_headline_takes_its_medians_from_the_tables():
 
     table = headline({"etcd": beside_etcd.table(ours, etcd), "libraries": compare.table(found)})
 
-    assert "puts/s, 1,024 in flight | 7,000 | 5,000 |" in table
-    assert "writes/s, 1,024 in flight | 11 |  | 22 |" in table
-    assert f"dies | {NOT_MEASURED} | {NOT_MEASURED} |" in table
+    assert "one key, no TLS, 1,024 in flight | 7,000 | 5,000 |" in table
+    assert "process, no TLS, 1,024 in flight | 11 |  | 22 |" in table
+    assert f"killed | {NOT_MEASURED} | {NOT_MEASURED} |" in table
+
+
+def test_the_headline_has_the_failover_after_a_lost_machine_beside_that_after_a_kill():
+    rows = "| System | Client | Median |\n| replog | etcd client | {} ms |\n| etcd 3.5 | etcd client | {} ms |"
+
+    *_, killed, lost = headline({"failover": rows.format(1, 2), "silent-leader": rows.format(3, 4)}).splitlines()
+
+    assert killed.endswith("process is killed | 1 ms | 2 ms |  |")
+    assert lost.endswith("machine is lost | 3 ms | 4 ms |  |")
 
 
 def test_the_wal_benchmark_has_the_published_rows():
