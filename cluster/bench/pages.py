@@ -1,13 +1,14 @@
-"""Writes the generated blocks of the benchmarks page, its charts, and the README's figures.
+"""Writes the generated blocks of the benchmarks page, its charts, and the figures quoted elsewhere.
 
-A block lies between ``<!-- bench: NAME -->`` and ``<!-- /bench -->``. The README's block is derived
-from the page, so the two agree after any section is measured again.
+A block lies between ``<!-- bench: NAME -->`` and ``<!-- /bench -->``. The blocks of the README and
+of the scaling guide are derived from the page, so they agree after any section is measured again.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -19,6 +20,7 @@ PAGE: Final = Path("docs/internals/benchmarks.md")
 CHART: Final = Path("docs/images/comparison.svg")
 LATENCY_CHART: Final = Path("docs/images/latency.svg")
 README: Final = Path("README.md")
+SCALING_GUIDE: Final = Path("docs/scaling.md")
 NOT_MEASURED: Final = "**Not measured.**"
 _BLOCK: Final = re.compile(r"<!-- bench: ([\w-]+) -->((?:(?!<!-- bench:).)*?)<!-- /bench -->", re.DOTALL)
 
@@ -28,9 +30,11 @@ def read_blocks(path: Path) -> dict[str, str]:
 
 
 def write_blocks(root: Path, blocks: Mapping[str, str]) -> None:
-    """Replace these blocks of the page, and update the README."""
+    """Replace these blocks of the page, and update the README and the scaling guide."""
     _replace(root / PAGE, blocks)
-    _replace(root / README, {"headline": headline(read_blocks(root / PAGE))})
+    measured = read_blocks(root / PAGE)
+    _replace(root / README, {"headline": headline(measured)})
+    _replace(root / SCALING_GUIDE, {"ceilings": ceilings(measured)})
 
 
 def _replace(path: Path, blocks: Mapping[str, str]) -> None:
@@ -43,18 +47,20 @@ def _replace(path: Path, blocks: Mapping[str, str]) -> None:
     path.write_text(_BLOCK.sub(block, path.read_text(encoding="utf-8")), encoding="utf-8")
 
 
+def _figure(blocks: Mapping[str, str], section: str, labels: str, column: str) -> str:
+    """A figure of the first table, without its range. `labels` and `column` are patterns."""
+    columns, *rows = cells_of(blocks.get(section, "")) or [[]]
+    for cells in rows:
+        if re.match(f"{labels};", ";".join(cells)):
+            for name, figure in zip(columns, cells, strict=True):
+                if re.match(column, name):
+                    return figure.partition(" (")[0]
+    return NOT_MEASURED
+
+
 def headline(blocks: Mapping[str, str]) -> str:
     """The README's table."""
-
-    def cell(section: str, labels: str, column: str) -> str:
-        """A figure without its range. `labels` and `column` are patterns."""
-        columns, *rows = cells_of(blocks.get(section, "")) or [[]]
-        for cells in rows:
-            for name, figure in zip(columns, cells, strict=True):
-                if re.match(f"{labels};", ";".join(cells)) and re.match(column, name):
-                    return figure.partition(" (")[0]
-        return NOT_MEASURED
-
+    cell = partial(_figure, blocks)
     lines = [header("Workload", "replog", "etcd", "openraft (Rust)")]
     for name, load, column in (
         (
@@ -77,4 +83,31 @@ def headline(blocks: Mapping[str, str]) -> str:
     ):
         pauses = (cell(section, f"{each}[^;]*;etcd client", "Median") for each in ("replog", "etcd"))
         lines.append(row(name, *pauses, ""))
+    return "\n".join(lines)
+
+
+def ceilings(blocks: Mapping[str, str]) -> str:
+    """The table of write rates in the guide on outgrowing one cluster."""
+    lines = [header("Service", "Load", "Per second", labels=2)]
+
+    def add(service: str, load: str, anchor: str, figure: str) -> None:
+        lines.append(row(service, f"[{load}](internals/benchmarks.md#{anchor})", figure))
+
+    cell = partial(_figure, blocks)
+    rate = cell("sustained", "64 in flight;replog", "Requests/s")
+    add("Key-value store, etcd's API", "Half puts and half reads, 64 in flight", "a-sustained-load-beside-etcd", rate)
+    rate = cell("etcd", "put;1", "replog, requests/s")
+    add("Key-value store, etcd's API", "Puts, one at a time", "peak-throughput-beside-etcd", rate)
+    rate = cell("engines", "Puts/s, 1,024 in flight", "replog, disk")
+    add("Key-value store, etcd's API", "Puts to the disk engine, 1,024 in flight", "storage-engines-and-restart", rate)
+    rate = cell("workloads", "Client puts with mTLS", "1,024 in flight")
+    add("Key-value store, native client", "Puts, 1,024 in flight", "native-apis", rate)
+    rate = cell("workloads", "Embedded puts to a replicated object", "1,024 in flight")
+    add("Replicated objects, embedded", "Small commands, 1,024 in flight", "native-apis", rate)
+    rate = cell("events", "Appends, 1,024 in flight", "replog")
+    add("Event log", "Appends, 1,024 in flight", "event-log", rate)
+    rate = cell("sql", "SQL inserts from threads, 64 in flight", "Per second")
+    add("SQL", "Inserts, 64 in flight", "sql", rate)
+    rate = cell("postgres", "0 ms;Transactions;8", "replog")
+    add("SQL", "Transactions from eight processes", "sql-beside-postgresql", rate)
     return "\n".join(lines)

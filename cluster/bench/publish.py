@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from cluster.bench.machine import machine, server_versions
-from cluster.bench.pages import CHART, NOT_MEASURED, PAGE, README, read_blocks, write_blocks
+from cluster.bench.pages import CHART, NOT_MEASURED, PAGE, README, SCALING_GUIDE, read_blocks, write_blocks
 from cluster.bench.picture import picture
 from cluster.bench.processes import Stolen
 from cluster.bench.rows import Comparison
@@ -123,7 +123,7 @@ def _as_sentence(description: str) -> str:
 def _copy_pages(root: Path) -> Path:
     """The figures of a quick run are meaningless, so they go to a copy."""
     copy = root / "build" / "bench"
-    for path in (PAGE, CHART, README):
+    for path in (PAGE, CHART, README, SCALING_GUIDE):
         (copy / path).parent.mkdir(parents=True, exist_ok=True)
         shutil.copyfile(root / path, copy / path)
     return copy

@@ -1,6 +1,6 @@
 """The published figures are those that `python -m cluster bench --publish` writes."""
 
-from cluster.bench.pages import NOT_MEASURED, PAGE, README, headline, read_blocks
+from cluster.bench.pages import NOT_MEASURED, PAGE, README, SCALING_GUIDE, ceilings, headline, read_blocks
 from cluster.bench.sections import SECTIONS
 from tests import ROOT
 
@@ -15,5 +15,11 @@ def test_the_readme_has_the_figures_of_the_page():
     assert read_blocks(ROOT / README) == {"headline": headline(BLOCKS)}
 
 
+def test_the_scaling_guide_has_the_figures_of_the_page():
+    assert read_blocks(ROOT / SCALING_GUIDE) == {"ceilings": ceilings(BLOCKS)}
+
+
 def test_every_section_was_measured():
-    assert [name for name, text in (BLOCKS | read_blocks(ROOT / README)).items() if NOT_MEASURED in text] == []
+    blocks = BLOCKS | read_blocks(ROOT / README) | read_blocks(ROOT / SCALING_GUIDE)
+
+    assert [name for name, text in blocks.items() if NOT_MEASURED in text] == []

@@ -20,6 +20,7 @@ from types import SimpleNamespace
 import pytest
 
 import replog
+from replog.client.admin import AdminClient, add_learner
 from replog.events import EventLogService
 from replog.server import config_file
 from replog.server.local import LocalCluster
@@ -309,3 +310,62 @@ def test_the_event_log_samples_run():
             assert [each.version async for each in log.read("account-4")] == [900]
 
     run(main(), seed=1)
+
+
+# -- scaling.md --
+
+
+def test_a_read_replica_answers_without_the_voters_until_its_state_is_too_old(guide):
+    source = sample("docs/scaling.md", "follow_leader=False")
+
+    async def main():
+        cluster = VirtualCluster(guide["Flags"], count=4)
+        voters = {name: cluster.addresses[name] for name in ("n1", "n2", "n3")}
+        cluster.config = dataclasses.replace(cluster.config, initial_members=voters)
+        await cluster.start(*voters)
+        cluster.config = dataclasses.replace(cluster.config, initial_members={})
+        async with contextlib.AsyncExitStack() as stack:
+            stack.push_async_callback(cluster.stop)
+            await cluster.start("n4")
+            leader = await cluster.leader()
+            admin = await stack.enter_async_context(AdminClient(voters[leader]))
+            await admin.change_membership([add_learner("n4", cluster.addresses["n4"], stays=True)])
+            guide["flags"] = guide["Flags"]()
+            await cluster.nodes[leader].call(guide["flags"].put, "dark", True)
+            await asyncio.sleep(2)
+            for name in voters:
+                cluster.kill(name)
+            read = source.replace("10.0.0.4:7000", cluster.addresses["n4"])
+
+            await execute(read, guide)
+            assert guide["dark"] is True
+
+            await asyncio.sleep(6)
+            with pytest.raises(replog.errors.Unavailable):
+                await execute(read, guide)
+
+    run(main(), seed=1)
+
+
+@pytest.mark.slow
+async def test_the_partitioned_program_stores_each_customer_in_one_cluster(tmp_path):
+    program = sample("docs/scaling.md", "def cluster_of")
+    stored = {}
+    with contextlib.ExitStack() as stack:
+        clusters = {}
+        for name, ports in (("red", "700"), ("blue", "701")):
+            cluster = clusters[name] = stack.enter_context(LocalCluster.create(str(tmp_path / name), 1, secure=True))
+            cluster.start_all()
+            program = re.sub(rf'127\.0\.0\.1:{ports}\d(?=")', cluster.nodes["n1"].address, program)
+        for cluster in clusters.values():
+            await cluster.wait_serving()
+
+        printed = run_program(program, tmp_path)
+
+        for name, cluster in clusters.items():
+            async with replog.kv.KeyValueClient(cluster.client()) as store:
+                stored[name] = [item.key.removesuffix(b"/plan") async for item in store.scan(b"")]
+            await cluster.disconnect()
+
+    assert all(stored.values())
+    assert printed.splitlines() == sorted(f"{each} {name} b'free'" for name in stored for each in stored[name])

@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 from cluster.bench import beside_etcd, compare
-from cluster.bench.pages import CHART, NOT_MEASURED, PAGE, README, headline, read_blocks, write_blocks
+from cluster.bench.pages import CHART, NOT_MEASURED, PAGE, README, SCALING_GUIDE, headline, read_blocks, write_blocks
 from cluster.bench.picture import latency_picture
 from cluster.bench.publish import publish
 from cluster.bench.rows import Comparison
@@ -36,6 +36,7 @@ def prepare(root, *names):
     block = "prose\n<!-- bench: {} -->\n| old |\n<!-- /bench -->\n".format
     (root / PAGE).write_text("".join(map(block, ["machine", *names])))
     (root / README).write_text(block("headline"))
+    (root / SCALING_GUIDE).write_text(block("ceilings"))
     sections = {
         name: Section(None, 1 if name == "hangs" else 10**6, chart=CHART if name == names[0] else None)
         for name in names
@@ -45,7 +46,7 @@ def prepare(root, *names):
 
 
 def contents(root):
-    return "".join((root / path).read_text() for path in (PAGE, README, CHART))
+    return "".join((root / path).read_text() for path in (PAGE, README, SCALING_GUIDE, CHART))
 
 
 def test_each_section_is_written_before_the_next_starts(tmp_path):
@@ -55,7 +56,7 @@ def test_each_section_is_written_before_the_next_starts(tmp_path):
     assert (blocks["a"], blocks["b"]) == ("| new a | full | after 0 |", "| new b | full | after 1 |")
     assert "| Processor |" in blocks["machine"]
     assert (tmp_path / CHART).read_text() == "new chart"
-    assert contents(tmp_path).count("prose\n") == 4
+    assert contents(tmp_path).count("prose\n") == 5
 
 
 @pytest.mark.parametrize("name", ["fails", "hangs", "silent"])
