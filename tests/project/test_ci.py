@@ -192,3 +192,11 @@ def test_the_contributors_guide_names_existing_steps_for_every_package():
 
     assert {path.parent.name for path in ROOT.glob("replog/*/__init__.py")} <= changed
     assert needed == set(listed("full")) - set(listed())
+
+
+def test_the_first_check_of_contributing_names_tests_that_exist():
+    folders = re.findall(r"(tests/\w+)/\{(.+?)\}", (ROOT / "CONTRIBUTING.md").read_text())
+    paths = [f"{folder}/{name}" for folder, names in folders for name in names.split(",")]
+
+    assert paths
+    assert [path for path in paths if not (ROOT / path).exists()] == []
