@@ -13,6 +13,7 @@ For 1 and 2, one line that starts with ``replog:`` is written to stderr, or a JS
 from __future__ import annotations
 
 import asyncio
+import atexit
 import contextlib
 import gc
 import json
@@ -256,10 +257,18 @@ def quieten_garbage_collection() -> None:
 
     Objects created at startup live as long as the process, so they are frozen. Commands in flight
     allocate many objects, but no cyclic garbage.
+
+    The later objects are frozen at the exit. The interpreter would otherwise search them for cycles
+    several times, which takes longer with a large state than the node needs to stop.
     """
+    _freeze_live_objects()
+    gc.set_threshold(50_000, 20, 50)
+    atexit.register(_freeze_live_objects)
+
+
+def _freeze_live_objects() -> None:
     gc.collect()
     gc.freeze()
-    gc.set_threshold(50_000, 20, 50)
 
 
 def _has_launcher() -> bool:

@@ -218,6 +218,44 @@ async def test_the_exit_waits_for_a_clean_up_but_not_for_a_task_that_goes_on(tmp
     assert [line for line in lines if line not in said] == []
 
 
+GROWING = """
+import atexit, gc
+
+class Cycle:
+    def __del__(self):
+        print("the garbage is finalized", file=sys.stderr)
+
+class Growing(Tally):
+    def apply(self, entry):
+        Growing.record = self.record = [entry.index]
+        garbage = Cycle()
+        garbage.itself = garbage
+        return b""
+
+@atexit.register
+def report():
+    print("the state is searched:", any(each is Growing.record for each in gc.get_objects()), file=sys.stderr)
+"""
+
+
+async def test_the_exit_finalizes_garbage_but_does_not_search_the_state_again_and_again(tmp_path):
+    (tmp_path / "app.py").write_text(WITH_SERVICE + GROWING)
+    port = free_ports(1)[0]
+
+    with serve(tmp_path, "app:Growing", port) as process:
+        try:
+            assert any("this is replog" in line for line in process.stderr)
+            async with ReplogClient([f"127.0.0.1:{port}"]) as client:
+                await client.propose(b"", timeout=40)
+            process.send_signal(signal.SIGTERM)
+            said = process.stderr.read()
+        finally:
+            process.kill()
+
+    assert "the state is searched: False" in said
+    assert "the garbage is finalized" in said
+
+
 def test_the_application_can_end_the_process_outside_its_hooks(tmp_path):
     (tmp_path / "app.py").write_text(WITH_SERVICE + LEAVING)
 
