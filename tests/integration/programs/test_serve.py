@@ -149,7 +149,9 @@ class Served(Tally, HasServices):
 """
 )
 STUBBORN = """
-import atexit, threading
+import atexit
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from replog.server import event_loop
 
 event_loop._CLOSE_SECONDS_MAX = 2
@@ -157,8 +159,10 @@ atexit.register(print, "atexit has run", file=sys.stderr)
 
 
 def upload():
-    while threading.main_thread().is_alive():
-        time.sleep(0.05)
+    with suppress(RuntimeError):  # an executor refuses work once the interpreter exits
+        pool = ThreadPoolExecutor(1)
+        while True:
+            pool.submit(time.sleep, 0.05).result()
     print("the thread has finished", file=sys.stderr)
 
 
