@@ -26,6 +26,8 @@ FOLDERS = ("integration", *(f"unit/{name}" for name in ("backup", "client", "kv"
 FAKES = ("tests/integration/served_node.py",)
 """Fakes of internal interfaces. They must match the new wheel, so the present ones are used."""
 MOVED: dict[str, str] = {
+    "Application.quiet(machine).restore": "Application.quiet(machine).loader.restore",
+    'Watchdog("n1", lambda: 0)': 'Watchdog("n1", lambda: 0, None)',
     "replog.bridge.embedded": "replog.node.embedded_objects",
     "replog.client_link": "replog.service.client_link",
     "replog.leases": "replog.service.leases",
@@ -36,7 +38,7 @@ MOVED: dict[str, str] = {
     "replog.statemachine import Digest": "replog.statemachine.digests import Digest",
     "replog.statemachine import finish": "replog.statemachine.digests import finish",
 }
-"""Text to replace in the release's files, when an internal name that they import has moved."""
+"""Text to replace in the release's files, when an internal name that they use has changed."""
 EXCLUDED: dict[str, str] = {
     "tests/unit/kv/test_client_mistakes.py::test_taking_a_failed_swap": "the advice is logged, for -W error",
     "tests/unit/objects/test_direct_calls.py::test_a_direct_command_on": "the advice is logged, for -W error",
