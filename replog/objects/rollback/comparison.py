@@ -7,6 +7,7 @@ faster than copying them.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterable
 from contextlib import suppress
 from datetime import date, timedelta
 from decimal import Decimal
@@ -108,7 +109,9 @@ def _have_no_aliases(
     cls: type, live: list[Any], shadow: list[Any], unshared: int, other_references: int, seen: set[int]
 ) -> bool:
     if issubclass(cls, tuple) or (records.is_record(cls) and records.is_frozen(cls)):
-        columns = [chain.from_iterable(shadow)] if issubclass(cls, tuple) else _fields(cls, shadow)
+        columns: list[Iterable[Any]] = (
+            [chain.from_iterable(shadow)] if issubclass(cls, tuple) else [*_fields(cls, shadow)]
+        )
         if records.is_model(cls):
             columns += map(dict.values, filter(None, map(_extra_fields, shadow)))
         if IMMUTABLE.issuperset(map(type, chain.from_iterable(columns))):

@@ -42,9 +42,8 @@ class SavedState(NamedTuple):
         displaced = [name for name in self.kept if after.get(name) is not self.shadow[name]]
         _copy_to_both(self.live, self.shadow, displaced)
         for name, copied in self.copied_items.items():
-            saved, now = self.shadow[name], after.get(name)
-            if type(now) is not type(saved):
-                now = type(saved)()
+            saved = self.shadow[name]
+            now = after[name] if type(after.get(name)) is type(saved) else type(saved)()
             if type(saved) is list:
                 keys: Any = compress(range(len(saved)), map(is_not, saved, chain(now, repeat(None))))
             else:
