@@ -321,7 +321,7 @@ class Hosted:
                     " outside a command. %s%s",
                     self.name,
                     changed,
-                    *_excerpts(repr(vars(self.instance)[changed]), repr(state.get(changed))),
+                    *_excerpts(vars(self.instance)[changed], state.get(changed)),
                     f"{self._host.cause_of_drift(changed)}. " if self._verifies else "",
                     REPLACEMENTS,
                 )
@@ -604,7 +604,11 @@ def _wakes_at(instance: Replicated) -> int | None:
     return time
 
 
-def _excerpts(one: str, other: str) -> list[str]:
-    """Return at most 100 characters of each text, around the first one in which they differ."""
+def _excerpts(value: object, other_value: object) -> list[str]:
+    """Return about 100 characters of each `repr`, around the first one in which they differ."""
+    try:
+        one, other = repr(value), repr(other_value)
+    except Exception:  # noqa: BLE001 - an application's `__repr__` must not fail the command
+        return ["one value", "another"]
     same = sum(takewhile(bool, map(str.__eq__, one, other)))
     return [each[:100] if same < 80 else f"...{each[same - 50 : same + 50]}" for each in (one, other)]

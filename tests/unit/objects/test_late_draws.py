@@ -63,7 +63,7 @@ def test_the_error_shows_where_long_values_differ(caplog: pytest.LogCaptureFixtu
 
     run(alone(watchdog), encoded(watchdog.beat))
 
-    one, other = caplog.records[0].args[2:4]
+    one, other = map(str, caplog.records[0].args[2:4])
     assert one != other
     assert len(one) < 110
 
