@@ -302,7 +302,7 @@ def certificates(
             several.host.say(
                 f"The nodes trust a new CA and the former one. Keep a copy of {link}/certificates/authority.\n"
                 "Give your teammates that directory; replog 0.17 with the former one would undo this change.\n"
-                f"Give every client a new certificate, from `replog cert client NAME --role ROLE --dir {link}`.\n"
+                f"Give every client a new certificate, from `replog cert client NAME --role writer --dir {link}`.\n"
                 f"Then end the overlap with: {several.program} certificates --drop-old-ca"
             )
         elif drop_old_ca:

@@ -108,6 +108,9 @@ def usage_error(line, is_complete):
     try:
         while words and hasattr(command, "commands"):
             context = command.context_class(command, parent=context)
+            _, words, _ = command.make_parser(context).parse_args(words)  # the group's own options
+            if not words:
+                return ""
             _, command, words = command.resolve_command(context, words)
         if words or (is_complete and "--help" not in line):
             command.make_context(command.name, words, parent=context)
