@@ -37,7 +37,7 @@ class _Call(NamedTuple):
 class DriftSearch:
     def __init__(self, host: Host) -> None:
         self._host = host
-        self._tried_sets: set[str] = set()
+        self._tried: set[str] = set()
 
     def cause(self, objects: Sequence[Hosted], attribute: str) -> str:
         """Return a sentence that names the commands which may have made `attribute` drift."""
@@ -49,15 +49,17 @@ class DriftSearch:
         names = ", ".join([*(each.command for each in users), *timers])
         return f"One of these does not do the same on every node: {names}"
 
-    def report_set_orders(self, hosted: Hosted) -> None:
-        """Log the commands that take any member from a set. Each command is tried once.
+    def report_hidden(self, hosted: Hosted) -> None:
+        """Log the commands whose drift a rollback may not see. Each command is tried once.
 
-        An object and its shadow copy take the same member, so only another node would differ.
+        An object and its shadow copy take the same member from a set, so only another node would
+        differ. And the failed command may have removed the one value that a clock has produced.
         """
         sets = {name for name, codec in hosted.state.codecs.items() if codec.model.has_sets}
-        for call in _latest_calls([hosted] if sets else []):
-            if call.command not in self._tried_sets and call.names & sets and call.names & _TAKING_ANY_MEMBER:
-                self._tried_sets.add(call.command)
+        for call in _latest_calls([hosted] if sets or hosted.suspects else []):
+            is_doubtful = call.command in hosted.suspects or (call.names & sets and call.names & _TAKING_ANY_MEMBER)
+            if is_doubtful and call.command not in self._tried:
+                self._tried.add(call.command)
                 if self._varies(call):
                     logger.error("%s does not do the same on every node. %s", call.command, ADVICE)
 

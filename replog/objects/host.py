@@ -137,7 +137,7 @@ class ObjectHost:
             raise
         for each, attribute in drifts:
             each.report_drift(attribute)
-        self._drift.report_set_orders(members[0])
+        self._drift.report_hidden(members[0])
 
     def cause_of_drift(self, attribute: str) -> str:
         objects = dict.fromkeys(each.active.hosted for each in self._by_instance.values())

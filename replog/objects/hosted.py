@@ -481,8 +481,8 @@ class Hosted:
         if (subject := f"rollback of {attribute}") not in self._differed:
             self._differed.add(subject)
             logger.error(
-                "%s.%s differs when the same commands run again, so a failed command was undone only where that is"
-                " safe, and the nodes have different states. %s. %s",
+                "%s.%s differs when the same commands run again, so a failed command may not have been undone exactly,"
+                " and the nodes may have different states. %s. %s",
                 self.name,
                 attribute,
                 self._host.cause_of_drift(attribute),
@@ -529,7 +529,7 @@ class Hosted:
             self._differed.add(subject)
             logger.warning(
                 "%s raised, and its rollback blocked the node for %.0f ms, because %s. Raise before the first change"
-                " of the state. If the command does that already, declare it with @replog.command(undo=False)",
+                " of the state. If it never raises after a change, declare it with @replog.command(undo=False)",
                 method.name,
                 seconds * 1000,
                 obstacle,

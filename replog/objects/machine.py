@@ -206,6 +206,13 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
                     each.catch_up()
             finally:
                 self.__host.release()
+        for each in self.own_hosted:
+            if each.shadow is not None and each.shadow.is_urgent:
+                try:
+                    self.__host.focus(each)
+                    each.shadow.catch_up()
+                finally:
+                    self.__host.release()
         self.changed()
 
     def frees_space(self, command: bytes) -> bool:

@@ -81,6 +81,8 @@ class ShadowCopy:
         """The time and seed of the last step that asked for them, which may still be running."""
         self.may_differ = False
         """A step that refers to a clock or to randomness has run since both states were equal."""
+        self.is_urgent = False
+        """Such a step is pending. Only a prompt replay is likely to read the same time."""
         self.original = original
         self._run = run
         self._isolate = isolate
@@ -128,7 +130,7 @@ class ShadowCopy:
     def note_varying(self, step: Step) -> None:
         """Record a step whose replay may store other values."""
         self.steps.append(step)
-        self.may_differ = True
+        self.may_differ = self.is_urgent = True
 
     def catch_up(self) -> bool:
         """Replay the pending steps.
@@ -136,7 +138,7 @@ class ShadowCopy:
         Returns False if one fails although it succeeded on the original, which means that the class
         is nondeterministic.
         """
-        steps, self.steps[:] = self.steps[:], []
+        steps, self.steps[:], self.is_urgent = self.steps[:], [], False
         if not steps:
             return True
         self.is_proven &= all(type(step) is Moment for step in steps)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import copy
 import itertools
+import time
+import uuid
 from dataclasses import dataclass, field
 from io import BytesIO
 from random import Random
@@ -164,6 +166,47 @@ def test_a_failure_keeps_values_from_an_unrecognized_source(key, size, is_shared
     assert [vars(desk), vars(codes)] == acknowledged
     assert "Desk.issue does not do the same on every node" in caplog.text
     assert "Desk.lottery" not in caplog.text
+
+
+class Till(replog.Replicated):
+    def __init__(self) -> None:
+        self.paid: dict[int, int] = dict.fromkeys(range(12_000), 0)
+
+    @replog.command
+    def pay(self, key: int) -> None:
+        self.paid[key] = int(time.time()) if key else 0
+
+    @replog.command
+    def tag(self, key: int) -> None:
+        self.paid[key] = uuid.uuid4().time_low if key else 0
+
+    @replog.command
+    def cancel(self, key: int) -> None:
+        del self.paid[key]
+        raise ValueError
+
+
+def test_a_failure_brings_back_the_second_that_an_earlier_command_has_stored(monkeypatch):
+    machine = hosting(till := Till())
+    for _ in range(CHECKED_CALLS):
+        apply(machine, till.pay, 0)
+    monkeypatch.setattr(time, "time", lambda: 1000.5)
+    apply(machine, till.pay, 7)
+    monkeypatch.setattr(time, "time", lambda: 1004.5)
+
+    assert apply(machine, till.cancel, 7).kind == "ValueError"
+
+    assert till.paid[7] == 1000
+
+
+def test_a_failure_that_removes_the_only_random_value_names_its_command(caplog):
+    machine = hosting(till := Till())
+    for key in [0] * CHECKED_CALLS + [7]:
+        apply(machine, till.tag, key)
+
+    apply(machine, till.cancel, 7)
+
+    assert "Till.tag does not do the same on every node" in caplog.text
 
 
 def test_a_refused_call_keeps_values_from_an_unrecognized_source():
