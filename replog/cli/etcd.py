@@ -44,7 +44,7 @@ class CopyOptions:
     ] = False
     replace: Annotated[
         bool,
-        typer.Option("--replace", help="Overwrite the target and delete its other keys. All keys get new revisions."),
+        typer.Option("--replace", help="Overwrite the target and delete its other keys. Revisions are not kept."),
     ] = False
     cacert: Annotated[
         str, typer.Option("--cacert", parser=values.path, help="CA certificate to verify etcd with (PEM).")
