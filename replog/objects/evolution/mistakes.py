@@ -94,7 +94,7 @@ class Mistakes:
         for name, stored, version, own, known in self._pairs(versions):
             if version > stored.version:
                 for earlier in self._dropped(name, stored, known):
-                    if own.digest == known[earlier].digest != "" and own.names[0] in known[earlier].names:
+                    if own.digest == known[earlier].digest != "" and {*own.names} & {*known[earlier].names}:
                         yield remedies.repeated_migration(f"{name}.{own.names[0]}", version, earlier)
             elif version in known and (
                 _is_another(own, known[version]) or self._fills_addition(name, stored, version, known)

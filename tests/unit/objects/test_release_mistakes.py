@@ -170,6 +170,14 @@ def test_a_renumbered_migration_does_not_run_again():
     assert_refused(lambda: shop(migrate=double, version=3, a=Counts), migrated(), "has already run")
 
 
+def test_a_renamed_and_renumbered_migration_does_not_run_again():
+    @replog.renamed_from("double")
+    def twice(self):
+        self.a = {key: 2 * each for key, each in self.a.items()}
+
+    assert_refused(lambda: shop(migrate=twice, version=3, a=Counts), migrated(), "has already run")
+
+
 def reordered(*declarations):
     """The cluster has run `double` and then `count`, and this code has them in the other order."""
 
