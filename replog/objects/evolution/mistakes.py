@@ -104,10 +104,10 @@ class Mistakes:
     def _dropped(self, name: str, stored: Stored, known: dict[int, KnownMigration]) -> list[int]:
         """Return the versions whose migration is still in effect, although this code lacks it.
 
-        One that the code declares as removed may have been undone by a later one.
+        If the code lacks the later migrations too, one of those may have undone it.
         """
-        removed = declared(type(self._lineages[name].newest.hosted.instance)).base_version
-        return [at for at in known if at not in self.migrations[name] and (at > removed or at == stored.version)]
+        own = self.migrations[name]
+        return [at for at in known if at not in own and (at == stored.version or stored.version in own)]
 
     def _fills_addition(self, name: str, stored: Stored, version: int, known: dict[int, KnownMigration]) -> bool:
         """Whether a migration has a new body that names an attribute which the state lacks.

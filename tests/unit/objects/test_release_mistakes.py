@@ -1,7 +1,6 @@
 """Code neither continues on a deleted value, nor skips or repeats a migration."""
 
 from dataclasses import make_dataclass
-from functools import reduce
 from io import BytesIO
 from types import FunctionType
 
@@ -178,27 +177,26 @@ def test_a_renamed_and_renumbered_migration_does_not_run_again():
     assert_refused(lambda: shop(migrate=twice, version=3, a=Counts), migrated(), "has already run")
 
 
-def reordered(*declarations):
-    """The cluster has run `double` and then `count`, and this code has them in the other order."""
+def after_both(migrations):
+    """Return code with `migrations`, and a cluster that has run `double` and then `count`."""
 
-    def with_migrations(migrations, *declarations):
+    def with_migrations(migrations):
         body = {each.__name__: replog.migration(at)(copy_of(each)) for at, each in migrations.items()}
-        cls = type("Shop", (type(shop(a=Counts, b=Counts)),), body)
-        return reduce(lambda cls, each: each(cls), declarations, cls)()
+        return type("Shop", (type(shop(a=Counts, b=Counts)),), body)()
 
     def copy_of(function):
         return FunctionType(function.__code__, globals())
 
     machine = deployed(with_migrations({2: double, 3: count}), holding(shop(a=Counts), a={"tea": 1}))
-    return lambda: with_migrations({3: count, 4: double}, *declarations), machine
+    return lambda: with_migrations(migrations), machine
 
 
 def test_a_migration_before_the_last_does_not_run_again():
-    assert_refused(*reordered(), "has already run as the migration to version 2")
+    assert_refused(*after_both({3: count, 4: double}), "has already run as the migration to version 2")
 
 
-def test_a_migration_that_is_declared_as_removed_can_run_again():
-    make, machine = reordered(replog.removed(migrations=2))
+def test_a_migration_can_run_again_once_the_later_one_that_may_have_undone_it_is_deleted():
+    make, machine = after_both({4: double})
 
     deployed(instance := make(), machine)
 
