@@ -103,6 +103,12 @@ class Release:
             removed_attributes=tuple(sorted({*self.attributes} - {*new.attributes} | {*self.removed_attributes})),
         )
 
+    def removes_again(self, old):
+        """Return the paths that this release removes, and that `old` has added anew."""
+        attributes = {*old.attributes} & {*old.removed_attributes} - {*self.attributes}
+        fields = {*old.fields} & {*old.removed_fields} - {*self.fields}
+        return sorted([*(f"Shop.{each}" for each in attributes), *(f"Shop.orders[].{each}" for each in fields)])
+
     def rolled_back_to(self, old):
         return self.followed_by(**vars(old) | {"migrated": self.migrated})
 

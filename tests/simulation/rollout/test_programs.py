@@ -85,7 +85,9 @@ async def generated_deployments(seed):
             print(changes, way.__name__, names)
             service.begin_traffic()
             await asyncio.sleep(0.5)
-            release = await way(service, release, changed(release, changes, number), names)
+            new = changed(release, changes, number)
+            service._node_options["discard"] = new.removes_again(release)
+            release = await way(service, release, new, names)
             await service.check()
 
 
