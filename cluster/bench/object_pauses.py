@@ -13,6 +13,7 @@ import tempfile
 import time
 import timeit
 from collections.abc import Coroutine, Iterable
+from itertools import product
 from typing import Any, Final
 
 import msgspec
@@ -27,6 +28,7 @@ from replog.server.local import LocalCluster
 from replog.system.memory import resident_bytes
 
 _ORDERS: Final = 100_000
+CASES: Final = ((_ORDERS, "dataclass"), (_ORDERS, "pydantic"), (10 * _ORDERS, "dataclass"))
 _STEADY_SECONDS: Final = 40.0
 _KINDS: Final[dict[str, type[Shop]]] = {"dataclass": DataclassShop, "pydantic": PydanticShop}
 _FILL_ORDERS: Final = 500
@@ -36,17 +38,17 @@ _SECONDS_MAX: Final = 300.0
 
 
 async def object_pauses(
-    where: str | None, sizes: Iterable[int], *, steady_seconds: float = _STEADY_SECONDS, kinds: Iterable[str] = _KINDS
+    where: str | None, cases: Iterable[tuple[int, str]], *, steady_seconds: float = _STEADY_SECONDS
 ) -> Lines:
+    """Each of the `cases` is a number of orders and a kind of record."""
     phases = (f"{each}, s (encodings)" for each in ("Steady", "Refusal", "Snapshot", "Deployment"))
     yield header("Records", "Orders", "One encoding, s", *phases, "Memory, MiB")
-    for orders in sizes:
-        for kind in kinds:
-            encoding = _encoding_seconds(_KINDS[kind](), orders)
-            with tempfile.TemporaryDirectory(dir=where) as directory:
-                pauses, memory_bytes = await _measure(directory, _KINDS[kind](), orders, steady_seconds)
-            cells = (f"{each:.2f} ({each / encoding:.1f})" for each in pauses)
-            yield row(kind, f"{orders:,}", f"{encoding:.3f}", *cells, f"{memory_bytes >> 20:,}")
+    for orders, kind in cases:
+        encoding = _encoding_seconds(_KINDS[kind](), orders)
+        with tempfile.TemporaryDirectory(dir=where) as directory:
+            pauses, memory_bytes = await _measure(directory, _KINDS[kind](), orders, steady_seconds)
+        cells = (f"{each:.2f} ({each / encoding:.1f})" for each in pauses)
+        yield row(kind, f"{orders:,}", f"{encoding:.3f}", *cells, f"{memory_bytes >> 20:,}")
 
 
 def _encoding_seconds(shop: Shop, orders: int) -> float:
@@ -112,7 +114,7 @@ async def _main() -> None:
     parser.add_argument("--seconds", type=float, default=_STEADY_SECONDS, help="the length of the steady phase")
     parser.add_argument("--dir", help="the directory for the nodes' data")
     given = parser.parse_args()
-    async for line in object_pauses(given.dir, given.orders, steady_seconds=given.seconds, kinds=given.records):
+    async for line in object_pauses(given.dir, product(given.orders, given.records), steady_seconds=given.seconds):
         print(line, flush=True)
 
 

@@ -35,7 +35,7 @@ from cluster.bench.catch_up import catch_up
 from cluster.bench.disk_engine import Workload, engines
 from cluster.bench.etcd_cluster import etcd_version
 from cluster.bench.fast_paths import fast_paths
-from cluster.bench.object_pauses import object_pauses
+from cluster.bench.object_pauses import CASES, object_pauses
 from cluster.bench.outages import failover
 from cluster.bench.pages import CHART, LATENCY_CHART
 from cluster.bench.peers import OPENRAFT, PEERS, Peer
@@ -314,6 +314,12 @@ SECTIONS: Final = {
         600,
     ),
     "restore": Section(lambda run: restore(run.directory, files=run.pick(4_096, 20)), 100),
+    "object-pauses": Section(
+        lambda run: object_pauses(
+            run.directory, run.pick([*CASES], [(1_000, "pydantic")]), steady_seconds=run.pick(40.0, 0.2)
+        ),
+        540,
+    ),
     "rollback": Section(lambda run: rollback(run.pick(LARGE_ITEMS, 1_000)), 90),
     "audit": Section(lambda run: digest_costs(run.pick(LARGE_ITEMS, 1_000)), 30),
     "rollout": Section(lambda run: rollout(run.directory, state_bytes=run.pick(STATE_BYTES, 100_000)), 300),
@@ -325,11 +331,6 @@ SECTIONS: Final = {
         lambda run: sql.statement_costs(Path(run.directory), runs=run.pick(7, 1)), 20, is_published=False
     ),
     "rejections": Section(lambda run: rejections(run.pick(LARGE_ITEMS, 1_000)), 60, is_published=False),
-    "object-pauses": Section(
-        lambda run: object_pauses(run.directory, [run.pick(100_000, 1_000)], steady_seconds=run.pick(40.0, 0.2)),
-        240,
-        is_published=False,
-    ),
     "digest-overhead": Section(
         lambda run: digest_overhead(run.directory, seconds=run.seconds, pairs=run.rounds), 50, is_published=False
     ),
