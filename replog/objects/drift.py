@@ -49,15 +49,17 @@ class DriftSearch:
         names = ", ".join([*(each.command for each in users), *timers])
         return f"One of these does not do the same on every node: {names}"
 
-    def report_hidden(self, hosted: Hosted) -> None:
+    def report_hidden(self, hosted: Hosted, *, may_differ: bool) -> None:
         """Log the commands whose drift a rollback may not see. Each command is tried once.
 
         An object and its shadow copy take the same member from a set, so only another node would
-        differ. And the failed command may have removed the one value that a clock has produced.
+        differ. And the failed command may have removed the one value that a clock has produced,
+        but only if the shadow copy `may_differ`: a slow command is copied, and must not run again.
         """
         sets = {name for name, codec in hosted.state.codecs.items() if codec.model.has_sets}
-        for call in _latest_calls([hosted] if sets or hosted.suspects else []):
-            is_doubtful = call.command in hosted.suspects or (call.names & sets and call.names & _TAKING_ANY_MEMBER)
+        suspects = hosted.suspects if may_differ else set()
+        for call in _latest_calls([hosted] if sets or suspects else []):
+            is_doubtful = call.command in suspects or (call.names & sets and call.names & _TAKING_ANY_MEMBER)
             if is_doubtful and call.command not in self._tried:
                 self._tried.add(call.command)
                 if self._varies(call):

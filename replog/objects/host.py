@@ -113,6 +113,7 @@ class ObjectHost:
     def roll_back(self, members: Sequence[Hosted], repeat: Callable[[], object]) -> None:
         shadows = {each: each.shadow for each in members if each.shadow is not None}
         is_proven = all(shadow.is_proven for shadow in shadows.values())
+        may_differ = any(shadow.may_differ for shadow in shadows.values())
         drifts: list[tuple[Hosted, str]] = []
         seen: set[int] = set()
         try:
@@ -137,7 +138,7 @@ class ObjectHost:
             raise
         for each, attribute in drifts:
             each.report_drift(attribute)
-        self._drift.report_hidden(members[0])
+        self._drift.report_hidden(members[0], may_differ=may_differ)
 
     def cause_of_drift(self, attribute: str) -> str:
         objects = dict.fromkeys(each.active.hosted for each in self._by_instance.values())
