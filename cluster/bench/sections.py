@@ -32,6 +32,7 @@ from cluster.bench.audit import digest_costs, digest_overhead
 from cluster.bench.backup import backup
 from cluster.bench.backup_growth import WEEK_SECONDS, backup_growth
 from cluster.bench.catch_up import catch_up
+from cluster.bench.connections import PER_NODE, connections
 from cluster.bench.disk_engine import Workload, engines
 from cluster.bench.etcd_cluster import etcd_version
 from cluster.bench.fast_paths import fast_paths
@@ -212,6 +213,15 @@ def _engines(run: Run) -> Lines:
     return engines(Path(run.directory), work, storages=("memory", "disk"), etcd=run.etcd)
 
 
+def _large_store(run: Run) -> Lines:
+    work = Workload(10 * run.keys, 100, run.seconds, rounds=run.rounds, restarts=1, skipped=run.pick([], ["catch-up"]))
+    return engines(Path(run.directory), work, storages=("memory", "disk"), etcd="")
+
+
+def _connections(run: Run) -> Lines:
+    return connections(run.directory, per_node=run.pick([*PER_NODE], [10]), seconds=10 * run.seconds, etcd=run.etcd)
+
+
 def _restart(run: Run) -> Lines:
     return restart(Path(run.directory), keys=run.pick(1_000_000, 5_000), rounds=1, etcd=run.etcd)
 
@@ -324,6 +334,8 @@ SECTIONS: Final = {
     "audit": Section(lambda run: digest_costs(run.pick(LARGE_ITEMS, 1_000)), 30),
     "rollout": Section(lambda run: rollout(run.directory, state_bytes=run.pick(STATE_BYTES, 100_000)), 300),
     "schema-changes": Section(lambda run: schema_changes(run.pick(ORDERS, 200)), 120),
+    "large-store": Section(_large_store, 400, [_disk_engine], is_published=False),
+    "connections": Section(_connections, 260, [_recent_etcd], is_published=False),
     "fast-paths": Section(lambda run: fast_paths(run.directory, seconds=1.6 * run.seconds), 55, is_published=False),
     "bytecodes": Section(_bytecodes, 15, is_published=False),
     "restart": Section(_restart, 300, [_recent_etcd, _disk_engine], is_published=False),
