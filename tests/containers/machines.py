@@ -1,11 +1,13 @@
 """Test machines, each with a real sshd and Docker daemon, in namespaces without a route out.
 
 The operator's machine is one of them, and has the bridge between the others. All processes and
-mounts end with their namespaces.
+mounts end with their namespaces. If `dockerd` is new enough, some machines use containerd's image
+store and the others the classic one, so that images travel between both kinds.
 """
 
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -17,6 +19,7 @@ from tests.containers.images import compose_command, run
 
 NAMES = ("alpha", "beta", "gamma", "delta", "epsilon")
 ADDRESSES = {name: f"10.77.0.{11 + number}" for number, name in enumerate(NAMES)}
+_WITH_CONTAINERD_STORE = ("operator", "alpha", "delta")
 _UNSHARE = ("unshare", "--net", "--mount", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc")
 
 
@@ -28,6 +31,10 @@ def tools_missing():
     if not absent and run(*compose_command(), "version", "--short").startswith("1."):
         absent.append("Compose 2")
     return f"not installed: {', '.join(absent)}" if absent else "" if os.geteuid() == 0 else "namespaces need root"
+
+
+def _has_containerd_store():
+    return int(re.search(r"\d+", run("dockerd", "--version"))[0]) >= 25
 
 
 def _until(what, holds, seconds=120):
@@ -76,7 +83,7 @@ class Machines:
             "StrictHostKeyChecking no\n"  # as on many build machines; replog must check all the same
         )
         self._hosts = "127.0.0.1 localhost\n" + "".join(f"{address} {name}\n" for name, address in ADDRESSES.items())
-        self._configure_docker(directory, has_networks=True)
+        self._configure_docker("operator", directory)
         self.operator = _Namespaces(
             directory,
             f"""{self._docker_script("operator", directory)}
@@ -87,11 +94,13 @@ class Machines:
         self.operator.wait_for_docker()
         run("sh", "-c", f"docker save {base_image} | {' '.join(self.operator.enter)} docker load", seconds=600)
 
-    def _configure_docker(self, home, *, has_networks=False):
+    def _configure_docker(self, name, home):
         (home / "hosts").write_text(self._hosts)
         (home / "etc").mkdir()
         daemon = {"data-root": str(home / "docker"), "exec-opts": ["native.cgroupdriver=cgroupfs"]}
-        daemon |= {} if has_networks else {"bridge": "none", "iptables": False}
+        daemon |= {} if name == "operator" else {"bridge": "none", "iptables": False}
+        if _has_containerd_store():
+            daemon["features"] = {"containerd-snapshotter": name in _WITH_CONTAINERD_STORE}
         (home / "etc/daemon.json").write_text(json.dumps(daemon))
 
     def _docker_script(self, name, home):
@@ -125,7 +134,7 @@ class Machines:
             "PasswordAuthentication no\nPermitRootLogin prohibit-password\nPidFile none\n"
             "SetEnv HOME=/run\n"  # the profile of this machine's user may be slow
         )
-        self._configure_docker(home)
+        self._configure_docker(name, home)
 
     def trust(self, name):
         """Record the host key, as an operator does at the first login."""

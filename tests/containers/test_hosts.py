@@ -11,10 +11,11 @@ from contextlib import contextmanager
 
 import pytest
 
+from replog.deploy import env_file
 from replog.deploy.hosts import inventory
 from tests.containers import images
 from tests.containers.compose import wait_for
-from tests.containers.guide import commands
+from tests.containers.guide import DEPLOYMENT_REFERENCE, commands
 from tests.containers.machines import ADDRESSES, NAMES, Machines, tools_missing
 from tests.containers.test_compose_tutorial import CLASS, PYPROJECT, install_wheel
 
@@ -297,11 +298,26 @@ def test_problems_are_reported_before_a_node_exists(operators, machines):
     assert "node2 on beta: port 7001 is not free" in refusal("alpha,beta,gamma")
 
 
+def check_a_lost_ca_on_one_host(operator):
+    """Compose does not create a volume again that the project has marked as kept."""
+    compose = " ".join(images.compose_command())
+    settings = env_file.parse((operator.directory / ".env").read_text())
+    assert settings["REPLOG_KEEP_VOLUMES"] == "true"
+    operator.shell(f"{compose} rm --force certificates; docker volume rm {settings['COMPOSE_PROJECT_NAME']}_authority")
+    operator.refusal(f"{compose} up --detach")
+
+    operator.shell(commands(DEPLOYMENT_REFERENCE, "A lost CA").replace("docker compose", compose))
+
+    wait_for(lambda: len(operator.voters()) == 3)
+
+
 def test_from_one_host_to_five_and_through_a_recovery(operators, machines):
     operator = operators[0]
     operator.init("visits:Visits")
     operator.shell("replog compose up")
-    assert [operator.visit("home") for _ in range(2)] == [1, 2]
+    assert operator.visit("home") == 1
+    check_a_lost_ca_on_one_host(operator)
+    assert operator.visit("home") == 2
 
     operator.init("--hosts alpha,beta,gamma")
     assert "replog compose move" in operator.refusal("replog compose up")
