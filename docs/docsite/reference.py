@@ -15,6 +15,7 @@ import json
 import pkgutil
 import re
 import textwrap
+from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import cache
 from importlib import import_module
@@ -79,6 +80,8 @@ COMMON_SETTINGS: Final = """
     memory_limit_bytes caller_bytes_max backup_to backup_retention_seconds backup_recipients leader_priority
     cluster_version_max app storage storage_cache_bytes log_level log_format otlp_endpoint insecure quota_bytes
 """
+SHARED_OPTION_USES: Final = 5
+"""An option that this many commands have is described once, instead of under each of them."""
 
 
 class Undocumented(Exception):
@@ -262,30 +265,83 @@ def _bases(error: type, public: dict[type, str]) -> str:
 # -- Command line ---------------------------------------------------------------------------------
 
 
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class _Parameter:
+    """An argument or option of a command. Two are equal if they differ at most in their default."""
+
+    usage: str
+    description: str
+    name: str = dataclasses.field(compare=False)
+    default: str = dataclasses.field(compare=False)
+    """The end of the help text, such as `[default: 10.0]`, if it states only the default."""
+
+    def row(self) -> tuple[str, ...]:
+        return f"`{self.usage}`", f"{self.description} {self.default}"
+
+
 def commands() -> Iterator[str]:
     yield from command_and_subcommands(typer.main.get_command(make_app()), "replog")
     yield from _argparse_commands(testing_cli._parser(), "python -m replog.testing", "##")
 
 
-def command_and_subcommands(command: Any, name: str, parent: Any = None) -> Iterator[str]:
+def command_and_subcommands(command: Any, name: str) -> Iterator[str]:
+    """A section for each command, after one for the options that many of them share."""
+    contexts = list(_contexts(command, name))
+    shared = _shared_options(contexts)
+    if shared:
+        yield "## Shared options"
+        yield "Each command names the shared options that it takes, below the table of its own options."
+        yield _table(("Option", "Description"), [(f"`{each.usage}`", each.description) for each in shared])
+    for context in contexts:
+        yield from _command(context, shared)
+
+
+def _shared_options(contexts: list[Any]) -> list[_Parameter]:
+    """Commands refer to a shared option by its name, so only the commonest meaning is shared."""
+    uses = Counter(each for context in contexts for each in _parameters(context) if each.name.startswith("-"))
+    by_name: dict[str, _Parameter] = {}
+    for option, count in uses.most_common():
+        if count >= SHARED_OPTION_USES:
+            by_name.setdefault(option.name, option)
+    return list(by_name.values())
+
+
+def _contexts(command: Any, name: str, parent: Any = None) -> Iterator[Any]:
     context = command.context_class(command, info_name=name, parent=parent)
-    path = context.command_path
-    yield f"{'###' if path.count(' ') > 1 else '##'} `{path}`"
-    yield f"```text\n{' '.join([path, *command.collect_usage_pieces(context)])}\n```"
-    yield _help_text(_described(f"the command {path}", command.help))
-    rows: list[tuple[str, ...]] = []
-    for parameter in command.params:
-        if record := parameter.get_help_record(context):
-            usage, text = record  # the text includes the default and the variable
-            described = _described(f"{usage} of {path}", text if parameter.help else None)
-            rows.append((f"`{usage.replace('|', ',')}`", described))
-    if rows:
-        yield _table(("Argument or option", "Description"), rows)
-    if command.epilog:
-        yield _help_text(_described(path, command.epilog))
+    yield context
     for subname, subcommand in getattr(command, "commands", {}).items():
         if not subcommand.hidden:
-            yield from command_and_subcommands(subcommand, subname, context)
+            yield from _contexts(subcommand, subname, context)
+
+
+def _parameters(context: Any) -> Iterator[_Parameter]:
+    for parameter in context.command.params:
+        if record := parameter.get_help_record(context):
+            usage, text = record  # the text includes the default and the variable
+            described = _described(f"{usage} of {context.command_path}", text if parameter.help else None)
+            description, opening, rest = described.partition(r"\[default:")
+            yield _Parameter(
+                usage=usage.replace("|", ","),
+                description=description,
+                name=max(parameter.opts, key=len),
+                default=opening + rest,
+            )
+
+
+def _command(context: Any, shared: list[_Parameter]) -> Iterator[str]:
+    command, path = context.command, context.command_path
+    yield f"{'###' if path.count(' ') > 1 else '##'} `{path}`"
+    usage = command.collect_usage_pieces(context)
+    if usage not in (["[OPTIONS]"], ["[OPTIONS]", "COMMAND [ARGS]..."]):  # these say no more than the headings
+        yield f"```text\n{' '.join([path, *usage])}\n```"
+    yield _help_text(_described(f"the command {path}", command.help))
+    parameters = list(_parameters(context))
+    if rows := [each.row() for each in parameters if each not in shared]:
+        yield _table(("Argument or option", "Description"), rows)
+    if names := [f"`{each.name}` {each.default}".rstrip() for each in parameters if each in shared]:
+        yield f"[Shared options](#shared-options): {', '.join(names)}."
+    if command.epilog:
+        yield _help_text(_described(path, command.epilog))
 
 
 def _help_text(text: str) -> str:
@@ -300,7 +356,12 @@ def _help_text(text: str) -> str:
 
 def _argparse_commands(parser: argparse.ArgumentParser, path: str, heading: str) -> Iterator[str]:
     yield f"{heading} `{path}`"
-    yield f"```text\n{parser.format_help()}```"
+    # The list of options follows the usage line, so that line names only what a call needs.
+    needed = [each for each in parser._actions if each.required or not each.option_strings]
+    usage = argparse.HelpFormatter(f"{path} [options]")
+    usage.add_usage(None, needed, [])
+    details = parser.format_help().partition("\n\n")[2]
+    yield f"```text\n{usage.format_help()}\n{details}```"
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
             for name in (each.dest for each in action._get_subactions()):  # omits former names

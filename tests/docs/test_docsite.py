@@ -78,6 +78,28 @@ def test_every_command_and_option_is_described():
             assert name in sections[command], flag
 
 
+def test_an_option_of_many_commands_is_described_once_and_each_keeps_its_default():
+    app = typer.Typer(add_completion=False, help="A program.")
+    for number in range(reference.SHARED_OPTION_USES):
+
+        @app.command(f"wait-{number}", help="Wait.")
+        def wait(timeout: int = typer.Option(number, help="How long to wait.")):
+            pass
+
+    @app.command(help="Lock.")
+    def lock(timeout: int = typer.Option(1, help="How long to hold the lock.")):
+        pass
+
+    text = "\n".join(reference.command_and_subcommands(typer.main.get_command(app), "app"))
+    sections = dict(re.findall(r"(?ms)^##+ (.+?)\n(.*?)(?=^##|\Z)", text))
+
+    assert text.count("How long to wait.") == 1
+    assert "How long to wait." in sections["Shared options"]
+    assert r"[Shared options](#shared-options): `--timeout` \[default: 2]." in sections["`app wait-2`"]
+    assert r"How long to hold the lock. \[default: 1]" in sections["`app lock`"]
+    assert "Shared options" not in sections["`app lock`"]
+
+
 def test_every_export_is_on_an_api_page():
     texts = {package: reference.api_page(package) for package in reference.PACKAGES}
 
