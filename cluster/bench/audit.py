@@ -1,4 +1,7 @@
-"""What the comparison of states costs, and how its interval grows with the state."""
+"""What the comparison of states costs, and how its interval grows with the state.
+
+The cost is the CPU time of one digest, as the lowest of three rounds.
+"""
 
 from __future__ import annotations
 

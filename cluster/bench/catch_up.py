@@ -3,6 +3,10 @@
     python -m cluster.bench.catch_up DIRECTORY [STATE_MIB...]
     python -m cluster.bench.catch_up DIRECTORY fill
 
+A follower is stopped while the log grows by a fifth, and all bytes from its peers are counted. It
+catches up from the Raft log or, without trailing entries, from a snapshot and files. Finally a
+scrub repairs one corrupt record.
+
 The second form fills the filesystem of `DIRECTORY`, so give it an empty one of the size to test.
 """
 

@@ -1,7 +1,8 @@
 """Django's admin list of users on three local nodes, beside a local SQLite file.
 
 Run `python -m cluster.bench.django_admin`. Django can be configured only once, so each database is
-measured in a process of its own.
+measured in a process of its own. The page shows 100 of 10,000 rows. Django's test client closes its
+database connection after each request, as a server does by default.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """What a record of the event log costs a node when there is ten times as much around it.
 
 Run `python -m cluster.bench.event_costs`. Each figure is from a new node, and is its CPU time.
+A job is taken and committed by a shared consumer. The time includes the requests that waiting
+subscribers and workers renew, which weigh more the slower the records arrive.
 """
 
 from __future__ import annotations

@@ -209,7 +209,10 @@ async def _pool_rate(cluster: LocalCluster, log: EventLog, workers: int, seconds
 
 
 async def features(directory: Path, *, seconds: float, rounds: int, sync_ms: float = 0) -> Lines:
-    """The table of what ids cost, and of what more workers gain."""
+    """The table of what ids cost, and of what more workers gain.
+
+    The ids are random. Each worker has its own client, and commits every record with an output.
+    """
     yield header("Comparison", "First, records/s", "Second, records/s", "Ratio")
     async with local_log(directory / "features", prefix=slow_syncs.command_prefix(directory, sync_ms)) as (
         cluster,

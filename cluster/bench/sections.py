@@ -303,27 +303,14 @@ SECTIONS: Final = {
     "silent-leader": Section(_silent_leader, 200, [_recent_etcd]),
     "engines": Section(_engines, 210, [_recent_etcd, _disk_engine]),
     "sql": Section(_sql, 240),
-    "sql-reports": Section(_sql_reports, 75),
     "postgres": Section(_postgres, 220, [lambda _: postgres_cluster.programs(), _COMPILER]),
-    "django": Section(_django, 60, [_django_installed]),
     "events": Section(_events, 90, [_nats]),
     "events-slower-disk": Section(lambda run: _events(run, sync_ms=2), 90, [_nats, _COMPILER]),
-    "event-features": Section(_event_features, 90),
-    "event-costs": Section(_event_costs, 240),
     "event-growth": Section(_event_growth, 180),
-    "catch-up": Section(lambda run: catch_up(run.directory, run.pick([200, 2048], [100])), 600),
     "wal": Section(_wal, 25),
     "workloads": Section(lambda run: workloads(run.directory, rounds=run.rounds, seconds=0.7 * run.seconds), 85),
     "redis": Section(_redis, 240, [_redis_tools]),
     "watches": Section(lambda run: watches(run.directory, seconds=3 * run.seconds, rate=run.pick(5_000, 200)), 20),
-    "backup": Section(lambda run: backup(run.directory, keys=run.keys), 50),
-    "backup-growth": Section(
-        lambda run: backup_growth(
-            run.directory, state_bytes=run.pick(200, 2) * MIB, seconds=run.pick(WEEK_SECONDS, 300)
-        ),
-        600,
-    ),
-    "restore": Section(lambda run: restore(run.directory, files=run.pick(4_096, 20)), 100),
     "object-pauses": Section(
         lambda run: object_pauses(
             run.directory, run.pick([*CASES], [(1_000, "pydantic")]), steady_seconds=run.pick(40.0, 0.2)
@@ -331,7 +318,6 @@ SECTIONS: Final = {
         540,
     ),
     "rollback": Section(lambda run: rollback(run.pick(LARGE_ITEMS, 1_000)), 90),
-    "audit": Section(lambda run: digest_costs(run.pick(LARGE_ITEMS, 1_000)), 30),
     "rollout": Section(lambda run: rollout(run.directory, state_bytes=run.pick(STATE_BYTES, 100_000)), 300),
     "schema-changes": Section(lambda run: schema_changes(run.pick(ORDERS, 200)), 120),
     "large-store": Section(_large_store, 400, [_disk_engine], is_published=False),
@@ -346,6 +332,21 @@ SECTIONS: Final = {
     "digest-overhead": Section(
         lambda run: digest_overhead(run.directory, seconds=run.seconds, pairs=run.rounds), 50, is_published=False
     ),
+    "sql-reports": Section(_sql_reports, 75, is_published=False),
+    "django": Section(_django, 60, [_django_installed], is_published=False),
+    "event-features": Section(_event_features, 90, is_published=False),
+    "event-costs": Section(_event_costs, 240, is_published=False),
+    "catch-up": Section(lambda run: catch_up(run.directory, run.pick([200, 2048], [100])), 600, is_published=False),
+    "backup": Section(lambda run: backup(run.directory, keys=run.keys), 50, is_published=False),
+    "backup-growth": Section(
+        lambda run: backup_growth(
+            run.directory, state_bytes=run.pick(200, 2) * MIB, seconds=run.pick(WEEK_SECONDS, 300)
+        ),
+        600,
+        is_published=False,
+    ),
+    "restore": Section(lambda run: restore(run.directory, files=run.pick(4_096, 20)), 100, is_published=False),
+    "audit": Section(lambda run: digest_costs(run.pick(LARGE_ITEMS, 1_000)), 30, is_published=False),
 }
 
 

@@ -1,6 +1,8 @@
 """The latency of SQL point reads beside long reports, on three local nodes.
 
-Run `python -m cluster.bench.sql_reports`.
+Run `python -m cluster.bench.sql_reports`. One connection reads a row by its primary key, with a
+pause between reads, while the others each run a join that does not end. The reports start together
+with the small reads, so those figures include the start of their processes.
 """
 
 from __future__ import annotations
