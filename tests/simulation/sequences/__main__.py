@@ -29,7 +29,7 @@ def _parser() -> argparse.ArgumentParser:
     families = {name: " ".join(family.enumerated) for name, family in FAMILIES.items()}
     tables = {"steps": ALL_KINDS, "families (their samples add variants)": families, "exceptions": EXCEPTIONS}
     epilog = "\n\n".join(
-        "\n".join([f"{title}:", *(f"  {name:27}{text}" for name, text in table.items())])
+        "\n".join([f"{title}:", *(f"  {name:30} {text}" for name, text in table.items())])
         for title, table in tables.items()
     )
     parser = argparse.ArgumentParser(
