@@ -290,7 +290,7 @@ def command_and_subcommands(command: Any, name: str) -> Iterator[str]:
     shared = _shared_options(contexts)
     if shared:
         yield "## Shared options"
-        yield "Each command names the shared options that it takes, below the table of its own options."
+        yield "Each command's section names the shared options that it takes, with its own defaults for them."
         yield _table(("Option", "Description"), [(f"`{each.usage}`", each.description) for each in shared])
     for context in contexts:
         yield from _command(context, shared)
@@ -332,10 +332,12 @@ def _command(context: Any, shared: list[_Parameter]) -> Iterator[str]:
     command, path = context.command, context.command_path
     yield f"{'###' if path.count(' ') > 1 else '##'} `{path}`"
     usage = command.collect_usage_pieces(context)
-    if usage not in (["[OPTIONS]"], ["[OPTIONS]", "COMMAND [ARGS]..."]):  # these say no more than the headings
+    parameters = list(_parameters(context))
+    is_group_without_options = usage == ["[OPTIONS]", "COMMAND [ARGS]..."] and not parameters
+    # A group with options keeps its usage line, which shows that they precede the subcommand.
+    if usage != ["[OPTIONS]"] and not is_group_without_options:
         yield f"```text\n{' '.join([path, *usage])}\n```"
     yield _help_text(_described(f"the command {path}", command.help))
-    parameters = list(_parameters(context))
     if rows := [each.row() for each in parameters if each not in shared]:
         yield _table(("Argument or option", "Description"), rows)
     if names := [f"`{each.name}` {each.default}".rstrip() for each in parameters if each in shared]:
