@@ -1,6 +1,6 @@
 """The names that users depend on, collected from the running code and listed in ``surface.txt``.
 
-After adding a command, flag, setting, metric, route, status key, field or export, extend the list::
+After adding a command, flag, setting, metric, route, status key, field, export or method, run::
 
     python -m tests.compat.surface
 
@@ -87,8 +87,25 @@ def exports():
         module = importlib.import_module(package)
         for name in getattr(module, "__all__", ()):
             yield f"python {package}.{name}"
+            yield from functions(f"{package}.{name}", getattr(module, name))
             if inspect.ismodule(getattr(module, name)) and f"{package}.{name}" not in packages:
                 packages.append(f"{package}.{name}")
+
+
+def functions(path, value):
+    """A function, or the public methods of a class, with the keyword that says how to call it.
+
+    A caller breaks if `def` becomes `async def`, or the reverse, although the name stays.
+    """
+    value = getattr(value, "__func__", value)  # of a class method or a static method
+    if inspect.isclass(value):
+        for name in dir(value):
+            member = inspect.getattr_static(value, name, None)
+            if not name.startswith("_") and not inspect.isclass(member):
+                yield from functions(f"{path}.{name}", member)
+    elif inspect.isfunction(value) and value.__module__.startswith("replog"):
+        is_async = inspect.iscoroutinefunction(value) or inspect.isasyncgenfunction(value)
+        yield f"{'async def' if is_async else 'def'} {path}"
 
 
 def typer_names(command, path):

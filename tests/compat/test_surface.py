@@ -2,6 +2,7 @@
 
 import sys
 
+import replog
 from replog.cli import kv
 from replog.deprecated import settings
 from replog.kv.etcd import pages
@@ -49,3 +50,12 @@ def test_a_removal_of_each_kind_is_noticed(monkeypatch):
         "http /v3beta/kv/put",
         "grpc /grpc.health.v1.Health/Check",
     }
+
+
+def test_a_change_between_sync_and_async_is_noticed(monkeypatch):
+    monkeypatch.setattr(replog.kv.EtcdApi, "check_memory", replog.Node.propose)
+    monkeypatch.setattr(replog.ReplogClient, "propose", replog.Node.status)
+
+    missing = surface.listed() - set(surface.exports())
+
+    assert missing >= {"def replog.kv.EtcdApi.check_memory", "async def replog.ReplogClient.propose"}

@@ -44,6 +44,7 @@ from replog.rpc.etcd import api_pb2 as pb
 from replog.security.audit import GIVEN_UP, AuditLog
 from replog.security.callers import Principal
 from replog.security.identity import ClientRole
+from replog.system.memory import trim_heap
 from replog.text.loggers import named_logger
 from replog.tracing import spans
 
@@ -297,13 +298,23 @@ class Backend:
                 self.answers.count_refused()
                 raise Refused(streams.UNAVAILABLE, f"the response was dropped: {busy}") from None
 
-    async def check_memory(self, held_bytes: int, added_bytes: int) -> None:
+    def check_memory(self, held_bytes: int, added_bytes: int) -> None:
         """Raise `Refused`, which clients do not retry, if a large response cannot grow further."""
-        is_due = held_bytes >= MIB and held_bytes % MIB + added_bytes >= MIB  # once per MiB
-        if is_due and not self.can_grow(_PART_COPIES * added_bytes):
-            await self._trimmer.trim()  # what earlier responses have freed counts as used until then
-            if not self.can_grow(_PART_COPIES * added_bytes):
+        if self._lacks_memory(held_bytes, added_bytes):
+            trim_heap()  # what earlier responses have freed counts as used until then
+            if self._lacks_memory(held_bytes, added_bytes):
                 raise Refused(*errors.NO_MEMORY)
+
+    async def _replog_check_memory(self, held_bytes: int, added_bytes: int) -> None:
+        """Like `check_memory`, but the event loop keeps running while the heap is trimmed."""
+        if self._lacks_memory(held_bytes, added_bytes):
+            await self._trimmer.trim()
+            if self._lacks_memory(held_bytes, added_bytes):
+                raise Refused(*errors.NO_MEMORY)
+
+    def _lacks_memory(self, held_bytes: int, added_bytes: int) -> bool:
+        is_due = held_bytes >= MIB and held_bytes % MIB + added_bytes >= MIB  # once per MiB
+        return is_due and not self.can_grow(_PART_COPIES * added_bytes)
 
     async def assemble(self, call: CallContext, steps: Generator[Message, None, None]) -> Encoded:
         """Encode what `steps` yields as one response. Raises `Busy` if it exceeds the quota."""
@@ -315,7 +326,7 @@ class Backend:
                     if part := step.SerializeToString():
                         if held_bytes < MIB:
                             self.check_burst(len(part))
-                        await self.check_memory(held_bytes, len(part))
+                        await self._replog_check_memory(held_bytes, len(part))
                         self.answers.grow(call.client, held_bytes, len(part))
                         held_bytes += len(part)
                         parts.append(part)

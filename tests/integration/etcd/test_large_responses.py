@@ -14,6 +14,7 @@ from replog.config import KIB, MIB
 from replog.kv.commands import Compact, Grant, Put, encode_command
 from replog.kv.etcd.trimming import HeapTrimmer
 from replog.net.scheduling import Tasks
+from replog.net.streams import Refused
 from replog.rpc.etcd import api_pb2 as pb
 from replog.system.memory import resident_bytes, trim_heap
 from replog.testing.shell import run
@@ -110,6 +111,12 @@ async def test_only_memory_that_is_in_use_refuses_a_response(etcd):
         blocks[:] = blocks[::-64]  # the remaining ones keep the heap from shrinking
         assert resident_bytes() > limit_bytes
         assert len((await etcd.range(b"k/", b"k0")).kvs) == 3
+
+
+async def test_check_memory_refuses_without_being_awaited(etcd):
+    assert etcd.api.check_memory(MIB, MIB) is None
+    with patch.object(etcd.api, "can_grow", lambda size_bytes: False), pytest.raises(Refused):
+        etcd.api.check_memory(MIB, MIB)
 
 
 async def test_refused_responses_share_a_trim_that_leaves_the_event_loop_free(etcd):

@@ -444,7 +444,7 @@ class _ResponseBuilder:
         self._size_bytes += len(data)
         if self._size_bytes > _UNCHARGED_BYTES:
             more = self._size_bytes - self._counted_bytes
-            await self._api.check_memory(self._counted_bytes, more)
+            await self._api._replog_check_memory(self._counted_bytes, more)
             try:
                 self._answers.grow(self._client, self._counted_bytes, more)
             except Busy as busy:
