@@ -151,9 +151,14 @@ async def outcome_of(proposal: Awaitable[bytes], decoder: Decoder[Any] | None = 
 
 async def has_version(access: Access, version: int) -> bool:
     """Return whether the cluster version is at least `version`, which is 15 or later."""
-    with suppress(UpgradePending):  # a node before 0.17 lacks the query
-        return bool(await answer_of(access.query(pack(GetClusterVersion()))) >= version)
-    return False
+    return await cluster_version(access) >= version
+
+
+async def cluster_version(access: Access) -> int:
+    """Return the cluster version, or 0 if the node is older than 0.17.0 and lacks the query."""
+    with suppress(UpgradePending):
+        return int(await answer_of(access.query(pack(GetClusterVersion()))))
+    return 0
 
 
 def unknown_consumer(name: str) -> ConfigError:

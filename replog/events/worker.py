@@ -13,6 +13,7 @@ from typing import Any, Final, Self, TypeVar
 
 from msgspec.msgpack import Decoder
 
+from replog.cluster_version import VERSION_15, VERSION_16
 from replog.errors import (
     AlreadyCommitted,
     ConfigError,
@@ -33,7 +34,7 @@ from replog.events.requests import (
     answer_of,
     check_name,
     checked_append,
-    has_version,
+    cluster_version,
     logger,
     outcome_of,
     through_outages,
@@ -79,6 +80,7 @@ class Worker(Consumer):
     """Holds single records, and extends each one in the cluster until its claim expires.
 
     Before cluster version 15 nothing can be renewed, and a record expires `ttl` after its delivery.
+    Under version 15, `Patience` lengthens the claims of slow jobs.
     """
 
     def __init__(
@@ -104,7 +106,8 @@ class Worker(Consumer):
         self._max_in_flight = max_in_flight
         self._source = protocol.Source(name, read.stream, read.prefix)
         self._claims = Claims(ttl, max_in_flight)
-        self._has_version_15 = False
+        self._version = 0
+        """The cluster version, as far as this worker knows."""
         self._asks_version_at = -math.inf
         self._ticket = 1
         """The ticket changes only when the caller gets a record, so a cancelled wait loses none."""
@@ -154,9 +157,13 @@ class Worker(Consumer):
             (protocol.Stop if is_stop else protocol.Leave)(self.name, holder, self._ticket, has_failed)
         )
 
+    @property
+    def _has_version_15(self) -> bool:
+        return self._version >= VERSION_15
+
     async def _learn_version(self) -> None:
-        if not self._has_version_15 and _now() >= self._asks_version_at:
-            self._has_version_15 = await through_outages(partial(has_version, self._access, 15))
+        if self._version < VERSION_16 and _now() >= self._asks_version_at:
+            self._version = await through_outages(partial(cluster_version, self._access))
             self._asks_version_at = _now() + _OLDER_CLUSTER_SECONDS
 
     # -- receiving --------------------------------------------------------------------------------
@@ -164,6 +171,7 @@ class Worker(Consumer):
     async def _receive(self) -> Record | None:
         async with self._taking:
             self._held()
+            self._claims.patience.leave_loop()
             self._is_prompt = _now() < self._committed_at + _PROMPT_SECONDS
             await self._until_room()
             await self._learn_version()
@@ -193,6 +201,8 @@ class Worker(Consumer):
     def _hand_out(self, record: Record, assignment: Assignment, *, is_last: bool) -> Claim:
         now = _now()
         claim = Claim(record.position, self._ticket, assignment.attempt, assignment.retries, is_last, now, now, now)
+        failures = assignment.attempt - 1 - assignment.retries - assignment.stops
+        self._claims.patience.enter_loop(claim.ticket, max(failures, is_last))
         self._ticket, self._expects_record = self._ticket + 1, assignment.has_more
         self._has_claims.set()
         return self._claims.add(record, claim)
@@ -261,7 +271,7 @@ class Worker(Consumer):
         except UpgradePending:
             if kind is protocol.Take:
                 raise
-            self._has_version_15 = False  # the cluster was restored from an earlier backup
+            self._version = 0  # the cluster was restored from an earlier backup
             return await self._try_to_take(offer)
         self._log_loss(found.expired if isinstance(found, Assignment) else found or 0)
         self._expects_record, self._is_new = isinstance(found, Assignment), False
@@ -303,7 +313,7 @@ class Worker(Consumer):
             if not claims.held:
                 self._has_claims.clear()
                 await self._has_claims.wait()
-            expired, expires_at = claims.expire(began := _now())
+            expired, expires_at = claims.expire(began := _now(), is_patient=self._version == VERSION_15)
             oldest = min(claims.held.values(), key=attrgetter("extended_at"), default=None)
             extend_at = (began if oldest is None else oldest.extended_at) + interval
             if expired:

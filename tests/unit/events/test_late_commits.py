@@ -6,7 +6,8 @@ from contextlib import suppress
 import pytest
 
 from replog.errors import AlreadyCommitted, LeaseLost, VersionConflict
-from replog.events import EventLog, former_holders, protocol
+from replog.events import EventLog, EventLogService, former_holders, protocol
+from replog.testing.shell import VirtualCluster
 from tests.unit.events.test_client import data_of, event_log, virtual
 from tests.unit.events.test_job_queue import add_jobs, commit_all, dead_letters, finish, worker
 
@@ -203,3 +204,29 @@ def test_a_restart_does_not_change_which_former_holders_are_forgotten(make_drive
         driver.advance(1)
 
     assert drivers[0].service.state_digest() == drivers[1].service.state_digest()
+
+
+@pytest.mark.parametrize(("in_tasks", "max_attempts"), [(False, None), (False, 1), (True, None)])
+@virtual
+async def test_slow_jobs_are_committed_before_cluster_version_16_too(in_tasks, max_attempts):
+    async def handle(consumer, record):
+        await asyncio.sleep(3)
+        await finish(consumer, record)
+
+    async def work():
+        options = {"ttl": 1, "idle_timeout": 20, "max_attempts": max_attempts}
+        async with worker(log, **options) as consumer, asyncio.TaskGroup() as tasks:
+            async for record in consumer:
+                job = tasks.create_task(handle(consumer, record))
+                if not in_tasks:
+                    await job
+
+    async with (
+        VirtualCluster(EventLogService, count=1, node_options={"cluster_version_max": 15}) as cluster,
+        cluster.client() as client,
+    ):
+        await add_jobs(log := EventLog(client), 1)
+
+        await asyncio.gather(*(work() for _ in range(2 if in_tasks else 6)))
+
+        assert (await log.version("out"), await dead_letters(log)) == (1, 0)
