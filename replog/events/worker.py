@@ -6,9 +6,9 @@ import asyncio
 import math
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial, wraps
+from functools import partial, update_wrapper
 from operator import attrgetter
-from types import TracebackType
+from types import MethodType, TracebackType
 from typing import Any, Final, Self, TypeVar
 
 from msgspec.msgpack import Decoder
@@ -63,17 +63,24 @@ _ASSIGNMENT: Final = Decoder(Assignment | int | None)
 _OFFER: Final = Decoder(Offer | bool)
 
 
-def _counted(answer: Callable[..., _T]) -> Callable[..., _T]:
-    """Count a call in `Claim.answers` when it is made, since its coroutine may never run."""
+class _Counted(partial[Any]):
+    """A method that counts a call in `Claim.answers` at once, since its coroutine may never run.
 
-    @wraps(answer)
-    def call(worker: Worker, /, *args: Any, **kwargs: Any) -> _T:
+    It is a `partial` so that `inspect.iscoroutinefunction` holds for it, which decorators rely on.
+    """
+
+    def __get__(self, worker: Worker | None, owner: type | None = None) -> Any:
+        return self if worker is None else MethodType(self, worker)
+
+    def __call__(self, worker: Worker, /, *args: Any, **kwargs: Any) -> Any:
         record = args[0] if args else kwargs.get("record")
         if isinstance(record, Record) and (claim := worker._claims.find(record)) is not None:
             claim.answers += 1
-        return answer(worker, *args, **kwargs)
+        return self.func(worker, *args, **kwargs)
 
-    return call
+
+def _counted(answer: Callable[..., _T]) -> Callable[..., _T]:
+    return update_wrapper(_Counted(answer), answer)
 
 
 class Worker(Consumer):
