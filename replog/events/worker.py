@@ -132,7 +132,7 @@ class Worker(Consumer):
         """The `Take` that went out with the last commit, so that both share one round and sync."""
         self._retries: set[asyncio.Task[None]] = set()
         self._logged_loss = 0
-        self._logs_loss_at = self._logs_expiry_at = -math.inf
+        self._logs_loss_at = self._logs_expiry_at = self._logs_failed_commit_at = -math.inf
 
     async def __aenter__(self) -> Self:
         await self._claim(is_shared=True)
@@ -440,6 +440,7 @@ class Worker(Consumer):
                 elif isinstance(error, Exception | None) and self._holder == holder:
                     if error is None:
                         await asyncio.sleep(0)  # a commit in a task of its own goes first
+                        self._log_failed_commit(claim)
                     await self._retry(record, None)
             except asyncio.CancelledError as cancellation:
                 error = cancellation
@@ -451,6 +452,16 @@ class Worker(Consumer):
                     self._interrupt(record, claim)
 
         return end
+
+    def _log_failed_commit(self, claim: Claim) -> None:
+        if not claim.is_finished and claim.users == 1 and _now() >= self._logs_failed_commit_at:
+            self._logs_failed_commit_at = _now() + _WARNING_SECONDS
+            logger.warning(
+                "consumer %r retries the record at position %d, because its `working_on` block has ended after a failed"
+                " commit; to finish a record without its output, as after a VersionConflict, call `commit` again",
+                self.name,
+                claim.position,
+            )
 
     async def _give_up(self, record: Record, attempts: int) -> None:
         """Commit `record` together with its dead letter, which is therefore stored exactly once."""

@@ -1,6 +1,7 @@
 """A healthy job never becomes a dead letter, and a dead letter can be redelivered."""
 
 import asyncio
+import inspect
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, suppress
 from itertools import pairwise
@@ -9,7 +10,7 @@ import pytest
 from prometheus_client import generate_latest
 
 from replog import blocking
-from replog.errors import ConfigError, LeaseLost, RecordsRemoved, UpgradePending
+from replog.errors import ConfigError, LeaseLost, RecordsRemoved, UpgradePending, VersionConflict
 from replog.events import EventLog, EventLogService, Record, pools, window
 from replog.events.claims import Claim, Claims
 from replog.events.worker import Worker
@@ -337,6 +338,26 @@ async def test_a_commit_that_times_out_in_its_block_does_not_lose_its_output():
                 await cluster.start("n1")
 
         assert await outcome(log) == (1, 0)
+
+
+@virtual
+async def test_a_block_that_has_caught_a_conflict_is_retried_with_advice_unless_it_commits_again(caplog):
+    async with event_log() as (_, log), worker(log) as consumer:
+        await add_jobs(log, 1)
+        async for record in consumer:
+            async with consumer.working_on(record):
+                try:
+                    await consumer.commit(record, append=[("out", b"")], expected_versions={"out": 7})
+                except VersionConflict:
+                    if consumer.attempt(record) == 3:
+                        await consumer.commit(record)
+
+        assert (await outcome(log), consumer.attempt(record)) == ((0, 0), 3)
+        assert caplog.text.count("call `commit` again") == 1
+
+
+def test_commit_and_retry_are_coroutine_functions_for_the_decorators_that_ask():
+    assert all(inspect.iscoroutinefunction(getattr(object.__new__(Worker), each)) for each in ("commit", "retry"))
 
 
 @pytest.mark.parametrize("mistake", ["keyword", "no await", "task"])
