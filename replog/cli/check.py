@@ -94,7 +94,7 @@ def check(
             except (ReplogError, OSError) as error:
                 notes = [f"the code version in force cannot be read: {error}"]
             _print_notes([*notes, *(f"this code discards the values of {path}" for path in code.discarded)])
-            _print_notes([*map(_LEFT_BEHIND.format, code.left_behind), *code.early_reads])
+            _print_notes([*map(_LEFT_BEHIND.format, code.left_behind), *code.advice])
     errors = sum(each.is_error for each in findings)
     if request.as_json:
         emit(

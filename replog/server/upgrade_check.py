@@ -91,8 +91,8 @@ class TrialMachine(ObjectMachine):
         """Changes of behaviour, which are no obstacle to the deployment."""
         self.discarded: list[str] = []
         """The stored objects, attributes and fields that this code declares as removed."""
-        self.early_reads: list[str] = []
-        """The notes of `Code.early_reads`."""
+        self.advice: list[str] = []
+        """The notes of `Code.advice`."""
         self.left_behind: list[str] = []
         """The stored attributes of previous classes from which the migrations take nothing."""
 
@@ -172,7 +172,7 @@ async def check_cluster(
     findings = cluster_findings(machine, versions)
     if isinstance(machine, TrialMachine) and not any(each.is_error for each in findings):
         machine.discarded = list(discarded(machine.code, versions))
-        machine.early_reads = machine.code.early_reads(versions)
+        machine.advice = machine.code.advice(versions)
     return findings
 
 
@@ -202,7 +202,7 @@ def check_directory(machine: TrialMachine, directory: str) -> list[UpgradeFindin
             raise no_objects
         versions = machine.versions.copy()
         machine.discarded = list(discarded(machine.code, versions))
-        machine.early_reads = machine.code.early_reads(versions)
+        machine.advice = machine.code.advice(versions)
         problems += _lost_writes(machine)
         if machine.restored is not None:
             problems += _rounded(machine, machine.restored, if_rounded)

@@ -309,9 +309,10 @@ class Code:
         checks = self._mistakes.revivals, self._mistakes.outdated_removals
         return list(dict.fromkeys(each for check in checks for each in check(versions, self.discard)))
 
-    def early_reads(self, versions: Versions) -> list[str]:
-        """Return a note for each migration that sees another object before that one's migration."""
-        return list(dict.fromkeys(self._mistakes.early_reads(versions)))
+    def advice(self, versions: Versions) -> list[str]:
+        """Return notes on what may be a mistake, but must not fail a check or a start."""
+        notes = [*self._mistakes.edited_migrations(versions), *self._mistakes.early_reads(versions)]
+        return list(dict.fromkeys(notes))
 
     def add_history(self, news: Announcement, versions: Versions) -> None:
         """Let `news` state the removals and migrations of this code, unless it is refused."""
@@ -408,9 +409,7 @@ class Code:
         found = [UpgradeFinding(each) for each in (*self.refusals(versions), *self._reassigned(versions))]
         if any(generation is None for _, _, generation in self._held(versions)):
             return list(dict.fromkeys(found))
-        found += map(UpgradeFinding, mistakes := self.mistakes(versions))
-        if not mistakes:
-            found += (UpgradeFinding(each, is_error=False) for each in self._mistakes.edited_migrations(versions))
+        found += map(UpgradeFinding, self.mistakes(versions))
         found += map(UpgradeFinding, self._ambiguities(versions, versions.offered()))
         for lineage, stored, generation in self._held(versions):
             found += map(UpgradeFinding, self.skipped_migrations(versions, lineage))

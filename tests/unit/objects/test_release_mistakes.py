@@ -221,16 +221,18 @@ def test_a_namesake_that_fills_a_new_attribute_is_refused():
     assert_refused(lambda: shop(migrate=double, a=Counts, b=Counts), migrated(), "would never run")
 
 
-def test_the_check_warns_of_an_edited_migration_until_it_is_deployed():
+def test_the_check_only_notes_an_edited_migration_until_it_is_deployed():
     def double(self):
         self.a = {key: 3 * each for key, each in self.a.items()}
 
     machine = migrated()
 
-    (finding,) = cluster_findings(ObjectMachine(shop(migrate=double, a=Counts)), machine.versions)
-    assert (finding.is_error, "has changed since it ran" in finding.message) == (False, True)
-    machine = deployed(shop(migrate=double, a=Counts), machine)
-    assert not cluster_findings(ObjectMachine(shop(migrate=double, a=Counts)), machine.versions)
+    edited = ObjectMachine(shop(migrate=double, a=Counts))
+
+    assert not cluster_findings(edited, machine.versions), "a warning would fail `replog check --strict`"
+    (note,) = edited.code.advice(machine.versions)
+    assert "has changed since it ran" in note
+    assert not edited.code.advice(deployed(shop(migrate=double, a=Counts), machine).versions)
 
 
 class Prices(replog.Replicated):
@@ -279,7 +281,7 @@ def test_an_added_object_starts_before_its_first_migration_that_reads_another(cl
 def test_the_check_notes_a_migration_that_reads_an_object_before_its_migration():
     def notes(after):
         objects = [source := shop(migrate=double, a=Counts), TakenPrices(source)]
-        return ObjectMachine(objects).code.early_reads(after.versions)
+        return ObjectMachine(objects).code.advice(after.versions)
 
     (note,) = notes(deployed(shop(a=Counts)))
 
