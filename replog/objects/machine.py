@@ -68,7 +68,10 @@ from replog.statemachine.digests import Digest
 from replog.statemachine.hooks import BuiltInStateMachine
 from replog.statemachine.kinds import MachineKind, Traits, describe_objects
 from replog.statemachine.object_hooks import ObjectHooks
+from replog.text.loggers import named_logger
 from replog.types import Entry, Index, NodeId, Term, Time
+
+logger = named_logger("replog")
 
 _STEPS_BYTES_MAX: Final = 256 * 1024
 _STEPS_SECONDS_MAX: Final = 0.05
@@ -369,6 +372,8 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         self.code.preview(self.versions, announcements, commands)
         if problems := self.code.mistakes(last := versions_after(self.versions, announcements)):
             raise self.code.refusal(problems, last)
+        for note in self.code.possible_revivals(last):
+            logger.warning("%s", note)
 
     def _replog_has_timers(self) -> bool:
         own = (lineage for name, lineage in self.code.lineages.items() if name not in _BUILT_IN)

@@ -312,7 +312,11 @@ class Code:
     def advice(self, versions: Versions) -> list[str]:
         """Return notes on what may be a mistake, but must not fail a check or a start."""
         notes = [*self._mistakes.edited_migrations(versions), *self._mistakes.early_reads(versions)]
-        return list(dict.fromkeys(notes))
+        return list(dict.fromkeys([*notes, *self.possible_revivals(versions)]))
+
+    def possible_revivals(self, versions: Versions) -> list[str]:
+        """Return the notes that stand in for `revivals` before cluster version 16."""
+        return list(dict.fromkeys(self._mistakes.possible_revivals(versions, self.discard)))
 
     def add_history(self, news: Announcement, versions: Versions) -> None:
         """Let `news` state the removals and migrations of this code, unless it is refused."""

@@ -68,13 +68,26 @@ class Mistakes:
 
     def revivals(self, versions: Versions, discard: Mapping[str, str]) -> Iterator[str]:
         """Yield a message for each deleted path that this code has without saying why."""
-        if not (deleted := set(_deleted(versions))):
+        return map(remedies.revived, self._revived(versions, discard, set(versions.deleted)))
+
+    def possible_revivals(self, versions: Versions, discard: Mapping[str, str]) -> Iterator[str]:
+        """Yield a note for each path of this code that the running release declares as removed.
+
+        Before cluster version 16 there is no other record, and a declaration looks the same as a
+        `discard`, after which the name may return.
+        """
+        if versions.cluster_version < VERSION_16 and versions.schemas and versions.recorded:
+            removed = set.intersection(*(set(declared_removals(each)) for each in versions.schemas.values()))
+            yield from map(remedies.possibly_revived, self._revived(versions, discard, removed))
+
+    def _revived(self, versions: Versions, discard: Mapping[str, str], deleted: set[str]) -> Iterator[str]:
+        if not deleted:
             return
         renames = with_declared(versions.renames, [self._schema])
         for lineage in self._lineages.values():
             for path in self._unexplained_additions(versions, lineage):
                 if not deleted.isdisjoint(names := spellings(path, renames)) and discard.keys().isdisjoint(names):
-                    yield remedies.revived(path)
+                    yield path
 
     def _unexplained_additions(self, versions: Versions, lineage: ObjectLineage) -> Iterator[str]:
         stored = versions.stored(lineage.names)
@@ -148,14 +161,6 @@ class Mistakes:
             if (stored := versions.stored(self._lineages[name].names)) is not None:
                 known = versions.known_migrations.get(stored.name, {})
                 yield from ((name, stored, version, own, known) for version, own in migrations.items())
-
-
-def _deleted(versions: Versions) -> list[str]:
-    """Before cluster version 16, only the declarations of the running release tell."""
-    if versions.cluster_version >= VERSION_16 or not versions.schemas:
-        return versions.deleted
-    first, *others = (set(declared_removals(each)) for each in versions.schemas.values())
-    return absent(first.intersection(*others), versions.states(), versions.renames) if versions.recorded else []
 
 
 def _migrations(lineage: ObjectLineage) -> dict[int, Migration]:

@@ -93,6 +93,14 @@ def revived(path: str) -> str:
     )
 
 
+def possibly_revived(path: str) -> str:
+    """The note for code that has a name which the running release of an earlier cluster lacks."""
+    return (
+        f"{path} was removed or discarded by the running release, and starts again with its initial value. If this"
+        " is a rollback, and the code depends on the former value, compute that in a migration"
+    )
+
+
 def removed_before_renewal(path: str) -> str:
     """The message for code that removes a name which a release has added anew."""
     return (

@@ -126,21 +126,34 @@ def test_a_release_returns_after_the_operator_has_discarded_its_addition():
     assert not errors(shop(a=Counts, b=Counts), deployed(shop(a=Counts), machine))
 
 
-def at_version_15(objects, after=None):
+def at_version_15(objects, after=None, discard=()):
     machine = ObjectMachine(objects)
+    machine._replog_discard(discard)
     machine.set_cluster_version(15)
     if after is not None:
         machine.restore(BytesIO(snapshot(after)))
     return switched(machine)
 
 
-def test_a_removal_under_cluster_version_15_counts_while_its_declaration_is_deployed():
+def test_a_removal_under_cluster_version_15_counts_once_its_declaration_runs_under_version_16():
     old, new = REMOVALS["Shop.ids"]
     machine = at_version_15(new(), at_version_15(old()))
 
     assert not machine.versions.deleted
-    assert_refused(old, machine, "Shop.ids was removed")
-    assert deployed(new(), machine).versions.deleted == ["Shop.ids"]
+    assert_refused(old, deployed(new(), machine), "Shop.ids was removed")
+
+
+def test_the_upgrade_from_cluster_version_15_can_add_a_discarded_name_again_with_advice(caplog):
+    added = REMOVALS["Shop.ids"][0]
+    machine = at_version_15(shop(a=Counts), at_version_15(added()), ["Shop.ids"])
+
+    assert not errors(added(), machine)
+    (upgraded := started(added(), machine)).preview([], lambda *_: ())
+
+    (note,) = upgraded.code.advice(machine.versions)
+    assert "Shop.ids was removed or discarded" in note
+    assert note in caplog.text
+    assert not upgraded.code.advice(switched(upgraded).versions)
 
 
 def double(self):
