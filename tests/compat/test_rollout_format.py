@@ -116,5 +116,6 @@ async def test_a_node_of_format_16_replays_its_releases_and_remembers_them():
 
     async with cluster:
         await cluster.compare()
+        assert cluster.nodes["n1"]._group.state_machine.versions.never_stored == ["Shop.unused"]
         assert "Shop.counter was removed" in await cluster.refusal_of(replace(DEPLOYED, has_counter=True, removed=()))
         assert "would never run" in await cluster.refusal_of(replace(DEPLOYED, migrations=("double",)))

@@ -68,7 +68,7 @@ class Mistakes:
 
     def revivals(self, versions: Versions, discard: Mapping[str, str]) -> Iterator[str]:
         """Yield a message for each deleted path that this code has without saying why."""
-        return map(remedies.revived, self._revived(versions, discard, set(versions.deleted)))
+        return map(remedies.revived, self._revived(versions, discard, {*versions.deleted} - {*versions.never_stored}))
 
     def possible_revivals(self, versions: Versions, discard: Mapping[str, str]) -> Iterator[str]:
         """Yield a note for each path of this code that the running release declares as removed.

@@ -43,7 +43,7 @@ import msgspec
 from replog.cluster_version import VERSION_7, VERSION_15, VERSION_16
 from replog.objects.encoding.schema import ObjectSchema, Schema, accepts, added_defaults, bare, differences, names_in
 from replog.objects.encoding.shapes import Command, Shape
-from replog.objects.evolution.history import KnownMigrations, absent, spellings, with_migrations
+from replog.objects.evolution.history import KnownMigrations, absent, declared_removals, spellings, with_migrations
 from replog.objects.evolution.migration_records import MigrationRecord
 from replog.objects.evolution.renames import Renames, with_declared
 
@@ -160,6 +160,11 @@ class Versions(msgspec.Struct, omit_defaults=True):
     """From cluster version 16 on: the stored paths that a release has added anew on purpose."""
     known_migrations: KnownMigrations = {}
     """From cluster version 16 on: which migration each version of an object stands for."""
+    never_stored: list[str] = []
+    """From cluster version 16 on: the paths that had no value when a release declared them removed.
+
+    A new cluster whose first release has old declarations is the usual case. It has lost nothing.
+    """
 
     def copy(self) -> Versions:
         """A copy that later announcements do not change."""
@@ -179,14 +184,25 @@ class Versions(msgspec.Struct, omit_defaults=True):
         self.members = news.members
         self.cluster_version = max(self.cluster_version, news.cluster_version)
         self.announced = {node: known[node] for node in news.members if node in known}
+        if self.cluster_version >= VERSION_16:
+            self._note_never_stored(news)
         self.schemas = {node: schemas[node] for node in news.members if node in schemas}
         if self.schemas:
             self._announce_schemas(news.migrate, news.switch, news.starts)
-            renewed = {*self.renewed, *set(self.deleted).intersection(news.removals)}
+            renewed = {*self.renewed, *set(self.deleted).intersection([*news.removals, *self.never_stored])}
             self.renewed = sorted(renewed.difference(absent(renewed, self.states(), self.renames)))
+            self.never_stored = absent(self.never_stored, self.states(), self.renames)
             self.deleted, self.known_migrations = self.history_with(news)
         else:
             self._announce_commands(news.targets)
+
+    def _note_never_stored(self, news: Announcement) -> None:
+        """Only a new declaration counts, since an older one may predate version 16."""
+        known = {path for each in self.schemas.values() for path in declared_removals(each)}
+        new = {path for each in news.schemas.values() for path in declared_removals(each)}.difference(
+            known, self.deleted
+        )
+        self.never_stored = sorted({*self.never_stored, *absent(new, self.states(), self.renames)})
 
     def history_with(self, news: Announcement) -> tuple[list[str], KnownMigrations]:
         """Return `deleted` and `known_migrations` with what `news` adds in the recorded states."""

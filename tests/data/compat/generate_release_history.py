@@ -2,7 +2,7 @@
 
 python -m tests.data.compat.generate_release_history tests/data/compat/release-history-16
 
-n1              a node whose log has a migration, a removal, and an object that takes over data
+n1              a node whose log has a migration, two removals, and an object that takes over data
 expected.json   the state of the plain model
 """
 
@@ -14,7 +14,7 @@ from replog.testing import virtual_time
 from tests.data.compat.generate import save_disks
 from tests.simulation.rollout.depots import Depot, Depots
 
-DEPLOYED = Depot(has_inventory=True, has_counter=False, removed=("counter",), migrations=("tip",))
+DEPLOYED = Depot(has_inventory=True, has_counter=False, removed=("counter", "unused"), migrations=("tip",))
 
 
 @virtual_time

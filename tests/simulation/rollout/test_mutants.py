@@ -164,7 +164,7 @@ MUTANTS = {
     ),
     "a renewal is forgotten": (
         partial(a_renewal_is_rolled_back, "alone"),
-        Edit(f"{_EVOLUTION}.versions", "Versions.announce", "intersection(news.removals)", "intersection(())"),
+        Edit(f"{_EVOLUTION}.versions", "Versions.announce", "[*news.removals, *self.never_stored]", "()"),
     ),
     "commands run on a view": (
         the_last_old_node_is_read_directly,

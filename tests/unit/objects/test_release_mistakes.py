@@ -89,6 +89,34 @@ def test_a_removal_that_was_rolled_back_is_deployed_again_without_a_confirmation
     assert deployed(removing(), deployed(old(), after_removal(path), [path])).versions.deleted == [path]
 
 
+@pytest.mark.parametrize("path", REMOVALS)
+@pytest.mark.parametrize("is_first_release", [False, True])
+def test_a_removed_name_that_never_had_a_value_is_added_freely_and_then_protected(path, is_first_release):
+    adding, removing = REMOVALS[path]
+    earlier = shop(a=dict[int, make_dataclass("Order", [("net", int)])] if "note" in path else Counts)
+    machine = deployed(removing(), None if is_first_release else deployed(earlier))
+
+    assert not errors(adding(), machine)
+    machine = deployed(adding(), machine)
+
+    assert_refused(removing, machine, "was added anew")
+    machine = deployed(removing(), deployed(removing(), machine, [path]))
+    assert_refused(adding, machine, "was removed by a release")
+
+
+def test_a_removal_is_remembered_if_its_declaration_goes_and_returns():
+    old, removing = REMOVALS["Shop.ids"]
+    machine = deployed(removing(), deployed(shop(a=Counts), after_removal("Shop.ids")))
+
+    assert_refused(old, machine, "was removed by a release")
+
+
+def test_a_removal_is_remembered_if_its_release_also_renames_the_owner():
+    machine = deployed(shop(replog.renamed_from(b="a"), b=dict[int, Plain]), deployed(shop(a=dict[int, Order])))
+
+    assert_refused(lambda: shop(b=dict[int, Order]), machine, "was removed by a release")
+
+
 def test_a_migration_adds_anew_what_it_names():
     def fill(self):
         self.ids = {"next": 7}
