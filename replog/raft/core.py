@@ -340,12 +340,14 @@ class RaftCore:
         """
         self._s.priorities = dict(priorities)
 
-    def set_stuck_voters(self, nodes: Collection[NodeId]) -> None:
+    def set_stuck_voters(self, nodes: Collection[NodeId], *, full: Collection[NodeId] = ()) -> None:
         """Name the voters that respond, but cannot store new entries.
 
-        They are the last choice of `successor`, and no removal of a voter may rely on them.
+        They are the last choice of `successor`. No removal of a voter may rely on those that are
+        `full`, which means short of space. The others only lag, and a removal waits for them.
         """
         self._s.stuck_voters = frozenset(nodes)
+        self._s.full_voters = self._s.stuck_voters.intersection(full)
 
     def abdicate(self, among: Sequence[NodeId] = ()) -> TimeoutNow | None:
         """For a leader with a stalled disk: a `TimeoutNow` for the most up-to-date follower.

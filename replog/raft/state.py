@@ -69,6 +69,7 @@ class State:
         "events",
         "failover",
         "freshness",
+        "full_voters",
         "hard_state_given",
         "heartbeat_elapsed",
         "history",
@@ -165,6 +166,8 @@ class State:
         """See `RaftCore.set_priorities`."""
         self.stuck_voters: frozenset[NodeId] = frozenset()
         """See `RaftCore.set_stuck_voters`."""
+        self.full_voters: frozenset[NodeId] = frozenset()
+        """Those of `stuck_voters` that are short of space."""
         self.defers_promotions = False
         """See `RaftCore.defer_promotions`."""
 

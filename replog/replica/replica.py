@@ -413,7 +413,8 @@ class Replica:
         yield from state.tick(inputs.now_ticks, self.rollout)
         self.corruption.tick()
         self._stragglers.tick()
-        core.set_stuck_voters(self.stuck_voters())
+        stuck = self.stuck_voters()
+        core.set_stuck_voters(stuck, full=self.space.low_nodes() if stuck else ())
         if self.corruption.files is not None:
             yield from self.corruption.files.tick(inputs)
         yield from self._agenda.on_tick.run(inputs)

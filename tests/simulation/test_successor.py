@@ -97,6 +97,23 @@ async def test_a_stuck_voter_is_the_last_choice_and_no_removal_relies_on_it(monk
 
 
 @virtual
+async def test_a_removal_waits_for_a_voter_that_only_lags(monkeypatch):
+    cluster, _ = limited(monkeypatch)
+    async with cluster:
+        leader, lagging, healthy = await whole(cluster)
+        rollout = cluster.nodes[lagging]._group.owner.replica.rollout
+        rollout.is_draining = True  # it drops appends
+        await cluster.nodes[leader].propose(b"k=1")
+        await until(lambda: cluster.nodes[leader].status().stuck_voters, "the leader knows")
+        await asyncio.sleep(0.05)
+        asyncio.get_running_loop().call_later(3, setattr, rollout, "is_draining", False)
+
+        await cluster.nodes[leader].change_membership([RemoveNode(node=healthy)])
+
+        assert await cluster.nodes[leader].propose(b"k=2") == b"ok"
+
+
+@virtual
 async def test_a_cluster_whose_voters_are_all_stuck_can_still_be_changed(monkeypatch):
     cluster, heaps = limited(monkeypatch)
     async with cluster:

@@ -64,7 +64,7 @@ def change(state: State, changes: Sequence[AnyChange], *, force: bool, joint: bo
     if not force:
         check_promotions(state, membership)
         check_health(state, membership)
-        check_stuck_voters(state, membership)
+        check_full_voters(state, membership)
     return append_membership(state, membership)
 
 
@@ -111,21 +111,21 @@ def check_health(state: State, membership: Membership) -> None:
             )
 
 
-def check_stuck_voters(state: State, membership: Membership) -> None:
-    """Raise if `membership` would make writes depend on a voter that stores no entries.
+def check_full_voters(state: State, membership: Membership) -> None:
+    """Raise if `membership` would make writes depend on a voter that is short of space.
 
     A change that leaves the cluster no worse off passes, because it may be the remedy.
     """
 
     def surplus(voters: Sequence[NodeId]) -> int:
         running = {node for node in voters if node == state.node_id or node_is_active(state, node)}
-        return len(running - state.stuck_voters) - (len(voters) // 2 + 1)
+        return len(running - state.full_voters) - (len(voters) // 2 + 1)
 
-    stuck = sorted(state.stuck_voters.intersection(membership.voters))
-    if stuck and surplus(membership.voters) < min(0, surplus(state.membership.voters)):
+    full = sorted(state.full_voters.intersection(membership.voters))
+    if full and surplus(membership.voters) < min(0, surplus(state.membership.voters)):
         raise MembershipRefused(
             f"the change would stop writes: a quorum of the voters {', '.join(membership.voters)} needs "
-            f"{', '.join(stuck)}, which cannot take new entries; correct that first, or force the change"
+            f"{', '.join(full)}, which cannot take new entries; correct that first, or force the change"
         )
 
 
