@@ -70,12 +70,6 @@ def append(
         int | None, typer.Option("--expected-version", min=0, help="Fail unless the stream is at this version.")
     ] = None,
     whole: Annotated[bool, typer.Option("--whole", help="Append all of standard input as one record.")] = False,
-    as_text: Annotated[
-        bool,
-        typer.Option(
-            "--text", help="Read all of standard input first, and convert byte order marks, UTF-16 and CR line ends."
-        ),
-    ] = False,
     id: Annotated[str | None, typer.Option("--id", help="Store nothing if the stream has had this id.")] = None,
     header: Annotated[
         list[str] | None, typer.Option("--header", metavar="NAME=VALUE", help="Add this header. Repeatable.")
@@ -84,7 +78,8 @@ def append(
 ) -> None:
     """Append records to a stream, and print their positions.
 
-    Without DATA, each line of standard input is a record, and is appended as it arrives.
+    Without DATA, each line of standard input is a record, and is appended as it arrives. A
+    Unicode text file (`< FILE`) is stored in UTF-8, but the bytes of a pipe are not converted.
     """
     from replog.events import NewRecord
 
@@ -95,10 +90,8 @@ def append(
     headers = dict(each.split("=", 1) for each in header or ())
     if data and whole:
         raise typer.BadParameter("give either DATA or --whole")
-    if as_text and (data or whole):
-        raise typer.BadParameter("--text converts the lines of standard input, so leave out DATA and --whole")
     with _connected(request) as log:
-        for batch in [list(map(os.fsencode, data))] if data else _input(is_whole=whole, as_text=as_text):
+        for batch in [list(map(os.fsencode, data))] if data else [[sys.stdin.buffer.read()]] if whole else _lines():
             expected = {} if expected_version is None else {stream: expected_version}
             positions = log.append_batch(
                 [NewRecord(stream, each, id, headers) for each in batch], expected_versions=expected
@@ -108,10 +101,8 @@ def append(
             _print(request, (({"position": each}, [str(each).encode()]) for each in positions))
 
 
-def _input(*, is_whole: bool, as_text: bool) -> Iterator[list[bytes]]:
-    if is_whole:
-        return iter([[sys.stdin.buffer.read()]])
-    return lines.batches(sys.stdin.buffer, as_text=as_text)  # type: ignore[arg-type]
+def _lines() -> Iterator[list[bytes]]:
+    return lines.batches(sys.stdin.buffer)  # type: ignore[arg-type]
 
 
 @events.command()

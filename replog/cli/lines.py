@@ -1,16 +1,14 @@
 """Splits standard input into the records of `replog events append`.
 
-By default only the line ends are removed, since the bytes may be meant as they are. With `--text`,
-the input is read as an editor has saved it, and converted to UTF-8.
+A file was probably saved by an editor, so it is read as text and converted to UTF-8. A pipe carries
+what a program has chosen to write, so only its line ends are removed.
 """
 
 from __future__ import annotations
 
 import codecs
 import os
-import shutil
 import stat
-import tempfile
 from collections.abc import Iterable, Iterator
 from io import BufferedIOBase
 from typing import Final
@@ -22,36 +20,14 @@ from replog.text.decoding import wide_encoding
 _PIECE_BYTES: Final = 256 << 10
 _SAMPLE_BYTES: Final = 4096
 _LINES_MAX: Final = 4096
-_NOT_UNICODE: Final = "warning: standard input is not in UTF-8, so its bytes are stored as they are"
-_LOOKS_EDITED: Final = (
-    "warning: the file on standard input seems to have a byte order mark, UTF-16 or CR line ends, which are stored as"
-    " they are; --text converts them"
-)
+_NOT_UNICODE: Final = "warning: the file on standard input is not in UTF-8, so its bytes are stored as they are"
 
 
-def batches(source: BufferedIOBase, *, as_text: bool) -> Iterator[list[bytes]]:
+def batches(source: BufferedIOBase) -> Iterator[list[bytes]]:
     """The lines of `source`, in batches of those that have arrived. Raises `ConfigError`."""
-    if not as_text:
-        if _is_file(source) and _looks_edited(source):
-            say(_LOOKS_EDITED, stderr=True)
+    if not _is_file(source):
         yield from _split(_pieces(source), b"\n")
-    elif _is_file(source):
-        yield from _text_batches(source)
-    else:
-        with tempfile.TemporaryFile() as copy:  # the conversion reads its input several times
-            shutil.copyfileobj(source, copy)
-            copy.seek(0)
-            yield from _text_batches(copy)
-
-
-def _looks_edited(source: BufferedIOBase) -> bool:
-    start, sample = source.tell(), source.read(_SAMPLE_BYTES)
-    source.seek(start)
-    has_cr_ends = b"\r" in sample.rstrip() and b"\n" not in sample
-    return has_cr_ends or sample.startswith(codecs.BOM_UTF8) or bool(_encoding_of(sample))
-
-
-def _text_batches(source: BufferedIOBase) -> Iterator[list[bytes]]:
+        return
     start, sample = source.tell(), source.read(_SAMPLE_BYTES)
     encoding = _encoding_of(sample)
     if sample.startswith(codecs.BOM_UTF8):  # an empty file has it too
@@ -69,7 +45,7 @@ def _text_batches(source: BufferedIOBase) -> Iterator[list[bytes]]:
             say(_NOT_UNICODE, stderr=True)
         else:
             found = f"a file that begins as {encoding[:6].upper()}, but is not valid in it"
-            allowed = "text; to append other bytes, leave out --text"
+            allowed = "text; to append other bytes, pipe them or use --whole"
             raise ConfigError("standard input", found, allowed) from None
     ending = b"\n" if any(b"\n" in piece for piece in in_utf_8()) else b"\r"
     for batch in _split(in_utf_8(), ending):

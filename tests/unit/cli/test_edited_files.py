@@ -17,18 +17,18 @@ RECORDS = ['{"name": "Zoë"}', "", "a tab\tand a \u2028 separator", "the last re
 ENCODINGS = ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"]
 
 
-def read_file(path, data, *, as_text=True):
+def read_file(path, data):
     path.write_bytes(data)
     with path.open("rb") as file:
-        return [line for batch in lines.batches(file, as_text=as_text) for line in batch]
+        return [line for batch in lines.batches(file) for line in batch]
 
 
-def read_pipe(data, *, as_text=False):
+def read_pipe(data):
     reading, writing = os.pipe()
     with open(writing, "wb") as pipe:
         pipe.write(data)
     with open(reading, "rb") as pipe:
-        return [line for batch in lines.batches(pipe, as_text=as_text) for line in batch]
+        return [line for batch in lines.batches(pipe) for line in batch]
 
 
 @pytest.mark.parametrize("piece_bytes", [1, 7, 1 << 18])
@@ -64,35 +64,21 @@ def test_the_bytes_of_a_pipe_stay_as_they_are(line):
     assert read_pipe(line + b"\n" + line) == [line, line]
 
 
-def test_a_pipe_is_converted_on_request():
-    assert read_pipe("one\r\ntwo".encode("utf-16"), as_text=True) == [b"one", b"two"]
-
-
-@pytest.mark.parametrize(
-    ("data", "is_advised"), [(b"\xef\xbb\xbfa", True), (b"\xff\xfea\x00", True), (b"a\rb", True), (b"caf\xe9", False)]
-)
-def test_a_file_keeps_its_bytes_by_default_with_advice_if_it_looks_edited(data, is_advised, tmp_path, capsys):
-    assert read_file(tmp_path / "file", data, as_text=False) == [data]
-    assert ("--text" in capsys.readouterr().err) == is_advised
-
-
 def test_a_file_that_is_not_what_its_mark_says_is_refused_before_its_first_record(tmp_path):
     (path := tmp_path / "file").write_bytes(("line\n" * 100_000).encode("utf-16") + b"x")
     with path.open("rb") as file, pytest.raises(ConfigError, match="UTF-16"):
-        next(lines.batches(file, as_text=True))
+        next(lines.batches(file))
 
 
 @pytest.mark.slow
-def test_append_converts_a_file_only_on_request(replog, node, tmp_path, monkeypatch):  # noqa: F811
+def test_append_reads_a_file_as_text_unless_it_is_one_record(replog, node, tmp_path, monkeypatch):  # noqa: F811
     (path := tmp_path / "file").write_bytes(b"\xef\xbb\xbfone\rtwo")
-    for options in (["bytes"], ["lines", "--text"], ["whole", "--whole"]):
+    for options in (["lines"], ["whole", "--whole"]):
         with io.TextIOWrapper(path.open("rb")) as file:
             monkeypatch.setattr("sys.stdin", file)
             assert replog("events", "append", *options).code == 0
     assert replog("events", "read", "lines", "--data-only").out.splitlines() == ["one", "two"]
-    for stream in ("bytes", "whole"):
-        assert replog("events", "read", stream, "--whole").out.encode() == path.read_bytes()
-    assert replog("events", "append", "both", "--text", "--whole").code == 2
+    assert replog("events", "read", "whole", "--whole").out.encode() == path.read_bytes()
 
 
 @pytest.mark.parametrize("ending", ["\n", "\r\n"])
