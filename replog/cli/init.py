@@ -99,7 +99,7 @@ def init(
     choices = Choices(sample=sample, systemd=systemd, monitoring=monitoring, helm=helm)
     files: dict[str, str] = {}
     reports = []
-    has_rules = scaffold.has_ignore_rules(host)
+    has_rules = scaffold.has_ignore_rules()
     try:
         machines = machines_from(hosts)
         environment = chosen(environment_name)

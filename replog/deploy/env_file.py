@@ -31,6 +31,7 @@ def setting(host: Host, name: str) -> str:
 
 
 def record(host: Host, values: dict[str, str], *, comment: str = "", path: str = FILE) -> None:
+    host.check_plain_text(path)
     lines = [comment] if comment else []
     lines += [f"{name}={_quoted(value)}" for name, value in values.items()]
     host.append(path, "\n" + "\n".join(lines) + "\n")

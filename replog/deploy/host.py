@@ -100,14 +100,17 @@ class Host:
         except FileNotFoundError:
             return None
 
-    def check_plain_text(self, path: str) -> None:
-        """Raise `Failure` if a file exists in a form that Compose and git would misread."""
+    def text_problem(self, path: str) -> str:
+        """Say why Compose and git would misread a file; empty if they would not."""
         data = Path(path).read_bytes() if os.path.isfile(path) else b""
         remedy = "which Compose and git cannot read; save it as UTF-8, with LF or CRLF line ends"
         if encoding := decoding.wide_encoding(data):
-            raise Failure(f"{path} is in {encoding[:6].upper()}, {remedy}")
-        if b"\r" in data.rstrip() and b"\n" not in data:
-            raise Failure(f"{path} has CR line ends, {remedy}")
+            return f"{path} is in {encoding[:6].upper()}, {remedy}"
+        return f"{path} has CR line ends, {remedy}" if b"\r" in data.rstrip() and b"\n" not in data else ""
+
+    def check_plain_text(self, path: str) -> None:
+        if problem := self.text_problem(path):
+            raise Failure(problem)
 
     def read_all(self, pattern: str) -> str:
         """Return the text of all files that match a shell pattern."""
@@ -115,7 +118,6 @@ class Host:
 
     def append(self, path: str, text: str) -> None:
         """Add to a file, which is created with its directory if necessary."""
-        self.check_plain_text(path)
         Path(path).parent.mkdir(parents=True, exist_ok=True)
         with open(path, "a", encoding="utf-8", errors="surrogateescape", newline="") as file:
             file.write(text)

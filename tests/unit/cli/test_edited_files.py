@@ -104,11 +104,18 @@ def test_an_env_file_that_compose_would_misread_is_refused_by_name(name, encodin
     assert path.read_bytes() == data
 
 
-def test_init_does_not_append_to_an_ignore_file_in_utf_16(init, replog):  # noqa: F811
-    Path(".gitignore").write_bytes(data := "build\r\n".encode("utf-16"))
-    done = replog("init")
-    assert (bool(done.code), ".gitignore is in UTF-16" in done.err) == (True, True)
-    assert Path(".gitignore").read_bytes() == data
+@pytest.mark.parametrize("name", [".gitignore", ".dockerignore"])
+@pytest.mark.parametrize(("text", "encoding", "cause"), [("build\r\n", "utf-16", "UTF-16"), ("a\rb\r", "utf-8", "CR")])
+def test_init_warns_of_an_unreadable_ignore_file_and_appends_once(name, text, encoding, cause, init, replog):  # noqa: F811
+    Path(name).write_bytes(data := text.encode(encoding))
+
+    done = replog("init", "kv")
+    extended = Path(name).read_bytes()
+
+    assert (done.code, name in done.err, cause in done.err) == (0, True, True)
+    assert extended.startswith(data + b"\n")
+    assert b".env" in extended.removeprefix(data), "git and Docker read these lines"
+    assert (replog("init", "kv").code, Path(name).read_bytes()) == (0, extended)
 
 
 def test_a_file_in_a_legacy_code_page_keeps_its_bytes_with_a_warning(tmp_path, capsys):
