@@ -40,7 +40,7 @@ VERSION_14: Final = 14
 VERSION_15: Final = 15
 """A node's objects form one state, and shared consumers retry and redeliver records."""
 VERSION_16: Final = 16
-"""The format of release 0.18.0, whose rules may change until that release."""
+"""A client's commands keep their order, a record's first commit wins, and removals are recorded."""
 NEWEST_VERSION: Final = VERSION_16
 """The newest one that this release supports."""
 
