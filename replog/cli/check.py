@@ -48,6 +48,10 @@ def check(
             "--discard", envvar="REPLOG_DISCARD", help="The setting `discard`, if your nodes will start with one."
         ),
     ] = "",
+    is_rollback: Annotated[
+        bool,
+        typer.Option("--rollback", help="The code is an earlier release, so only warn of methods that it lacks."),
+    ] = False,
     request: Request = Request(),
 ) -> None:
     """Check that new application code can be deployed. Nothing is changed.
@@ -74,6 +78,7 @@ def check(
                 say("only the code version was compared, because a StateMachine has no schema")
             return
         code = trial_machine(loaded, keeps_objects=False)
+        code.code.is_checked_as_rollback = is_rollback
         if paths := [each for each in parsing.items("--discard", discard) if each.strip("[]")]:
             code._replog_discard(paths)
     except WrongClass as error:

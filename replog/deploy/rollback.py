@@ -37,7 +37,7 @@ def rollback(cluster: Cluster, number: int | None, *, checks: bool) -> None:
         f" {cluster.settings_files[-1]}, and repeat the command"
     )
     with cluster.kept_image(target.image, target.image_name):
-        check_release(cluster, checks=checks)
+        check_release(cluster, checks=checks, is_rollback=True)
     cluster.keep_image()  # on a host that has joined since that release
     release = history.releases[-1]
     if (release.returns_to, release.settings) != (target.number, settings):  # or else this is a repetition

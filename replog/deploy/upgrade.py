@@ -16,8 +16,14 @@ _CHECK: Final = r"""
     [ ! -e /opt/replog/build-warnings.txt ] || cat /opt/replog/build-warnings.txt >&2
     settings=$(exec replog config check --json)
     app=$(printf %s "$settings" | python3 -c "import json, sys; print(json.load(sys.stdin)[\"process\"][\"app\"])")
-    [ -z "$1" ] || [ "$app" = kv ] || [ ! -e $REPLOG_DATA_DIR/hard_state ] ||
-        replog check "$app" --data-dir $REPLOG_DATA_DIR"""
+    [ -n "$1" ] && [ "$app" != kv ] && [ -e $REPLOG_DATA_DIR/hard_state ] || exit 0
+    option=${2:-}
+    if [ -n "$option" ] && ! replog check --help | grep -q -e "$option"; then
+        option=
+        echo "note: that release has replog 0.17 or older, whose check also fails for methods that later" \
+            "releases have added. If those are its only errors, repeat the command with --no-check." >&2
+    fi
+    replog check "$app" --data-dir $REPLOG_DATA_DIR $option"""
 """Runs in the new image, beside the running node. The key-value store has no user code to check."""
 _OF_CLIENTS: Final = ("REPLOG_ENDPOINTS", "REPLOG_USER", "REPLOG_ETCD_USER")
 _LIST_BACKUPS: Final = r"""
@@ -56,13 +62,14 @@ def prepare(cluster: Cluster) -> None:
     cluster.check_links()
 
 
-def check_release(cluster: Cluster, *, checks: bool) -> None:
+def check_release(cluster: Cluster, *, checks: bool, is_rollback: bool = False) -> None:
     """Raise `Failure` unless the nodes could start with their next image and settings."""
     nodes = cluster.current_nodes()
     cluster.issue_certificates(is_quiet=True)
     # The data of a node that is down may be outdated, or be the reason why it is down.
     node = next(filter(cluster.is_ready, nodes), nodes[0])
-    cluster.offline(node, "-euc", _CHECK, "check", "yes" if checks else "", program="sh").checked()
+    options = ("--rollback",) if is_rollback else ()
+    cluster.offline(node, "-euc", _CHECK, "check", "yes" if checks else "", *options, program="sh").checked()
     if checks:
         _check_backup_access(cluster, node)
     cluster.check_can_start(nodes)

@@ -196,6 +196,7 @@ def check_directory(machine: TrialMachine, directory: str) -> list[UpgradeFindin
     no_objects = ConfigError("data directory", directory, "that of a node with replicated objects")
     problems: list[str] = []
     versions = None
+    machine.code.skips_unreadable_calls = machine.code.is_checked_as_rollback and is_running(directory)
     try:
         _replay(machine, directory)
         if not machine.versions.admitted:

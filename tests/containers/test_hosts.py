@@ -32,6 +32,11 @@ with replog.blocking.ReplogClient(nodes, tls=".replog/hosts/certificates/web") a
     while not select.select([sys.stdin], [], [], 0.1)[0]:
         print(client.call(Visits().add, "traffic"), flush=True)
 """
+ADDED_COMMAND = """
+    @replog.command
+    def size(self) -> int:
+        return len(self.counts)
+"""
 
 
 class Operator:
@@ -244,7 +249,9 @@ def test_a_wrong_release_is_taken_back_while_a_host_is_broken(operators, machine
 
     with operator.traffic():
         operator.shell("echo REPLOG_LOG_LEVEL=warning >>replog.env")
+        (operator.directory / "visits.py").write_text(CLASS + ADDED_COMMAND)
         operator.follow("Deploy a change")
+        assert operator.shell("replog objects call Visits.size") == "1\n"
         machines.power_off("alpha")
         assert "--without node1" in operator.refusal("replog compose rollback")
         assert "node1 | node1 on alpha" in operator.refusal("replog compose logs --tail 3")

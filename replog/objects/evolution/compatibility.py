@@ -79,6 +79,14 @@ class Code:
         self.by_any_name = {name: each for each in self.lineages.values() for name in each.names}
         self.discard: dict[str, str] = {}
         """The paths in `NodeConfig.discard`, each with the enum member that follows it, if any."""
+        self.is_checked_as_rollback = False
+        """If set, `findings` only warns of the methods that this code lacks."""
+        self.skips_unreadable_calls = False
+        """Only the check of a rollback sets this, on the data of a node that is running.
+
+        That node never replays those calls: its clean stop saves a later state, and a further call
+        suspends it until it has a peer's snapshot.
+        """
         self.is_advertised = False
         """Peers may know the schema, so it gains no further declarations."""
         self._before_rollback: bytes | None = None
@@ -114,6 +122,14 @@ class Code:
         Returns None if the command's object is declared as removed. Raises `IncompatibleSchema` if
         this code cannot apply the call in full.
         """
+        try:
+            return self._read_command(versions, tag, given, exact=exact)
+        except IncompatibleSchema:
+            if self.skips_unreadable_calls:
+                return None
+            raise
+
+    def _read_command(self, versions: Versions, tag: Tag, given: list[Any], *, exact: bool) -> msgspec.Struct | None:
         reader, name = self._reader(versions, tag), name_of(tag)
         if object_of(tag) not in self.by_any_name:
             if object_of(tag) in self.schema.removed:
@@ -438,7 +454,13 @@ class Code:
                 if versions.stored([object_of(method.tag)]) if is_query else versions.admits(method.tag):
                     signatures[method.tag] = (method.parameters, method.result)
         for tag, (parameters, result) in signatures.items():
-            found += self._method_findings(versions, tag, parameters, result, may_be_logged=is_untried and ":" in tag)
+            of_method = self._method_findings(
+                versions, tag, parameters, result, may_be_logged=is_untried and ":" in tag
+            )
+            if self.is_checked_as_rollback and object_of(tag) in self.by_any_name:
+                undone = UpgradeFinding(remedies.undone_method(name_of(tag)), is_error=False)
+                of_method = (undone if each.is_error else each for each in of_method)
+            found += of_method
         return list(dict.fromkeys(found))
 
     def _method_findings(

@@ -200,6 +200,11 @@ def missing_method(name: str) -> str:
     )
 
 
+def undone_method(name: str) -> str:
+    """For a command or query that a later release has added or changed."""
+    return f"after the rollback, callers of {name} fail if they rely on the later release; roll those back too"
+
+
 def removed_but_logged(name: str) -> str:
     """For a call in the log of a command that is declared as removed."""
     return (

@@ -306,7 +306,7 @@ class Daemon:
 
     def run_once(self, words, image, variables):
         match words:
-            case ["-euc", _, "check", "yes"] if image == self.world.rejected:
+            case ["-euc", _, "check", "yes", *_] if image == self.world.rejected:
                 raise Failure("the code cannot read the data")
             case ["-c", script] if "backup list" in script:
                 return self.list_backups(variables)
