@@ -6,6 +6,7 @@ along. A deployment needs a majority of the nodes, so any two deployments share 
 
 from __future__ import annotations
 
+import getpass
 import hashlib
 import json
 import os
@@ -81,7 +82,10 @@ def _variables_of(container: Mapping[str, Any]) -> str:
 
 
 def this_operator() -> str:
-    user = os.environ.get("USER") or os.environ.get("USERNAME") or os.environ.get("LOGNAME") or "a user"
+    try:
+        user = os.environ.get("USER") or getpass.getuser()
+    except (ImportError, KeyError, OSError):  # the user has no name, as in some containers
+        user = "a user"
     return f"{user} on {socket.gethostname()}"
 
 

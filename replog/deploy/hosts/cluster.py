@@ -154,12 +154,21 @@ class SeveralHosts(Cluster):
             )
         if (contact := self.find_contact()) is not None:
             self.members(contact)
-        containers = for_each(self._in_cluster(), Station.container).values()
-        newest = max(filter(None, containers), key=lambda each: each["Created"], default=None)
-        if newest is not None:
+        if (container := self._newest_working_container()) is not None:
             self._separate_local_cluster()
-        if notice := secrets_file.reconcile(self.host, newest, self.environment):
+        if notice := secrets_file.reconcile(self.host, container, self.environment):
             self.warn(notice)
+
+    def _newest_working_container(self) -> dict[str, Any] | None:
+        """Return the newest container whose node is ready, or else the newest of all.
+
+        After a failed deployment the very newest one has that release's secrets, which may be the
+        cause of the failure.
+        """
+        containers = for_each(self._in_cluster(), Station.container)
+        found = {station.node: each for station, each in containers.items() if each is not None}
+        nodes = sorted(found, key=lambda node: found[node]["Created"], reverse=True)
+        return found[next(filter(self.is_ready, nodes), nodes[0])] if nodes else None
 
     def _separate_local_cluster(self) -> None:
         """From the first start of a node on the hosts, the backup location is theirs alone."""

@@ -46,12 +46,13 @@ def reconcile(host: Host, container: Mapping[str, Any] | None, environment: Envi
     variables = dict(each.partition("=")[::2] for each in container["Config"]["Env"])
     theirs = {name: variables[name] for name in names if name in variables}
     differing = ", ".join(sorted(name for name in {*own, *theirs} if own.get(name) != theirs.get(name)))
-    if deployed in (*known, _digest(own)) or not differing:
+    is_new_clone = bool(own) and not known  # as in a pipeline, which writes the file for each run
+    if deployed in (*known, _digest(own)) or not differing or is_new_clone:
         _remember(record, deployed, _digest(own))
-        return ""
-    if own and not known:  # as in a pipeline, which writes the file for each run
-        _remember(record, deployed, _digest(own))
-        return f"warning: the nodes have other values for {differing} than {path}, which takes precedence"
+        if deployed == _digest(own) or not (losses := _losses(theirs, own)):
+            return ""
+        _write(of_nodes, theirs)
+        return f"warning: a deployment of {path} {losses} on the nodes. Their present values are in {of_nodes}"
     if known and _digest(own) not in known:
         _write(of_nodes, theirs)
         _remember(record, deployed, _digest(own))
@@ -63,7 +64,15 @@ def reconcile(host: Host, container: Mapping[str, Any] | None, environment: Envi
         _write(former, own)
     _write(path, theirs)
     _remember(record, deployed, _digest(env_file.recorded(host, path)))
-    return f"{path} now has the nodes' values for {differing}" + (f"; yours are in {former}" if own else "")
+    notice = f"{path} now has the nodes' secrets, which differed in {differing}"
+    return f"{notice}; yours are in {former}" if own else notice
+
+
+def _losses(present: Mapping[str, str], new: Mapping[str, str]) -> str:
+    """Say which of the `present` values `new` would not keep; empty if it keeps all."""
+    changed = sorted(name for name in present if name in new and new[name] != present[name])
+    parts = {"changes": changed, "removes": sorted(present.keys() - new.keys())}
+    return " and ".join(f"{verb} {', '.join(names)}" for verb, names in parts.items() if names)
 
 
 def _remember(record: str, *digests: str) -> None:

@@ -1,6 +1,8 @@
 """The history of releases, and the rollback."""
 
 import json
+import os
+import pwd
 import shutil
 import subprocess
 from pathlib import Path
@@ -208,3 +210,40 @@ def test_a_stale_secret_does_not_replace_one_that_works(operator):
     operator("upgrade --no-check")
     operator("upgrade")  # a backup that is already broken blocks nothing
     assert set(operator.world.settings("AWS_SECRET_ACCESS_KEY").values()) == {"stale"}
+
+
+def test_a_rollback_does_not_take_the_secrets_of_the_release_that_failed(operator):
+    secrets, known = Path(".replog/secrets.env"), Path(".replog/secrets.known")
+    secrets.write_text(good := "TOKEN=two\nKEY=k\n")
+    operator("upgrade")
+    record = known.read_text()
+    known.unlink()  # a teammate's new clone
+    secrets.write_text("TOKEN=one\n")
+    Path("code").write_text("crashes")
+    assert "changes TOKEN and removes KEY" in operator.refusal("upgrade")
+
+    known.write_text(record)
+    secrets.write_text(good)
+    operator("rollback")
+
+    assert secrets.read_text() == good
+    assert [set(operator.world.settings(name).values()) for name in ("TOKEN", "KEY")] == [{"two"}, {"k"}]
+
+
+def test_every_command_names_the_secrets_that_it_would_replace(operator):
+    Path(".replog/secrets.env").write_text("TOKEN=two\n")
+    assert "warning" not in operator("upgrade"), "a new secret replaces nothing"
+    Path(".replog/secrets.known").unlink()  # as in another clone
+    Path(".replog/secrets.env").write_text("TOKEN=one\n")
+
+    assert ["changes TOKEN" in operator(command) for command in ("up", "upgrade", "upgrade")] == [True, True, False]
+    assert Path(".replog/secrets-of-nodes.env").read_text() == "TOKEN=two\n"
+
+
+def test_the_history_names_a_user_whose_shell_sets_no_variable(operator, monkeypatch):
+    for name in ("USER", "USERNAME", "LOGNAME", "LNAME"):
+        monkeypatch.delenv(name, raising=False)
+
+    operator("upgrade")
+
+    assert history(operator)[-1]["operator"].startswith(f"{pwd.getpwuid(os.getuid()).pw_name} on ")
