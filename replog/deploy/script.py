@@ -7,7 +7,7 @@ import sys
 from collections.abc import Sequence
 from typing import Final, NoReturn
 
-from replog.deploy import backups, project_name, recovery, scaling, start_lock, upgrade
+from replog.deploy import backups, local_authority, project_name, recovery, scaling, start_lock, upgrade
 from replog.deploy.cluster import FIVE, operating
 from replog.deploy.host import Failure, Host
 from replog.deploy.one_host import OneHost
@@ -22,6 +22,7 @@ usage: {0} COMMAND
       --no-build              use the image as it is
       --no-check              deploy even if replog check rejects the application
       --without NODE          leave out a node that is broken or stuck; writes may then pause
+  certificates --new-ca       replace a lost or leaked CA; this cuts off every client
   page                        open the status page for a browser on this machine
   keygen FILE                 write a new private backup key to FILE, and print its public key
   scale 3|5                   run this many nodes
@@ -40,6 +41,8 @@ def _dispatch(cluster: OneHost, arguments: Sequence[str]) -> None:
         case ["upgrade", *options] if re.fullmatch(_UPGRADE_OPTIONS, joined := " ".join(["", *options])):
             cluster.leave_out(re.findall(r"--without[ =](\S+)", joined))
             upgrade.upgrade(cluster, builds="--no-build" not in options, checks="--no-check" not in options)
+        case ["certificates", "--new-ca"]:
+            local_authority.replace(cluster)
         case ["page"]:
             cluster.serve_status_page()
         case ["keygen", path] if path:

@@ -214,6 +214,6 @@ def test_a_lost_ca_is_replaced_only_on_request(new_project):
     with pytest.raises(AssertionError, match="exit code 1"):
         new_project("up", "--detach", "--no-build")
 
-    follow(new_project, "A lost CA", page=DEPLOYMENT_REFERENCE)
+    follow(new_project, "A lost CA", {"replog compose": "cluster/compose.sh"}, page=DEPLOYMENT_REFERENCE)
 
     assert wait_for(lambda: new_project.replog("node3", "kv", "get", "kept")) == "yes"

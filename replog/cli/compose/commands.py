@@ -13,7 +13,7 @@ from replog.cli.compose.history_table import print_history
 from replog.cli.compose.targets import EnvironmentFirst, Targets
 from replog.cli.groups import Commands
 from replog.cli.output import JSON_OPTION
-from replog.deploy import backups, layout, project_name, recovery, scaling, start_lock
+from replog.deploy import backups, layout, local_authority, project_name, recovery, scaling, start_lock
 from replog.deploy.cluster import FIVE, THREE, Cluster
 from replog.deploy.history import History
 from replog.deploy.host import Failure
@@ -276,7 +276,9 @@ def certificates(
     new_ca: Annotated[
         bool,
         typer.Option(
-            "--new-ca", help="Replace a CA whose key has leaked. This cuts off every client that has a certificate."
+            "--new-ca",
+            help="Replace a CA whose key has leaked or, on one host, is lost. This cuts off every client that has a"
+            " certificate.",
         ),
     ] = False,
 ) -> None:
@@ -294,25 +296,42 @@ def certificates(
     if not (add_ca or drop_old_ca or new_ca):
         _targets(context).for_all_services(renew)
         return
-    with _targets(context).hosts() as several:
-        several.claim()
-        present, link = several.certificates_of_majority(), several.environment.link
-        if add_ca:
-            present.add_authority()
-            several.host.say(
-                f"The nodes trust a new CA and the former one. Keep a copy of {link}/certificates/authority.\n"
-                "Give your teammates that directory; replog 0.17 with the former one would undo this change.\n"
-                f"Give every client a new certificate, from `replog cert client NAME --role writer --dir {link}`.\n"
-                f"Then end the overlap with: {several.program} certificates --drop-old-ca"
-            )
-        elif drop_old_ca:
-            present.drop_superseded()
-            several.host.say("The nodes trust only the present CA.")
+    with _targets(context).cluster() as cluster:
+        if isinstance(cluster, SeveralHosts):
+            _replace_ca_of_hosts(cluster, add_ca=add_ca, drop_old_ca=drop_old_ca)
+        elif new_ca:
+            local_authority.replace(cluster)
         else:
-            present.replace_authority()
-            several.host.say("The nodes have a new CA. Give every client a new certificate.")
-        if several.problems:
-            several.warn(f"warning: when {', '.join(several.problems)} is back, run: {several.program} certificates")
+            raise Failure(
+                "this option is for several hosts. On one host, replace a lost CA with --new-ca. To replace a CA that"
+                " you still have without cutting off its clients, rotate it:"
+                f" {cluster.compose_name} run --rm -T certificates 'replog cert rotate'"
+            )
+
+
+def _replace_ca_of_hosts(cluster: SeveralHosts, *, add_ca: bool, drop_old_ca: bool) -> None:
+    cluster.claim()
+    present, link = cluster.certificates_of_majority(), cluster.environment.link
+    if add_ca:
+        present.add_authority()
+        cluster.host.say(
+            f"The nodes trust a new CA and the former one. Keep a copy of {link}/certificates/authority.\n"
+            "Give your teammates that directory; replog 0.17 with the former one would undo this change.\n"
+            f"Copy each client's directory in {link}/certificates to its application again. For a client that has"
+            f" none there, run: replog cert client NAME --role writer --dir {link}\n"
+            f"Then end the overlap with: {cluster.program} certificates --drop-old-ca"
+        )
+    elif drop_old_ca:
+        present.drop_superseded()
+        cluster.host.say(
+            "The nodes trust only the present CA. Clients with its certificates keep working, but trust the former CA"
+            " too until they get their directory again."
+        )
+    else:
+        present.replace_authority()
+        cluster.host.say("The nodes have a new CA. Give every client a new certificate.")
+    if cluster.problems:
+        cluster.warn(f"warning: when {', '.join(cluster.problems)} is back, run: {cluster.program} certificates")
 
 
 @app.command(context_settings=_PASSING_ON)
