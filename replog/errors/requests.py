@@ -202,7 +202,7 @@ class MembershipRefused(CallerError):
 class MembershipChangePending(MembershipRefused):
     """Another membership change is in progress, or the leader has not yet committed in its term.
 
-    Retry after a short delay.
+    It is also raised if writes would need a voter that lags. Retry after a short delay.
     """
 
 

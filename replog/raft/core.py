@@ -343,8 +343,8 @@ class RaftCore:
     def set_stuck_voters(self, nodes: Collection[NodeId], *, full: Collection[NodeId] = ()) -> None:
         """Name the voters that respond, but cannot store new entries.
 
-        They are the last choice of `successor`. No removal of a voter may rely on those that are
-        `full`, which means short of space. The others only lag, and a removal waits for them.
+        They are the last choice of `successor`. No removal of a voter may rely on them. It waits
+        for those that only lag, and is refused for those that are `full`, or short of space.
         """
         self._s.stuck_voters = frozenset(nodes)
         self._s.full_voters = self._s.stuck_voters.intersection(full)

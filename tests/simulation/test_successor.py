@@ -9,8 +9,9 @@ from dataclasses import replace
 import pytest
 
 from replog.config import MIB
-from replog.errors import MembershipRefused
+from replog.errors import MembershipChangePending, MembershipRefused, OutcomeUnknown
 from replog.raft import AddLearner, RemoveNode
+from replog.raft.rules import reconfiguration
 from tests.simulation.disks.support import until, virtual, whole
 from tests.simulation.disks.test_full_memory import limited
 
@@ -96,21 +97,39 @@ async def test_a_stuck_voter_is_the_last_choice_and_no_removal_relies_on_it(monk
         await cluster.nodes[healthy].change_membership([RemoveNode(node=stuck)])
 
 
-@virtual
-async def test_a_removal_waits_for_a_voter_that_only_lags(monkeypatch):
+async def remove_beside_a_lagging_voter(monkeypatch):
     cluster, _ = limited(monkeypatch)
     async with cluster:
-        leader, lagging, healthy = await whole(cluster)
-        rollout = cluster.nodes[lagging]._group.owner.replica.rollout
+        leader, lagging, healthy = map(cluster.nodes.get, await whole(cluster))
+        rollout = lagging._group.owner.replica.rollout
         rollout.is_draining = True  # it drops appends
-        await cluster.nodes[leader].propose(b"k=1")
-        await until(lambda: cluster.nodes[leader].status().stuck_voters, "the leader knows")
+        await leader.propose(b"k=1")
+        await until(lambda: leader.status().stuck_voters, "the leader knows")
         await asyncio.sleep(0.05)
-        asyncio.get_running_loop().call_later(3, setattr, rollout, "is_draining", False)
+        removal = [RemoveNode(node=healthy.config.node_id)]
 
-        await cluster.nodes[leader].change_membership([RemoveNode(node=healthy)])
+        with pytest.raises(MembershipChangePending, match=f"needs {lagging.config.node_id}, which lags"):
+            await leader.change_membership(removal, timeout=5)
+        waiting = asyncio.create_task(leader.change_membership(removal, timeout=60))
+        await asyncio.sleep(20)
+        assert (await leader.propose(b"k=2", timeout=1), waiting.done()) == (b"ok", False)
 
-        assert await cluster.nodes[leader].propose(b"k=2") == b"ok"
+        rollout.is_draining = False
+        await waiting
+        assert len(leader.status().membership.voters) == 2
+
+
+@virtual
+async def test_a_removal_waits_for_a_voter_that_only_lags_while_writes_continue(monkeypatch):
+    await remove_beside_a_lagging_voter(monkeypatch)
+
+
+@virtual
+async def test_a_removal_that_does_not_wait_for_a_lagging_voter_is_detected(monkeypatch):
+    monkeypatch.setattr(reconfiguration, "check_stuck_voters", lambda *_: None)
+
+    with pytest.raises(OutcomeUnknown):
+        await remove_beside_a_lagging_voter(monkeypatch)
 
 
 @virtual

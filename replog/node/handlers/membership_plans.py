@@ -198,8 +198,8 @@ class MembershipPlan:
         """Make one change. If another is pending, return so that the plan re-evaluates."""
         try:
             await self.change(changes, force=force)
-        except MembershipChangePending:
-            await self._pause("another membership change is in progress")
+        except MembershipChangePending as error:
+            await self._pause(str(error))
 
     async def _caught_up(self, node_id: NodeId) -> None:
         """Wait until `node_id` has caught up, by the same rule as for an automatic promotion."""

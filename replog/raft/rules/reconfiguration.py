@@ -64,7 +64,7 @@ def change(state: State, changes: Sequence[AnyChange], *, force: bool, joint: bo
     if not force:
         check_promotions(state, membership)
         check_health(state, membership)
-        check_full_voters(state, membership)
+        check_stuck_voters(state, membership)
     return append_membership(state, membership)
 
 
@@ -111,22 +111,27 @@ def check_health(state: State, membership: Membership) -> None:
             )
 
 
-def check_full_voters(state: State, membership: Membership) -> None:
-    """Raise if `membership` would make writes depend on a voter that is short of space.
+def check_stuck_voters(state: State, membership: Membership) -> None:
+    """Raise if `membership` would make writes depend on a voter that stores no entries.
 
-    A change that leaves the cluster no worse off passes, because it may be the remedy.
+    A voter that only lags may catch up, so that refusal is one for which callers wait. A change
+    that leaves the cluster no worse off passes, because it may be the remedy.
     """
 
-    def surplus(voters: Sequence[NodeId]) -> int:
+    def surplus(voters: Sequence[NodeId], unfit: frozenset[NodeId]) -> int:
         running = {node for node in voters if node == state.node_id or node_is_active(state, node)}
-        return len(running - state.full_voters) - (len(voters) // 2 + 1)
+        return len(running - unfit) - (len(voters) // 2 + 1)
 
-    full = sorted(state.full_voters.intersection(membership.voters))
-    if full and surplus(membership.voters) < min(0, surplus(state.membership.voters)):
-        raise MembershipRefused(
-            f"the change would stop writes: a quorum of the voters {', '.join(membership.voters)} needs "
-            f"{', '.join(full)}, which cannot take new entries; correct that first, or force the change"
-        )
+    for unfit, error, cause in (
+        (state.full_voters, MembershipRefused, "cannot take new entries; correct that first"),
+        (state.stuck_voters, MembershipChangePending, "lags; repeat the change when it has caught up"),
+    ):
+        needed = sorted(unfit.intersection(membership.voters))
+        if needed and surplus(membership.voters, unfit) < min(0, surplus(state.membership.voters, unfit)):
+            raise error(
+                f"the change would stop writes: a quorum of the voters {', '.join(membership.voters)} needs "
+                f"{', '.join(needed)}, which {cause}, or force the change"
+            )
 
 
 def _moves(state: State, membership: Membership, node: NodeId) -> bool:
