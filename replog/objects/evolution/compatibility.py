@@ -87,6 +87,8 @@ class Code:
         That node never replays those calls: its clean stop saves a later state, and a further call
         suspends it until it has a peer's snapshot.
         """
+        self._has_skipped_calls = False
+        """If so, the node has values that the check has not seen."""
         self.is_advertised = False
         """Peers may know the schema, so it gains no further declarations."""
         self._before_rollback: bytes | None = None
@@ -126,6 +128,7 @@ class Code:
             return self._read_command(versions, tag, given, exact=exact)
         except IncompatibleSchema:
             if self.skips_unreadable_calls:
+                self._has_skipped_calls = True
                 return None
             raise
 
@@ -435,7 +438,9 @@ class Code:
             found += map(UpgradeFinding, self.skipped_migrations(versions, lineage))
             if generation is not None and stored.state is not None:
                 for each in _state_changes(stored, generation):
-                    if each.kind == "narrowed":
+                    if each.kind == "narrowed" and self._has_skipped_calls:
+                        found.append(UpgradeFinding(remedies.unseen_values(each)))
+                    elif each.kind == "narrowed":
                         found.append(
                             UpgradeFinding(f"{each.path} changed {each.detail}; stored values must fit", is_untried)
                         )

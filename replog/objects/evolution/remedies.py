@@ -205,6 +205,15 @@ def undone_method(name: str) -> str:
     return f"after the rollback, callers of {name} fail if they rely on the later release; roll those back too"
 
 
+def unseen_values(change: Difference) -> str:
+    """For a narrower type, if the check of a rollback has skipped calls."""
+    return (
+        f"{change.path} changed {change.detail}, and calls that this code cannot read may have stored values that do"
+        " not fit. Stop the callers that rely on the later release, run `replog snapshot take` on each node, and repeat"
+        " the check"
+    )
+
+
 def removed_but_logged(name: str) -> str:
     """For a call in the log of a command that is declared as removed."""
     return (

@@ -48,6 +48,15 @@ class WithAttribute(WithCommand):
         self.promos: list[str] = []
 
 
+class WithWiderType(Former):
+    def __init__(self) -> None:
+        self.count: int | None = 0
+
+    @replog.command
+    def clear(self) -> None:
+        self.count = None
+
+
 USES = {
     WithQuery: lambda shop: (shop.add,),
     WithCommand: lambda shop: (shop.add_ten,),
@@ -108,6 +117,23 @@ async def test_a_killed_node_would_have_to_replay_the_calls_of_the_later_release
 
     code, output = await check("--rollback", "--data-dir", tmp_path / "killed")
     assert (code, "error: the cluster uses Shop.add_ten" in output) == (1, True), output
+
+
+async def test_a_skipped_call_may_have_stored_what_the_former_type_cannot_hold(tmp_path, check):
+    shop, options = replog.named("Shop", WithWiderType()), ("--rollback", "--data-dir", tmp_path / "n1")
+    async with Nodes(tmp_path, 1) as nodes, nodes.client() as client:
+        await nodes.start("n1", WithWiderType)
+        await settled(node := nodes.running["n1"])
+        await client.call(shop.add)
+        assert (await check(*options))[0] == 0
+
+        await client.call(shop.clear)
+        code, output = await check(*options)
+        assert (code, "`replog snapshot take`" in output) == (1, True), output
+
+        await node.take_snapshot()
+        code, output = await check(*options)
+        assert (code, "`replog snapshot take`" in output, "Shop.count" in output) == (1, False, True), output
 
 
 async def test_a_rollback_still_needs_the_confirmation_for_lost_values(tmp_path, check):
