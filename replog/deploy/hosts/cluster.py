@@ -154,21 +154,22 @@ class SeveralHosts(Cluster):
             )
         if (contact := self.find_contact()) is not None:
             self.members(contact)
-        if (container := self._newest_working_container()) is not None:
+        containers = for_each(self._in_cluster(), Station.container)
+        if found := {station.node: each for station, each in containers.items() if each is not None}:
             self._separate_local_cluster()
-        if notice := secrets_file.reconcile(self.host, container, self.environment):
-            self.warn(notice)
+        self._reconcile_secrets(found)
 
-    def _newest_working_container(self) -> dict[str, Any] | None:
-        """Return the newest container whose node is ready, or else the newest of all.
+    def _reconcile_secrets(self, containers: Mapping[str, Mapping[str, Any]]) -> None:
+        """Compare this clone's secrets with those of the newest container whose node is ready.
 
         After a failed deployment the very newest one has that release's secrets, which may be the
-        cause of the failure.
+        cause of the failure. If they are this clone's, it must not take the former ones back.
         """
-        containers = for_each(self._in_cluster(), Station.container)
-        found = {station.node: each for station, each in containers.items() if each is not None}
-        nodes = sorted(found, key=lambda node: found[node]["Created"], reverse=True)
-        return found[next(filter(self.is_ready, nodes), nodes[0])] if nodes else None
+        nodes = sorted(containers, key=lambda node: containers[node]["Created"], reverse=True)
+        newest = containers[nodes[0]] if nodes else None
+        working = next((containers[node] for node in nodes if self.is_ready(node)), newest)
+        if notice := secrets_file.reconcile(self.host, working, self.environment, newest=newest):
+            self.warn(notice)
 
     def _separate_local_cluster(self) -> None:
         """From the first start of a node on the hosts, the backup location is theirs alone."""

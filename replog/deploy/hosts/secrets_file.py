@@ -31,10 +31,17 @@ def _digest(values: Mapping[str, str]) -> str:
     return hashlib.sha256(json.dumps(values, sort_keys=True).encode()).hexdigest()[:32]
 
 
-def reconcile(host: Host, container: Mapping[str, Any] | None, environment: Environment = DEFAULT) -> str:
+def reconcile(
+    host: Host,
+    container: Mapping[str, Any] | None,
+    environment: Environment = DEFAULT,
+    *,
+    newest: Mapping[str, Any] | None = None,
+) -> str:
     """Take over what another clone has deployed to `container`, and return a notice about that.
 
-    If this clone's file was edited too, raises `Failure`, but only the first time.
+    Nothing is taken over if the `newest` container has this clone's secrets. If this clone's file
+    was edited too, raises `Failure`, but only the first time.
     """
     path = environment.secrets_file
     record, of_nodes, former = (path.removesuffix(".env") + end for end in (".known", "-of-nodes.env", "-former.env"))
@@ -47,7 +54,8 @@ def reconcile(host: Host, container: Mapping[str, Any] | None, environment: Envi
     theirs = {name: variables[name] for name in names if name in variables}
     differing = ", ".join(sorted(name for name in {*own, *theirs} if own.get(name) != theirs.get(name)))
     is_new_clone = bool(own) and not known  # as in a pipeline, which writes the file for each run
-    if deployed in (*known, _digest(own)) or not differing or is_new_clone:
+    is_deploying = newest is not None and newest["Config"]["Labels"].get(LABEL) == label(host, environment)
+    if deployed in (*known, _digest(own)) or not differing or is_new_clone or is_deploying:
         _remember(record, deployed, _digest(own))
         if deployed == _digest(own) or not (losses := _losses(theirs, own)):
             return ""

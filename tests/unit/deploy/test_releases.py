@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from replog.deploy.host import Host
+from replog.deploy.hosts.cluster import SeveralHosts
 from tests.unit.deploy.fake_hosts import NAMES
 
 THREE = NAMES[:3]
@@ -247,3 +248,19 @@ def test_the_history_names_a_user_whose_shell_sets_no_variable(operator, monkeyp
     operator("upgrade")
 
     assert history(operator)[-1]["operator"].startswith(f"{pwd.getpwuid(os.getuid()).pw_name} on ")
+
+
+def test_a_half_deployed_secret_is_not_taken_back_while_its_node_is_down(operator):
+    secrets = Path(".replog/secrets.env")
+    secrets.write_text("TOKEN=old\n")
+    operator("upgrade")
+    secrets.write_text("TOKEN=new\n")
+    operator.world.switch("gamma", is_on=False)
+    operator("upgrade --without gamma")
+    operator("upgrade --without gamma")  # the clone forgets the former digest
+    operator.world.switch("gamma", is_on=True)
+    with pytest.MonkeyPatch.context() as patch:  # only the outdated node passes its probe
+        patch.setattr(SeveralHosts, "is_ready", lambda _, node: node == "node3")
+        operator.attempt("certificates")
+
+    assert secrets.read_text() == "TOKEN=new\n"
