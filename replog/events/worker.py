@@ -13,7 +13,6 @@ from typing import Any, Final, Self, TypeVar
 
 from msgspec.msgpack import Decoder
 
-from replog.cluster_version import VERSION_15, VERSION_16
 from replog.errors import (
     AlreadyCommitted,
     ConfigError,
@@ -57,6 +56,8 @@ _AHEAD_SECONDS_MAX: Final = 0.1
 """A record that was taken ahead is confirmed after this time, since it may have been deleted."""
 _REVIEW_SECONDS_MAX: Final = 5.0
 _REVIEWS_PER_TTL_MAX: Final = 20
+_VERSION_15: Final = 15
+_VERSION_16: Final = 16
 _OLDER_CLUSTER_SECONDS: Final = 30.0
 _WARNING_SECONDS: Final = 60.0
 _ASSIGNMENT: Final = Decoder(Assignment | int | None)
@@ -166,10 +167,10 @@ class Worker(Consumer):
 
     @property
     def _has_version_15(self) -> bool:
-        return self._version >= VERSION_15
+        return self._version >= _VERSION_15
 
     async def _learn_version(self) -> None:
-        if self._version < VERSION_16 and _now() >= self._asks_version_at:
+        if self._version < _VERSION_16 and _now() >= self._asks_version_at:
             self._version = await through_outages(partial(cluster_version, self._access))
             self._asks_version_at = _now() + _OLDER_CLUSTER_SECONDS
 
@@ -320,7 +321,7 @@ class Worker(Consumer):
             if not claims.held:
                 self._has_claims.clear()
                 await self._has_claims.wait()
-            expired, expires_at = claims.expire(began := _now(), is_patient=self._version == VERSION_15)
+            expired, expires_at = claims.expire(began := _now(), is_patient=self._version == _VERSION_15)
             oldest = min(claims.held.values(), key=attrgetter("extended_at"), default=None)
             extend_at = (began if oldest is None else oldest.extended_at) + interval
             if expired:
