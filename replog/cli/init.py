@@ -228,6 +228,7 @@ def _describe(deployment: Deployment, environment: Environment, report: dict[str
         start = [
             "To bring the data of a cluster on this machine there, run: replog compose move",
             "Otherwise, unless it runs there already, start it with: replog compose up",
+            "If it runs, deploy this clone with: replog compose upgrade",
         ]
         if environment.name:
             start = [f"Unless it runs there already, start it with: replog compose{environment.option} up"]

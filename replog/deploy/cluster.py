@@ -153,11 +153,15 @@ class Cluster(ABC):
     def compose_files(self) -> list[str]:
         """Return the files that define the nodes."""
 
-    def use_settings(self, settings: Mapping[str, str]) -> list[str]:
-        """Give new containers these texts of the settings files. Returns the files that differ."""
+    def use_settings(self, settings: Mapping[str, str], *, pins: bool = False) -> list[str]:
+        """Give new containers these texts of the settings files. Returns the files that differ.
+
+        Unless `pins` is set, Compose reads the other files itself, with any edit made meanwhile.
+        """
         own = {name: text for name, text in settings.items() if name in self.settings_files}
-        if differing := {name: text for name, text in own.items() if self.host.read(name) != text}:
-            copies = release_settings.substituted(self.host, self.compose_files(), differing)
+        differing = {name: text for name, text in own.items() if self.host.read(name) != text}
+        if copied := own if pins else differing:
+            copies = release_settings.substituted(self.host, self.compose_files(), copied)
             self._file_options, self.other_settings = self._held.enter_context(copies), differing
         return [*differing]
 

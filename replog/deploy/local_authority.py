@@ -9,7 +9,7 @@ from replog.deploy.cluster import Cluster
 from replog.deploy.host import Failure
 
 _SET_ASIDE: Final = r"""
-    if [ -n "$(find authority -maxdepth 1 -type f)" ]; then
+    if [ -d authority ] && [ -n "$(find authority -maxdepth 1 -type f)" ]; then
         former=$(mktemp -d authority/former-XXXXXX)
         find authority -maxdepth 1 -type f -exec mv -t $former {} +
     fi
@@ -27,7 +27,7 @@ def replace(cluster: Cluster) -> None:
         )
     cluster.remedy = "repeat the command; until then, the nodes cannot restart"
     cluster.with_keys(_SET_ASIDE)
-    cluster.issue_certificates()
+    cluster.issue_certificates(is_quiet=True)
     cluster.remedy = ""
     cluster.host.say(
         "The nodes have a new CA. Restart your clients, and give those outside of Compose a new certificate.\n"

@@ -31,7 +31,7 @@ def rollback(cluster: Cluster, number: int | None, *, checks: bool) -> None:
     commit = f", of the commit {target.commit[:12]}" if target.commit else ""
     cluster.host.say(f"Returning to release {target.number}{commit}.")
     settings = _with_own_confirmation(cluster, target.settings)
-    edited = [name for name in cluster.use_settings(settings) if _differs(cluster, name, settings[name])]
+    cluster.use_settings(settings, pins=True)  # the user may check out other files meanwhile
     cluster.remedy = (
         f"no node was changed. If the error asks for the setting `discard`, write {_DISCARD}=PATH,PATH into"
         f" {cluster.settings_files[-1]}, and repeat the command"
@@ -45,7 +45,7 @@ def rollback(cluster: Cluster, number: int | None, *, checks: bool) -> None:
     rolling.replace_nodes(cluster, "Correct the cause, and repeat the command")
     history.finish(release)
     cluster.show_status(cluster.current_nodes()[0])
-    if edited:
+    if edited := _differences(cluster, settings):
         cluster.warn(
             f"the nodes have the settings of release {target.number}, which differ from {' and '.join(edited)}. Revert"
             f" that, or the next upgrade deploys it again. On one host, `{cluster.compose_name} up` does so too"
@@ -67,8 +67,14 @@ def _with_own_confirmation(cluster: Cluster, settings: Mapping[str, str]) -> dic
     return texts
 
 
-def _differs(cluster: Cluster, name: str, text: str) -> bool:
-    return env_file.recorded(cluster.host, name) != env_file.parse(text)
+def _differences(cluster: Cluster, settings: Mapping[str, str]) -> list[str]:
+    """Name each of the clone's files that contradicts `settings`, with the variables concerned."""
+    found = []
+    for file in filter(settings.__contains__, cluster.settings_files):
+        own, released = env_file.parse(cluster.host.read(file) or ""), env_file.parse(settings[file])
+        if names := sorted(name for name in {*own, *released} if own.get(name) != released.get(name)):
+            found.append(f"{file} in {', '.join(names)}")
+    return found
 
 
 def _numbered(cluster: Cluster, history: History, number: int) -> Release:

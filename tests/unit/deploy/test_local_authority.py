@@ -1,5 +1,6 @@
 """A new CA on one host, whose volumes are directories here."""
 
+import shutil
 import subprocess
 from types import SimpleNamespace
 
@@ -18,7 +19,7 @@ def cluster(tmp_path):
     def with_keys(script):
         return subprocess.run(["sh", "-euc", script], cwd=tmp_path, check=True, capture_output=True, text=True).stdout
 
-    def issue():
+    def issue(**_):
         assert not [*tmp_path.glob("authority/ca.*"), *tmp_path.glob("*/tls.*")], "these would be kept"
         (tmp_path / "authority/ca.key").write_text("new")
 
@@ -41,3 +42,11 @@ def test_the_nodes_of_an_unfinished_restore_get_no_keys(cluster, tmp_path):
         local_authority.replace(cluster)
 
     assert (tmp_path / "authority/ca.key").read_text() == "authority/ca.key"
+
+
+@pytest.mark.usefixtures("cluster")
+def test_a_lost_ca_causes_no_error_message(tmp_path):
+    shutil.rmtree(tmp_path / "authority")
+    done = subprocess.run(["sh", "-euc", local_authority._SET_ASIDE], cwd=tmp_path, capture_output=True, check=True)
+
+    assert (done.stderr, [*tmp_path.glob("*/tls.*")]) == (b"", [])

@@ -264,3 +264,17 @@ def test_a_half_deployed_secret_is_not_taken_back_while_its_node_is_down(operato
         operator.attempt("certificates")
 
     assert secrets.read_text() == "TOKEN=new\n"
+
+
+def test_an_edit_during_a_rollback_reaches_no_node(operator, monkeypatch):
+    operator.deploy("second")
+    start = SeveralHosts.start
+
+    def start_and_edit(cluster, *arguments):
+        start(cluster, *arguments)
+        Host().append("replog.env", "REPLOG_LOG_LEVEL=debug\n")
+
+    monkeypatch.setattr(SeveralHosts, "start", start_and_edit)
+
+    assert "differ from replog.env in REPLOG_LOG_LEVEL" in operator("rollback")
+    assert set(operator.world.settings("REPLOG_LOG_LEVEL").values()) == {None}
