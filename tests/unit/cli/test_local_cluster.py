@@ -76,8 +76,9 @@ def hosts(monkeypatch, container):
     monkeypatch.setattr(Host, "run", lambda *_, **__: Result(0, ""))
     monkeypatch.setattr("replog.deploy.hosts.station.Station.container", lambda _: container)
     cluster = SeveralHosts(Host(), "replog compose", LISTED)
-    cluster.stations = {"node1": Station(name="node1", tidy_containers=lambda: None)}
+    cluster.stations = {"node1": Station(node="node1", name="node1", tidy_containers=lambda: None)}
     cluster.lock = cluster.is_moving = cluster.find_contact = lambda: None
+    cluster.is_ready = lambda _: True
     cluster._compose = lambda *_: Result(0, "")
     return cluster
 
