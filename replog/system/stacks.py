@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import os
 import sys
+import threading
 import traceback
 from collections.abc import Container
 from itertools import takewhile
@@ -14,20 +15,23 @@ from typing import Final
 Stack = list[tuple[FrameType, int]]
 """Frames and their current lines, the innermost first."""
 _PLACES_MAX: Final = 8
+_READING: Final = threading.RLock()
+"""Keeps one thread from resuming the collection of garbage while another reads a stack."""
 
 
 def stack_of(thread: int) -> Stack:
     """The stack is empty if the thread has ended."""
-    # Python 3.11 can deadlock if it collects garbage inside `_current_frames`.
-    must_pause = sys.version_info < (3, 12) and gc.isenabled()
-    if must_pause:
+    # Python 3.11 may collect garbage whenever it creates a frame object, and a finalizer lets other
+    # threads run. That deadlocks in `_current_frames`, and makes `f_back` follow a freed frame.
+    with _READING:
+        must_pause = gc.isenabled()
         gc.disable()
-    try:
-        innermost = sys._current_frames().get(thread)
-    finally:
-        if must_pause:
-            gc.enable()
-    return [*traceback.walk_stack(innermost)] if innermost is not None else []
+        try:
+            innermost = sys._current_frames().get(thread)
+            return [*traceback.walk_stack(innermost)] if innermost is not None else []
+        finally:
+            if must_pause:
+                gc.enable()
 
 
 def called_by(callers: Container[CodeType], stack: Stack) -> Stack:
