@@ -81,6 +81,10 @@ class Cluster(ABC):
         self.without = set(map(self.node_called, names))
         self.problems = {node: f"{node} is left out" for node in sorted(self.without)}
 
+    def options_without(self, nodes: Iterable[str]) -> str:
+        """Return the options with which a user leaves these nodes out."""
+        return " ".join(f"--without {node}" for node in nodes)
+
     def skip_broken_hosts(self) -> None:  # noqa: B027 - one host has no other to go on with
         """Leave out the hosts that cannot run a container. `claim` does that too."""
 

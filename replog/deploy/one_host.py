@@ -184,7 +184,7 @@ class OneHost(Cluster):
 
     def container(self, node: str) -> dict[str, Any] | None:
         ids = self.containers(node)
-        return current_container(json.loads(self.docker("inspect", *ids))) if ids else None
+        return current_container(json.loads(self.docker("inspect", *ids) or "[]")) if ids else None
 
     def docker_environment(self, node: str) -> None:  # noqa: ARG002 - all are on this machine
         return None

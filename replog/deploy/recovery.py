@@ -56,7 +56,7 @@ def _check_absent_nodes(cluster: Cluster) -> None:
             f"{', '.join(unnamed)} cannot be stopped or reset, so no node was stopped. The restored cluster would"
             " tolerate fewer failures, and a node that is left out could answer stale reads with the former data until"
             f" `{cluster.program} up` resets it. To accept that, add"
-            f" {' '.join(f'--without {node}' for node in unnamed)}"
+            f" {cluster.options_without(unnamed)}"
         )
 
 

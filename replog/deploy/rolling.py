@@ -41,7 +41,7 @@ def replace_nodes(cluster: Cluster, remedy: str) -> None:
     # Nodes that are down come first and together: replacing them costs nothing, and a majority may
     # need all of them.
     if down:
-        former, cluster.remedy = cluster.remedy, f"{cluster.remedy}. {_way_past(down)}"
+        former, cluster.remedy = cluster.remedy, f"{cluster.remedy}. {_way_past(cluster, down)}"
         _replace(cluster, down)
         cluster.remedy = former
     # A stuck voter is next: no write needs it, and the deployment may be what gives it more space.
@@ -49,7 +49,7 @@ def replace_nodes(cluster: Cluster, remedy: str) -> None:
     for node in sorted(nodes, key=lambda node: node not in stuck):
         for other in nodes:
             if other != node and cluster.is_down(other):
-                cluster.remedy = f"repeat the command, which begins with {other}. {_way_past([other])}"
+                cluster.remedy = f"repeat the command, which begins with {other}. {_way_past(cluster, [other])}"
                 raise Failure(f"{other} is not ready, so {node} keeps running")
         if node not in down:
             _check_is_dispensable(cluster, node, tries=_CATCH_UP_SECONDS)
@@ -59,8 +59,9 @@ def replace_nodes(cluster: Cluster, remedy: str) -> None:
         cluster.warn(f"warning: {', '.join(cluster.problems)} did not get this release. {cluster.way_to_catch_up()}")
 
 
-def _way_past(down: Sequence[str]) -> str:
-    return f"If the cause is a failed disk or host, leave it out with --without {down[0] if len(down) == 1 else 'NODE'}"
+def _way_past(cluster: Cluster, down: Sequence[str]) -> str:
+    option = cluster.options_without(down if len(down) == 1 else ["NODE"])
+    return f"If the cause is a failed disk or host, leave it out with {option}"
 
 
 def _replace(cluster: Cluster, nodes: Sequence[str]) -> None:
@@ -82,7 +83,7 @@ def _check_is_dispensable(cluster: Cluster, node: str, *, tries: int) -> None:
             return
         if tries_left:
             time.sleep(1)
-    option = " ".join(f"--without {each}" for each in lacking)
+    option = cluster.options_without(lacking)
     cause, cure = f"{', '.join(lacking)} cannot be used", "repair or replace the host"
     if stuck:
         cause, cure = f"{stuck[0]} lags or is short of space", "give it more disk space or memory, or reduce the load"

@@ -165,7 +165,7 @@ def test_the_tutorial(operators, machines):
         machines.shell("beta", f"iptables --delete {rule}")
         first.follow("Deploy a change")
         machines.power_off("gamma")
-        assert "--without node3" in first.refusal("replog compose upgrade")
+        assert "--without gamma" in first.refusal("replog compose upgrade")
         first.interrupt(commands("compose", "Replace a host"), at="has changed")
         first.follow("Replace a host")
         assert first.voters() == at("alpha", "beta", "delta")
@@ -253,7 +253,7 @@ def test_a_wrong_release_is_taken_back_while_a_host_is_broken(operators, machine
         operator.follow("Deploy a change")
         assert operator.shell("replog objects call Visits.size") == "1\n"
         machines.power_off("alpha")
-        assert "--without node1" in operator.refusal("replog compose rollback")
+        assert "--without alpha" in operator.refusal("replog compose rollback")
         assert "node1 | node1 on alpha" in operator.refusal("replog compose logs --tail 3")
         operator.shell("replog compose rollback --without alpha")
         assert [operator.visit(page) for page in ("page", "PAGE")] == [1, 1]

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import json
+import shlex
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import replace
 from functools import cached_property
@@ -85,6 +86,12 @@ class SeveralHosts(Cluster):
             names = ", ".join(f"{node} on {machine.ssh}" for node, machine in self.inventory.machines.items())
             raise Failure(f"{self.file} has no node or host {name}. It has {names}")
         return node
+
+    def options_without(self, nodes: Iterable[str]) -> str:
+        """Name the hosts, since the operator knows which of those is broken."""
+        hosts = {node: machine.ssh for node, machine in self.inventory.machines.items()}
+        usable = {node: shlex.quote(name) for node, name in hosts.items() if self.inventory.node_called(name) == node}
+        return super().options_without(usable.get(node, node) for node in nodes)
 
     def _skip(self, station: Station, failure: Failure) -> None:
         """Go on without a host whose Docker responds, but cannot run a container."""
@@ -406,7 +413,7 @@ class SeveralHosts(Cluster):
         if missing := [node for node in self.stations if node in self._joining or not self.has_volumes(node)]:
             raise Failure(
                 f"the cluster lacks {', '.join(missing)}. Fetch the current {self.file} from git; if yours is current,"
-                f" run `{self.program} up`, or add --without {missing[0]}"
+                f" run `{self.program} up`, or add {self.options_without(missing)}"
             )
 
     def check_links(self) -> None:

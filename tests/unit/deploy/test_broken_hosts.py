@@ -39,7 +39,7 @@ def test_a_deployment_goes_on_without_the_host_that_the_user_names(operator, bro
 def test_the_refusal_comes_before_the_build(operator):
     operator.world.switch("gamma", is_on=False)
 
-    assert "go on with --without node3" in operator.refusal("upgrade")
+    assert "go on with --without gamma" in operator.refusal("upgrade")
     assert (operator.world.builds, operator.world.outages) == (1, 0)
 
 
