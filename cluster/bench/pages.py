@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from cluster.bench.compare import COMPARABLE
+from cluster.bench.connections import PER_NODE
 from cluster.bench.tables import cells_of, header, row
 from replog.errors import OperatorError
 
@@ -34,7 +35,7 @@ def write_blocks(root: Path, blocks: Mapping[str, str]) -> None:
     _replace(root / PAGE, blocks)
     measured = read_blocks(root / PAGE)
     _replace(root / README, {"headline": headline(measured)})
-    _replace(root / SCALING_GUIDE, {"ceilings": ceilings(measured)})
+    _replace(root / SCALING_GUIDE, scaling_blocks(measured))
 
 
 def _replace(path: Path, blocks: Mapping[str, str]) -> None:
@@ -86,8 +87,12 @@ def headline(blocks: Mapping[str, str]) -> str:
     return "\n".join(lines)
 
 
-def ceilings(blocks: Mapping[str, str]) -> str:
-    """The table of write rates in the guide on outgrowing one cluster."""
+def scaling_blocks(blocks: Mapping[str, str]) -> dict[str, str]:
+    """The tables of the guide on outgrowing one cluster."""
+    return {"writes": _write_rates(blocks), "states": _largest_states(blocks), "clients": _many_clients(blocks)}
+
+
+def _write_rates(blocks: Mapping[str, str]) -> str:
     lines = [header("Service", "Load", "Per second", labels=2)]
 
     def add(service: str, load: str, anchor: str, figure: str) -> None:
@@ -111,3 +116,43 @@ def ceilings(blocks: Mapping[str, str]) -> str:
     rate = cell("postgres", "0 ms;Transactions;8", "replog")
     add("SQL", "Transactions from eight processes", "sql-beside-postgresql", rate)
     return "\n".join(lines)
+
+
+def _largest_states(blocks: Mapping[str, str]) -> str:
+    lines = [header("State", "What takes long", "Seconds", "Memory per node, MiB", labels=2)]
+
+    def add(state: str, anchor: str, memory: str, delay: str, seconds: str) -> None:
+        link = f"[{state}](internals/benchmarks.md#{anchor})"
+        lines.append(row(link, delay, seconds.removesuffix(" s"), memory.removesuffix(" MiB")))
+
+    cell = partial(_figure, blocks, "object-pauses", "dataclass;1,000,000")
+    add(
+        "An object with 1,000,000 orders",
+        "a-large-replicated-object",
+        cell("Memory"),
+        "The slowest routine write",
+        cell("Steady"),
+    )
+    cell = partial(_figure, blocks, "large-store")
+    for engine, place in (("replog, memory", "in memory"), ("replog, disk", "on disk")):
+        memory = cell("Private memory per node, MiB", engine)
+        seconds = cell("Restart until all nodes serve, s", engine)
+        add(f"2,500,000 keys {place}", "ten-times-the-keys", memory, "A restart after a kill", seconds)
+    cell = partial(_figure, blocks, "event-growth", "10,000,000")
+    add(
+        "An event log of 10,000,000 records",
+        "event-log",
+        cell("Peak memory"),
+        "A restart after a kill",
+        cell("Start after a kill"),
+    )
+    return "\n".join(lines)
+
+
+def _many_clients(blocks: Mapping[str, str]) -> str:
+    columns = ("p99 at 1,000 requests/s, ms", "Requests/s when all are busy", "p99 then, ms", "Memory per node, MiB")
+
+    def figures(count: str) -> str:
+        return row(count, *(_figure(blocks, "connections", f"{count};replog", name) for name in columns))
+
+    return "\n".join([header("Connections", *columns, labels=0), *(figures(f"{3 * each:,}") for each in PER_NODE)])

@@ -302,6 +302,7 @@ SECTIONS: Final = {
     "failover": Section(lambda run: failover(run.directory, times=run.pick(15, 1), etcd=run.etcd), 55, [_recent_etcd]),
     "silent-leader": Section(_silent_leader, 200, [_recent_etcd]),
     "engines": Section(_engines, 210, [_recent_etcd, _disk_engine]),
+    "large-store": Section(_large_store, 460, [_disk_engine]),
     "sql": Section(_sql, 240),
     "postgres": Section(_postgres, 220, [lambda _: postgres_cluster.programs(), _COMPILER]),
     "events": Section(_events, 90, [_nats]),
@@ -311,6 +312,7 @@ SECTIONS: Final = {
     "workloads": Section(lambda run: workloads(run.directory, rounds=run.rounds, seconds=0.7 * run.seconds), 85),
     "redis": Section(_redis, 240, [_redis_tools]),
     "watches": Section(lambda run: watches(run.directory, seconds=3 * run.seconds, rate=run.pick(5_000, 200)), 20),
+    "connections": Section(_connections, 400, [_recent_etcd]),
     "object-pauses": Section(
         lambda run: object_pauses(
             run.directory, run.pick([*CASES], [(1_000, "pydantic")]), steady_seconds=run.pick(40.0, 0.2)
@@ -320,8 +322,6 @@ SECTIONS: Final = {
     "rollback": Section(lambda run: rollback(run.pick(LARGE_ITEMS, 1_000)), 90),
     "rollout": Section(lambda run: rollout(run.directory, state_bytes=run.pick(STATE_BYTES, 100_000)), 300),
     "schema-changes": Section(lambda run: schema_changes(run.pick(ORDERS, 200)), 120),
-    "large-store": Section(_large_store, 400, [_disk_engine], is_published=False),
-    "connections": Section(_connections, 260, [_recent_etcd], is_published=False),
     "fast-paths": Section(lambda run: fast_paths(run.directory, seconds=1.6 * run.seconds), 55, is_published=False),
     "bytecodes": Section(_bytecodes, 15, is_published=False),
     "restart": Section(_restart, 300, [_recent_etcd, _disk_engine], is_published=False),

@@ -1,6 +1,6 @@
 """The published figures are those that `python -m cluster bench --publish` writes."""
 
-from cluster.bench.pages import NOT_MEASURED, PAGE, README, SCALING_GUIDE, ceilings, headline, read_blocks
+from cluster.bench.pages import NOT_MEASURED, PAGE, README, SCALING_GUIDE, headline, read_blocks, scaling_blocks
 from cluster.bench.sections import SECTIONS
 from tests import ROOT
 
@@ -16,7 +16,7 @@ def test_the_readme_has_the_figures_of_the_page():
 
 
 def test_the_scaling_guide_has_the_figures_of_the_page():
-    assert read_blocks(ROOT / SCALING_GUIDE) == {"ceilings": ceilings(BLOCKS)}
+    assert read_blocks(ROOT / SCALING_GUIDE) == scaling_blocks(BLOCKS)
 
 
 def test_every_section_was_measured():

@@ -36,7 +36,7 @@ def prepare(root, *names):
     block = "prose\n<!-- bench: {} -->\n| old |\n<!-- /bench -->\n".format
     (root / PAGE).write_text("".join(map(block, ["machine", *names])))
     (root / README).write_text(block("headline"))
-    (root / SCALING_GUIDE).write_text(block("ceilings"))
+    (root / SCALING_GUIDE).write_text("".join(map(block, ["writes", "states", "clients"])))
     sections = {
         name: Section(None, 1 if name == "hangs" else 10**6, chart=CHART if name == names[0] else None)
         for name in names
@@ -56,7 +56,7 @@ def test_each_section_is_written_before_the_next_starts(tmp_path):
     assert (blocks["a"], blocks["b"]) == ("| new a | full | after 0 |", "| new b | full | after 1 |")
     assert "| Processor |" in blocks["machine"]
     assert (tmp_path / CHART).read_text() == "new chart"
-    assert contents(tmp_path).count("prose\n") == 5
+    assert contents(tmp_path).count("prose\n") == 7
 
 
 @pytest.mark.parametrize("name", ["fails", "hangs", "silent"])
