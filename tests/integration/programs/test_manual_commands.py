@@ -71,6 +71,9 @@ COMPLETED = [
     "kv lock job -- true",
     "snapshot list DIR",
     "snapshot import fresh saved.snap --node-id n1 --cluster-id local",
+    "wal init data --checksum crc64 --preallocate 1MiB --first-sequence 1",
+    "member demote NODE",
+    "member promote NODE",
     "member change demote=NODE",
     "member set MEMBERS",
 ]
@@ -100,7 +103,8 @@ def advised():
     found = {}
     for line in [*(line for _, line, _ in (*advice_in_manual(), *advice_in_source())), *COMPLETED]:
         lines = found.setdefault(subcommand(line), {})
-        if not re.search(r" \.\.\.|host:1|%s|--help", line) and not usage_error(line, is_complete=True):
+        # An environment names hosts, so `--env` is left to the tests of projects.
+        if not re.search(r" \.\.\.|host:1|%s|--help|--env ", line) and not usage_error(line, is_complete=True):
             local = re.sub(r"\b[a-z]+:[A-Za-z]+|MACHINE|MODULE:CLASS", "manual_app:Shop", line)
             lines[shlex.join(words_of(local))] = None
     return {name: list(lines) for name, lines in found.items() if name}
@@ -364,4 +368,5 @@ def test_membership_commands(cluster, lines, run):
             if role() != before:
                 run({None: "member remove n2", "learner": "member demote n2", "voter": "member promote n2"}[before])
             run(line, values)
-            wait_for(lambda after=after: role() == after)
+            expected = "learner" if "--read-replica" in words else after
+            wait_for(lambda expected=expected: role() == expected)
