@@ -28,6 +28,7 @@ async def test_each_order_has_one_mail(tmp_path, monkeypatch):
             await orders
             await cluster.start(leader)
 
+        await cluster.advance(5)  # a read fails while its node still follows the leader that was killed last
         for node in cluster.nodes.values():
             await node.read_barrier()
             shop, mails = node.state_machine.own_objects
