@@ -12,7 +12,7 @@ from replog import Node
 from replog.errors import BackupCorrupt, DiskFull, Unavailable
 from replog.events import EventLog, segments, store
 from replog.filesystem import OsFileSystem
-from replog.replica.disk_space import SpaceGuard
+from replog.replica.snapshots.coordinator import Snapshots
 from replog.restore import plan_restore, restore_node
 from tests.unit.events.support import embedded_node
 
@@ -89,7 +89,8 @@ async def test_an_operators_snapshot_stands_alone(tmp_path):
 
 @pytest.mark.long
 async def test_without_room_for_a_copy_a_snapshot_lists_its_files_and_the_export_adds_them(tmp_path, monkeypatch):
-    monkeypatch.setattr(SpaceGuard, "_has_room_for_copy", lambda _: False)
+    note_space = Snapshots.note_space
+    monkeypatch.setattr(Snapshots, "note_space", lambda self, **_: note_space(self, has_room_for_copy=False))
     async with node_in(tmp_path / "old") as node:
         await fill(node)
         assert (await node.take_snapshot()).size_bytes < SEGMENT
