@@ -181,18 +181,21 @@ async def _together(calls: Sequence[Coroutine[Any, Any, object]], counter: CallC
     """Run all of `calls` at the same time and count what happens on this thread until the last one
     has ended.
     """
-    tasks = [asyncio.ensure_future(call) for call in calls]
     now = (loop := asyncio.get_running_loop()).time()
     # On a busy machine, the loop's time slices would end early, and the run would have more ticks.
     with (
         patch.multiple(scheduling, TASKS_SECONDS_MAX=3600.0, DECODING_SECONDS_MAX=3600.0),
         patch.object(loop, "time", lambda: now),
-        counter,
     ):
-        await asyncio.gather(*tasks)
+        # A tick that was due before the clock stopped still fires, in the loop's next iteration.
+        for _ in range(3):
+            await asyncio.sleep(0)
+        tasks = [asyncio.ensure_future(call) for call in calls]
+        with counter:
+            await asyncio.gather(*tasks)
 
 
-def _in_a_node(ask: Ask) -> Run:
+def in_a_node(ask: Ask) -> Run:
     async def work(entries: int, counter: CallCounter) -> None:
         async with _single_node() as node:
             await _together([ask(node, number) for number in range(entries)], counter)
@@ -260,9 +263,9 @@ PATHS: Final[dict[str, Run]] = {
     "leader, singly: frame, write, send, commit, apply": _replicated(LEADER, Group.propose),
     "leader, a batch: frame, write, send, commit, apply": _replicated(LEADER, Group.propose_group),
     "follower: verify, write, apply": _replicated(_FOLLOWER, Group.propose),
-    "Node.propose, all of it": _in_a_node(lambda node, number: node.propose(_PUTS[number])),
-    "Node.submit, all of it": _in_a_node(_submitted),
-    "Node.query": _in_a_node(lambda node, number: node.query(commands.encode_get(b"key%04d" % number))),
+    "Node.propose, all of it": in_a_node(lambda node, number: node.propose(_PUTS[number])),
+    "Node.submit, all of it": in_a_node(_submitted),
+    "Node.query": in_a_node(lambda node, number: node.query(commands.encode_get(b"key%04d" % number))),
     "ReplogClient.propose and its service": _through_a_client(lambda client, number: client.propose(_PUTS[number])),
     "ReplogClient.submit and its service": _through_a_client(_submitted),
     "ReplogClient.query and its service": _through_a_client(lambda client, number: client.query(b"%d" % number)),

@@ -11,7 +11,7 @@ from replog.replica.effects import Waiter
 from replog.replica.pending import PendingProposals
 from replog.types import Index
 from tests.performance.calls import ROOTS, CallCounter, Costs, calls_per_entry, dearer
-from tests.performance.paths import PATHS
+from tests.performance.paths import PATHS, in_a_node, puts
 from tests.performance.table import FILE, PYTHON, allowed, python_of_the_table
 
 _LEADER = "leader, singly: frame, write, send, commit, apply"
@@ -84,12 +84,19 @@ def test_a_function_that_became_cheaper_passes() -> None:
 
 
 @pytest.mark.slow
-def test_a_stall_adds_no_tick_to_the_count() -> None:
+@pytest.mark.parametrize("stall", ["before the count", "during the count"])
+def test_a_stall_adds_no_tick_to_the_count(stall: str) -> None:
+    def submit(node, number):
+        if stall == "before the count":
+            time.sleep(0.05)
+        return node.submit(puts(1)[0])
+
     class Stalling(CallCounter):
         def __enter__(self):
-            time.sleep(0.5)
+            if stall == "during the count":
+                time.sleep(0.5)
             return super().__enter__()
 
-    PATHS["Node.submit, all of it"](10, counter := Stalling())
+    in_a_node(submit)(10, counter := Stalling())
 
     assert [name for name in counter.counts() if name.endswith(".tick")] == []
