@@ -16,7 +16,7 @@ from replog.client import AdminClient
 from replog.errors import ReplogError
 from replog.server.local import LocalCluster
 from tests import ROOT
-from tests.soak import traffic, usage
+from tests.soak import activity, traffic, usage
 from tests.soak.usage import MIB, Usage
 
 SECONDS = float(os.environ.get("SOAK_SECONDS", 1800))
@@ -43,6 +43,7 @@ class Soak:
             str(directory / "nodes"), node=node, process={"app": APPS[service]}, secure=True
         )
         self.samples, self.rounds, self.leaders, self.backups = [], [], [], 0
+        self.speeds = []
 
     async def start(self):
         self.cluster.start_all()
@@ -95,11 +96,13 @@ class Soak:
             self.cluster.resume(leader)
 
     async def keep_measuring(self):
+        speedometer = activity.Speedometer()
         while True:
             for name in self.cluster.nodes:
                 assert self.cluster.is_running(name), f"{self.service}: {self.cluster.last_log_line(name)}"
             self.samples.append(usage.measure(self.cluster, self.directory / "backup"))
             await asyncio.sleep(2)
+            self.speeds.append(speedometer.read())
 
     def rounds_by_third(self):
         thirds = [0, 0, 0]
@@ -112,16 +115,19 @@ class Soak:
 
     def report(self):
         print(f"{self.service}: {self.leader_changes()} changes of the leader, {self.backups} backups")
-        for level, rounds in zip(usage.levels(self.samples), self.rounds_by_third(), strict=True):
+        thirds = (usage.levels(self.samples), self.rounds_by_third(), activity.mean_by_third(self.speeds))
+        for level, rounds, speed in zip(*thirds, strict=True):
             print(
-                f"  {rounds:6} rounds, memory {level.memory / MIB:.0f} MiB, {level.descriptors:.0f} descriptors,"
-                f" {level.threads:.0f} threads, disk {level.disk / MIB:.0f} MiB, backup {level.backup / MIB:.0f} MiB"
+                f"  {rounds:6} rounds at a machine speed of {speed:.0f}, memory {level.memory / MIB:.0f} MiB,"
+                f" {level.descriptors:.0f} descriptors, {level.threads:.0f} threads,"
+                f" disk {level.disk / MIB:.0f} MiB, backup {level.backup / MIB:.0f} MiB"
             )
 
     def check_activity(self):
         """A cluster that did nothing would level off too."""
-        _, middle, last = self.rounds_by_third()
-        assert last > max(middle / 2, SECONDS / 30), self.service
+        rounds = self.rounds_by_third()
+        assert rounds[-1] > SECONDS / 30, self.service
+        assert not activity.has_slowed_down(rounds, activity.mean_by_third(self.speeds)), self.service
         assert min(self.leader_changes(), self.backups) >= SECONDS / DISTURBANCE_SECONDS / 10, self.service
         assert self.samples[-1].backup, self.service
 
@@ -172,3 +178,11 @@ def half_an_hour(**growth):
 )
 def test_the_check_tells_a_leak_from_a_filling_cache(growth):
     assert usage.still_rising(half_an_hour(**growth)).keys() == growth.keys()
+
+
+@pytest.mark.parametrize(
+    ("last_rounds", "last_speed", "slowed_down"),
+    [(5800, 1000, False), (2700, 480, False), (2700, 1000, True), (1200, 480, True), (5800, 2100, True)],
+)
+def test_the_check_tells_a_slower_service_from_a_slower_machine(last_rounds, last_speed, slowed_down):
+    assert activity.has_slowed_down([6000, 6000, last_rounds], [1000, 1000, last_speed]) == slowed_down
