@@ -27,20 +27,15 @@ from replog.types import Index
 
 _KNOWN_FILES_MAX: Final = 1024
 
+_Upload = Callable[[BackupExport, str], Awaitable[object]]
+
 
 class Merger:
-    """The merges during one period as the leader. `upload` stores a file in the current folder."""
+    """The merges during one period as the leader."""
 
-    def __init__(
-        self,
-        store: BackupStore,
-        exporter: Exporter,
-        verifier: Verifier,
-        recipients: str,
-        upload: Callable[[BackupExport, str], Awaitable[object]],
-    ) -> None:
+    def __init__(self, store: BackupStore, exporter: Exporter, verifier: Verifier, recipients: str) -> None:
         self._store, self._exporter, self._verifier = store, exporter, verifier
-        self._recipients, self._upload = recipients, upload
+        self._recipients = recipients
         self._known: dict[str, Receipt] = {}
         """The latest files that this leader has uploaded, with their whole manifests."""
         self._excluded: set[BackupPart] = set()
@@ -53,8 +48,8 @@ class Merger:
         if len(self._known) > _KNOWN_FILES_MAX:
             del self._known[next(iter(self._known))]
 
-    async def merge(self, folder: str) -> None:
-        """Do one round. Raises `BackupStoreFailed`."""
+    async def merge(self, folder: str, upload: _Upload) -> None:
+        """Do one round. `upload` stores a file in that folder. Raises `BackupStoreFailed`."""
         with Worker() as worker:  # it may take long
             snapshots = [part.last_index for part in await worker.run(layout.list_snapshots, self._store, folder)][-2:]
             if not snapshots:
@@ -71,7 +66,7 @@ class Merger:
             straddling = {part for part in log for index in snapshots if part.base_index < index < part.last_index}
             for run in merging.runs(log, self._excluded | straddling, self._breaks | {*snapshots}):
                 with suppress(HistoryCompacted):  # the files stay as they are
-                    await self._merge_run(worker, folder, run)
+                    await self._merge_run(worker, folder, run, upload)
 
     async def _delete_covered(
         self, worker: Worker, folder: str, merged: BackupPart, covered: Sequence[BackupPart]
@@ -103,7 +98,7 @@ class Merger:
         except BackupCorrupt:
             return None
 
-    async def _merge_run(self, worker: Worker, folder: str, run: Sequence[BackupPart]) -> None:
+    async def _merge_run(self, worker: Worker, folder: str, run: Sequence[BackupPart], upload: _Upload) -> None:
         """Upload `run` as one file, or else note what the next round must leave out."""
         receipts = {part: found for part in run if (found := await self._inspect(worker, part)) is not None}
         if unfit := [part for part in run if part not in receipts or not self._is_fit(part, receipts[part])]:
@@ -127,7 +122,7 @@ class Merger:
         base_mark, _ = await self._exporter.entry_at(run[0].base_index)  # those of a receipt lack the hashes
         manifest = replace(merging.merged_manifest(manifests, anchors), base_mark=base_mark, last_mark=ends[-1][0])
         blocks = self._exporter.log_blocks(manifest.base_index, manifest.last_index)
-        await self._upload(BackupExport(manifest, blocks), layout.part_name(folder, manifest))
+        await upload(BackupExport(manifest, blocks), layout.part_name(folder, manifest))
 
     def _is_fit(self, part: BackupPart, receipt: Receipt) -> bool:
         """Files for other keys, or of an earlier cluster version, stay as they were written.

@@ -332,7 +332,7 @@ class _Tenure:
         self._group, self._exporter, self._worker, self._target = group, exporter, worker, target
         self._store, self._losses, self._recipients = target.store, target.losses, target.recipients
         self.verifier = Verifier(target.store, group.config.backup_verify_seconds, group.clock)
-        self._merger = Merger(target.store, exporter, self.verifier, target.recipients.fingerprint, self._upload)
+        self._merger = Merger(target.store, exporter, self.verifier, target.recipients.fingerprint)
         self._files = FileUploader(target.store, target.recipients, lambda size: target.add("uploaded_bytes", size))
         self._shared_sizes: tuple[BackupPart | None, list[int]] = None, []
         """A snapshot, and the stored sizes of its shared files."""
@@ -731,7 +731,7 @@ class _Tenure:
             await self._losses.check_log(worker, await self._losses.check_snapshots(worker))
 
     async def _merge(self) -> None:
-        await self._merger.merge(self._folder)
+        await self._merger.merge(self._folder, self._upload)
 
     async def _prune(self) -> None:
         folder, retention_ms = self._folder, 1000 * self._config.backup_retention_seconds

@@ -139,7 +139,7 @@ async def test_a_wider_file_of_a_copied_cluster_replaces_nothing(tmp_path):
         parts = layout.list_log(store := tenure._merger._store, name := own[0].parts[-3], 0)
         export = await node._shipper._exporter.log_after(parts[0].base_index, MIB)
         foreign = replace(export.manifest, last_mark=EntryMark(export.manifest.last_mark.term + 1, "", 1))
-        await tenure._merger._upload(BackupExport(foreign, export.blocks), layout.part_name(name, foreign))
+        await tenure._upload(BackupExport(foreign, export.blocks), layout.part_name(name, foreign))
         assert len(merging.widest(layout.list_log(store, name, 0))) == 1
 
         await merge(node)
