@@ -256,7 +256,9 @@ class Proposals:
         try:
             core.propose(count=frames.count, size_bytes=frames.size_bytes, frames=frames)
         except ReplogError as error:
-            return error
+            # The traceback leads to the callers' frames, which keep the error. That cycle would
+            # hold the refused commands until a collection, and those are rare in a server.
+            return error.with_traceback(None)
         if unlogged_bytes:
             space.note_unlogged(core.last_index, unlogged_bytes)
         self._unrecorded_batches += kind is EntryKind.COMMAND
