@@ -30,6 +30,7 @@ from replog.system.memory import resident_bytes
 _ORDERS: Final = 100_000
 CASES: Final = ((_ORDERS, "dataclass"), (_ORDERS, "pydantic"), (10 * _ORDERS, "dataclass"))
 _STEADY_SECONDS: Final = 40.0
+_STEADY_SECONDS_MAX: Final = 900.0
 _KINDS: Final[dict[str, type[Shop]]] = {"dataclass": DataclassShop, "pydantic": PydanticShop}
 _FILL_ORDERS: Final = 500
 _REFUSALS: Final = 3
@@ -46,7 +47,7 @@ async def object_pauses(
     for orders, kind in cases:
         encoding = _encoding_seconds(_KINDS[kind](), orders)
         with tempfile.TemporaryDirectory(dir=where) as directory:
-            pauses, memory_bytes = await _measure(directory, _KINDS[kind](), orders, steady_seconds)
+            pauses, memory_bytes = await _measure(directory, _KINDS[kind](), orders, steady_seconds, encoding)
         cells = (f"{each:.2f} ({each / encoding:.1f})" for each in pauses)
         yield row(kind, f"{orders:,}", f"{encoding:.3f}", *cells, f"{memory_bytes >> 20:,}")
 
@@ -56,7 +57,9 @@ def _encoding_seconds(shop: Shop, orders: int) -> float:
     return min(timeit.repeat(lambda: msgspec.msgpack.encode(shop.orders, enc_hook=vars), number=1, repeat=5))
 
 
-async def _measure(directory: str, shop: Shop, orders: int, steady_seconds: float) -> tuple[list[float], int]:
+async def _measure(
+    directory: str, shop: Shop, orders: int, steady_seconds: float, encoding_seconds: float
+) -> tuple[list[float], int]:
     """Return the slowest write of each phase, and the most memory of a node after the snapshots."""
     settings = {"app": f"{type(shop).__module__}:{type(shop).__name__}"}
     with LocalCluster.create(directory, process=settings, node={"code_version": "v1"}) as cluster:
@@ -68,7 +71,7 @@ async def _measure(directory: str, shop: Shop, orders: int, steady_seconds: floa
                     await client.call(shop.fill, first, min(first + _FILL_ORDERS, orders))
                 await settled(cluster)
                 pauses = [
-                    await _slowest_write(client, shop, asyncio.sleep(steady_seconds)),
+                    await _slowest_steady_write(client, shop, steady_seconds, encoding_seconds),
                     await _slowest_write(client, shop, _refuse(client, shop)),
                     await _slowest_write(client, shop, _take_snapshots(cluster)),
                 ]
@@ -77,6 +80,19 @@ async def _measure(directory: str, shop: Shop, orders: int, steady_seconds: floa
         finally:
             await cluster.disconnect()
     return pauses, memory_bytes
+
+
+async def _slowest_steady_write(client: ReplogClient, shop: Shop, seconds: float, encoding_seconds: float) -> float:
+    """Write in rounds of `seconds` until one includes a comparison of states.
+
+    The nodes compare a large state only once in several minutes. A comparison encodes the state, so
+    a round in which no write waited for that long had none.
+    """
+    deadline = time.monotonic() + _STEADY_SECONDS_MAX
+    while time.monotonic() < deadline:
+        if (slowest := await _slowest_write(client, shop, asyncio.sleep(seconds))) >= encoding_seconds:
+            return slowest
+    raise OperatorError(f"no write waited for a comparison of states within {_STEADY_SECONDS_MAX:.0f} s")
 
 
 async def _slowest_write(client: ReplogClient, shop: Shop, phase: Coroutine[Any, Any, object]) -> float:
@@ -111,7 +127,7 @@ async def _main() -> None:
     parser = argparse.ArgumentParser(description="Measure the slowest write to a large replicated object.")
     parser.add_argument("--orders", type=int, nargs="+", default=[_ORDERS], help="the sizes of the state")
     parser.add_argument("--records", choices=_KINDS, nargs="+", default=list(_KINDS), help="the kinds of record")
-    parser.add_argument("--seconds", type=float, default=_STEADY_SECONDS, help="the length of the steady phase")
+    parser.add_argument("--seconds", type=float, default=_STEADY_SECONDS, help="the steady phase's least length")
     parser.add_argument("--dir", help="the directory for the nodes' data")
     given = parser.parse_args()
     async for line in object_pauses(given.dir, product(given.orders, given.records), steady_seconds=given.seconds):
