@@ -61,7 +61,7 @@ impl Log {
     }
 
     fn write(&self, kind: u8, record: &impl serde::Serialize, synced: impl FnOnce() + Send + 'static) {
-        let mut bytes = bincode::serialize(&(kind, record)).unwrap();
+        let mut bytes = postcard::to_vec(&(kind, record)).unwrap();
         bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
         self.writer.send((bytes, Box::new(synced))).unwrap();
     }

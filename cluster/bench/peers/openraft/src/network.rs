@@ -1,4 +1,4 @@
-//! Length-prefixed bincode over TCP, with pipelined appends. A connection carries one kind of
+//! Length-prefixed postcard over TCP, with pipelined appends. A connection carries one kind of
 //! request, which its first byte names.
 
 use std::io;
@@ -9,7 +9,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, StreamAppendResult, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
@@ -18,6 +18,7 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
 
 use crate::{Raft, Types};
 
@@ -28,6 +29,16 @@ const APPEND_STREAM: u8 = 2;
 type Reader = BufReader<OwnedReadHalf>;
 type Reply<T> = Result<T, RPCError<Types>>;
 
+/// An `AppendResult` is not serializable. This form lacks its conflict hint, which only speeds up
+/// the repair of a diverged log.
+fn to_wire(result: AppendResult<Types>) -> StreamAppendResult<Types> {
+    result.map_err(Into::into)
+}
+
+fn from_wire(result: StreamAppendResult<Types>) -> AppendResult<Types> {
+    result.map_err(Into::into)
+}
+
 fn split(socket: TcpStream) -> io::Result<(Reader, OwnedWriteHalf)> {
     socket.set_nodelay(true)?;
     let (reader, writer) = socket.into_split();
@@ -36,7 +47,7 @@ fn split(socket: TcpStream) -> io::Result<(Reader, OwnedWriteHalf)> {
 
 async fn send(writer: &mut OwnedWriteHalf, message: impl Serialize) -> io::Result<()> {
     let mut frame = vec![0; 4];
-    bincode::serialize_into(&mut frame, &message).unwrap();
+    postcard::to_extend(&message, &mut frame).unwrap();
     let length = frame.len() as u32 - 4;
     frame[..4].copy_from_slice(&length.to_be_bytes());
     writer.write_all(&frame).await
@@ -45,7 +56,7 @@ async fn send(writer: &mut OwnedWriteHalf, message: impl Serialize) -> io::Resul
 async fn receive<T: DeserializeOwned>(reader: &mut Reader) -> io::Result<T> {
     let mut body = vec![0; reader.read_u32().await? as usize];
     reader.read_exact(&mut body).await?;
-    bincode::deserialize(&body).map_err(io::Error::other)
+    postcard::from_bytes(&body).map_err(io::Error::other)
 }
 
 fn messages<T: DeserializeOwned>(reader: Reader) -> impl Stream<Item = T> {
@@ -63,12 +74,15 @@ async fn serve_connection(socket: TcpStream, raft: Raft) -> io::Result<()> {
     let (mut reader, mut writer) = split(socket)?;
     match reader.read_u8().await? {
         VOTE => return send(&mut writer, raft.vote(receive(&mut reader).await?).await.unwrap()).await,
-        APPEND => return send(&mut writer, raft.append_entries(receive(&mut reader).await?).await.unwrap()).await,
+        APPEND => {
+            let reply = raft.append_entries(receive(&mut reader).await?).await.unwrap();
+            return send(&mut writer, to_wire(reply)).await;
+        }
         _ => {}
     }
     let mut replies = Box::pin(raft.stream_append(messages(reader)));
     while let Some(reply) = replies.next().await {
-        send(&mut writer, reply.unwrap()).await?;
+        send(&mut writer, to_wire(reply.unwrap())).await?;
     }
     Ok(())
 }
@@ -114,27 +128,32 @@ impl RaftNetworkV2<Types> for Peer {
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Reply<AppendEntriesResponse<Types>> {
-        self.call(APPEND, request).await.map_err(unreachable)
+    ) -> Reply<AppendResult<Types>> {
+        self.call(APPEND, request).await.map(from_wire).map_err(unreachable)
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         mut requests: S,
         _: RPCOption,
-    ) -> BoxFuture<'s, Reply<BoxStream<'s, Reply<StreamAppendResult<Types>>>>>
+    ) -> BoxFuture<'s, Reply<BoxStream<'s, Reply<AppendResult<Types>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
         Box::pin(async {
             let (reader, mut writer) = self.connect(APPEND_STREAM).await.map_err(unreachable)?;
-            tokio::spawn(async move {
+            let mut sender = JoinSet::new();
+            sender.spawn(async move {
                 while let Some(request) = requests.next().await {
                     send(&mut writer, request).await?;
                 }
                 io::Result::Ok(())
             });
-            Ok(messages(reader).map(Ok).boxed())
+            let replies = messages(reader).map(move |reply| {
+                let _owned = &sender; // openraft requires that dropping the stream stops the task
+                Ok(from_wire(reply))
+            });
+            Ok(replies.boxed())
         })
     }
 
