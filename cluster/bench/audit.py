@@ -60,8 +60,8 @@ _WORKLOADS: Final[dict[str, tuple[Callable[[], Any], Callable[[replog.Node, Any]
 async def digest_costs(items_max: int) -> Lines:
     yield header("State", "Items", "Longest pause, ms", "Total, ms", "Whole state compared every")
     for name, measure in (
-        ("object: `dict` of numbers", partial(_digest_object, Prices)),
-        ("object: `dict` of dataclasses", partial(_digest_object, Bank)),
+        ("object: `dict` of numbers", partial(digest_object, Prices)),
+        ("object: `dict` of dataclasses", partial(digest_object, Bank)),
         ("SQLite", _digest_table),
     ):
         for size in sorted({min(each, items_max) for each in _SIZES}):
@@ -87,7 +87,7 @@ async def digest_overhead(where: str, *, seconds: float, pairs: int) -> Lines:
             yield row(name, *(with_range(each, ".2f") for each in ratios))
 
 
-def _digest_object(make: Callable[[int], replog.Replicated], size: int) -> tuple[float, float, float]:
+def digest_object(make: Callable[[int], replog.Replicated], size: int) -> tuple[float, float, float]:
     """The seconds of the longest step and of all, and the share of the state that they cover."""
     machine = ObjectMachine(make(0))
     machine.set_cluster_version(NEWEST_VERSION)

@@ -13,11 +13,13 @@ import tempfile
 import time
 import timeit
 from collections.abc import Coroutine, Iterable
+from functools import partial
 from itertools import product
 from typing import Any, Final
 
 import msgspec
 
+from cluster.bench.audit import digest_object
 from cluster.bench.object_pauses_apps import DataclassShop, PydanticShop, Shop
 from cluster.bench.rollout import deploy, settled
 from cluster.bench.tables import Lines, header, row
@@ -45,20 +47,26 @@ async def object_pauses(
     phases = (f"{each}, s (encodings)" for each in ("Steady", "Refusal", "Snapshot", "Deployment"))
     yield header("Records", "Orders", "One encoding, s", *phases, "Memory, MiB")
     for orders, kind in cases:
-        encoding = _encoding_seconds(_KINDS[kind](), orders)
+        encoding = _encoding_seconds(_filled(kind, orders))
+        comparison, _, _ = digest_object(partial(_filled, kind), orders)
         with tempfile.TemporaryDirectory(dir=where) as directory:
-            pauses, memory_bytes = await _measure(directory, _KINDS[kind](), orders, steady_seconds, encoding)
+            pauses, memory_bytes = await _measure(directory, _KINDS[kind](), orders, steady_seconds, comparison)
         cells = (f"{each:.2f} ({each / encoding:.1f})" for each in pauses)
         yield row(kind, f"{orders:,}", f"{encoding:.3f}", *cells, f"{memory_bytes >> 20:,}")
 
 
-def _encoding_seconds(shop: Shop, orders: int) -> float:
+def _filled(kind: str, orders: int) -> Shop:
+    shop = _KINDS[kind]()
     shop.fill(0, orders)
+    return shop
+
+
+def _encoding_seconds(shop: Shop) -> float:
     return min(timeit.repeat(lambda: msgspec.msgpack.encode(shop.orders, enc_hook=vars), number=1, repeat=5))
 
 
 async def _measure(
-    directory: str, shop: Shop, orders: int, steady_seconds: float, encoding_seconds: float
+    directory: str, shop: Shop, orders: int, steady_seconds: float, comparison_seconds: float
 ) -> tuple[list[float], int]:
     """Return the slowest write of each phase, and the most memory of a node after the snapshots."""
     settings = {"app": f"{type(shop).__module__}:{type(shop).__name__}"}
@@ -71,7 +79,7 @@ async def _measure(
                     await client.call(shop.fill, first, min(first + _FILL_ORDERS, orders))
                 await settled(cluster)
                 pauses = [
-                    await _slowest_steady_write(client, shop, steady_seconds, encoding_seconds),
+                    await _slowest_steady_write(client, shop, steady_seconds, comparison_seconds),
                     await _slowest_write(client, shop, _refuse(client, shop)),
                     await _slowest_write(client, shop, _take_snapshots(cluster)),
                 ]
@@ -82,15 +90,15 @@ async def _measure(
     return pauses, memory_bytes
 
 
-async def _slowest_steady_write(client: ReplogClient, shop: Shop, seconds: float, encoding_seconds: float) -> float:
+async def _slowest_steady_write(client: ReplogClient, shop: Shop, seconds: float, comparison_seconds: float) -> float:
     """Write in rounds of `seconds` until one includes a comparison of states.
 
-    The nodes compare a large state only once in several minutes. A comparison encodes the state, so
-    a round in which no write waited for that long had none.
+    The nodes compare a large state only once in several minutes. One blocks this process for
+    `comparison_seconds`, so a round in which no write waited for half as long had none.
     """
     deadline = time.monotonic() + _STEADY_SECONDS_MAX
     while time.monotonic() < deadline:
-        if (slowest := await _slowest_write(client, shop, asyncio.sleep(seconds))) >= encoding_seconds:
+        if (slowest := await _slowest_write(client, shop, asyncio.sleep(seconds))) >= comparison_seconds / 2:
             return slowest
     raise OperatorError(f"no write waited for a comparison of states within {_STEADY_SECONDS_MAX:.0f} s")
 

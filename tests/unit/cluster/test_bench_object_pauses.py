@@ -16,9 +16,18 @@ async def test_each_phase_has_a_slowest_write(tmp_path):
 
 
 @pytest.mark.long
-async def test_the_steady_phase_lasts_until_the_states_are_compared(tmp_path):
-    """A comparison encodes the state. The given length is far below the time between two."""
-    lines = [each async for each in object_pauses(str(tmp_path), [(20_000, "pydantic")], steady_seconds=0.02)]
+async def test_only_a_stall_like_that_of_a_comparison_ends_the_steady_phase(tmp_path, monkeypatch):
+    """The first stall is longer than msgspec's encoding, but far shorter than a comparison."""
+    stalls = iter([0.000_01, 60.0])
+
+    async def slowest_write(client, shop, phase):
+        phase.close()
+        return next(stalls, 1.0)
+
+    monkeypatch.setattr("cluster.bench.object_pauses._encoding_seconds", lambda *_: 0.000_001)
+    monkeypatch.setattr("cluster.bench.object_pauses._slowest_write", slowest_write)
+
+    lines = [each async for each in object_pauses(str(tmp_path), [(600, "pydantic")])]
 
     _, cells = cells_of("\n".join(lines))
-    assert float(cells[3].partition("(")[2].rstrip(")")) >= 1
+    assert cells[3].startswith("60.00 ")
