@@ -41,7 +41,9 @@ VERSION_15: Final = 15
 """A node's objects form one state, and shared consumers retry and redeliver records."""
 VERSION_16: Final = 16
 """A client's commands keep their order, a record's first commit wins, and removals are recorded."""
-NEWEST_VERSION: Final = VERSION_16
+VERSION_17: Final = 17
+"""The format of release 0.19.0, whose rules may change until that release."""
+NEWEST_VERSION: Final = VERSION_17
 """The newest one that this release supports."""
 
 

@@ -17,7 +17,6 @@ from weakref import WeakKeyDictionary
 from replog.blocking.calls import wait_in_slices
 from replog.blocking.lease import Lease
 from replog.blocking.wrappers import Proxy, Wrapper, blocking
-from replog.deprecated import attributes
 from replog.errors import LeaseLost, ReplogError
 from replog.objects import changes
 from replog.objects.recipes import barriers, lock, queue
@@ -174,7 +173,6 @@ class Election:
                 lock.release()
 
 
-@attributes.of_blocking_changes
 class Changes(Proxy[changes.Changes]):
     """An iterator over the commands applied after `index`. See `BlockingAccess.changes`."""
 

@@ -159,11 +159,6 @@ def of_raft_core(cls: _Class) -> _Class:
     return cls
 
 
-def of_blocking_changes(cls: _Class) -> _Class:
-    cls.__init__ = accept_keywords(cls.__init__, "Changes", {"following": "inner"})
-    return cls
-
-
 def of_etcd_api(cls: _Class) -> _Class:
     cls.__init__ = accept_keywords(cls.__init__, "EtcdApi", {"on_lone_read": "on_single_read"})
     methods = {"ask": "execute", "has_room": "fits_quota", "tell_refused": "audit_refusal"}

@@ -1,4 +1,4 @@
-"""The released commits, whose programs must keep working."""
+"""The released commits, whose data must keep opening."""
 
 import re
 import subprocess
@@ -32,6 +32,7 @@ RELEASES = (
     "270eda3a",
     "5fd111be",
     "09975a15",
+    "71741295",
 )
 """Add each numbered version here."""
 

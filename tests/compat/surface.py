@@ -4,7 +4,7 @@ After adding a command, flag, setting, metric, route, status key, field, export 
 
     python -m tests.compat.surface
 
-That command never removes a line: a name that was released stays.
+That command removes only the lines that `breaks.py` announces.
 """
 
 import argparse
@@ -40,6 +40,7 @@ from replog.sqlite import SQLService
 from replog.testing import command as testing_cli
 from replog.testing.shell import VirtualCluster, run
 from replog.wal.metrics import WalMetrics
+from tests.compat.breaks import BREAKS
 
 LIST = Path(__file__).with_name("surface.txt")
 PUBLIC_PACKAGES = (
@@ -62,7 +63,7 @@ _SOURCE = Path(replog.__file__).parent
 
 
 def listed():
-    return set(LIST.read_text(encoding="utf-8").splitlines())
+    return set(LIST.read_text(encoding="utf-8").splitlines()) - BREAKS.keys()
 
 
 def collect():

@@ -262,13 +262,6 @@ def test_the_handshake_is_still_validated_under_its_former_method_names():
         caller.judge_accepted(member.accepted(), "c")
 
 
-def test_blocking_changes_take_the_former_name_of_their_argument():
-    inner = replog.objects.Changes(None, 7, None)
-    with deprecated("use inner="):
-        changes = replog.blocking.Changes(None, following=inner)
-    assert changes.index == 7
-
-
 def test_a_simulator_plan_keeps_its_former_fields():
     with deprecated("replog.testing.simulator"):
         from replog.testing.simulator.world.faults import Weather

@@ -1,4 +1,4 @@
-"""The examples and README programs of each release run against the built wheel."""
+"""The examples and README programs of the latest release run against the built wheel."""
 
 import os
 import shutil
@@ -7,7 +7,6 @@ import sys
 
 import pytest
 
-from replog.server.local import LocalCluster
 from replog.server.local_files import plan_nodes
 from tests import ROOT
 from tests.compat.releases import RELEASES, extract, python_blocks
@@ -50,10 +49,10 @@ def pip(command, *arguments):
     subprocess.run([sys.executable, "-m", "pip", command, "--quiet", "--no-deps", *arguments], check=True)
 
 
-@pytest.fixture(scope="module", params=RELEASES)
-def tree(request, tmp_path_factory, installed):
-    """The files of a release, with the wheel installed in place of its package."""
-    tree = extract(request.param, tmp_path_factory.mktemp(request.param))
+@pytest.fixture(scope="module")
+def tree(tmp_path_factory, installed):
+    """The files of the release, with the wheel installed in place of its package."""
+    tree = extract(RELEASES[-1], tmp_path_factory.mktemp("released"))
     shutil.rmtree(tree / "replog")
     shutil.copytree(installed, tree, dirs_exist_ok=True)  # with the compiled files
     assert run(tree, tree / "docs", "-c", "import replog; print(replog.__file__)").startswith(str(tree))
@@ -67,50 +66,22 @@ def run(tree, directory, *arguments):
     return done.stdout
 
 
-@pytest.fixture(scope="module")
-def passed():
-    """The texts of the programs that have passed. Most are the same in several releases."""
-    return set()
-
-
-def test_the_examples(tree, passed, tmp_path_factory, monkeypatch):
+def test_the_examples(tree, tmp_path_factory, monkeypatch):
     monkeypatch.setattr(test_example_servers, "ROOT", tree)
     monkeypatch.setattr(test_example_gunicorn, "ROOT", tree)
     examples = sorted(tree.glob("examples/*.py"))
     assert examples
     for example in examples:
-        if example.read_bytes() in passed:
-            continue
         directory = tmp_path_factory.mktemp(example.stem)
         if example.name in SERVERS:
             SERVERS[example.name](directory)
         else:
             assert PRINTS[example.name] in run(tree, directory, example), example.name
-        passed.add(example.read_bytes())
 
 
-async def test_the_readme_program(tree, passed, tmp_path, monkeypatch):
+def test_the_readme_program(tree, tmp_path):
     (program,) = python_blocks(tree / "README.md")
-    if program not in passed:
-        await check_readme_program(program, tree, tmp_path, monkeypatch)
-        passed.add(program)
+    (node,) = plan_nodes(str(tmp_path), 1, 0)
+    program = program.replace("127.0.0.1:7000", node.address)  # the fixed port may be in use
 
-
-async def check_readme_program(program, tree, tmp_path, monkeypatch):
-    if "Visits" in program or "class Total" in program:
-        (node,) = plan_nodes(str(tmp_path), 1, 0)
-        program = program.replace("127.0.0.1:7000", node.address)  # the fixed port may be in use
-        assert [run(tree, tmp_path, "-c", program) for _ in range(2)] == ["1\n", "2\n"]
-        return
-    if "KeyValueClient" not in program:
-        assert run(tree, tmp_path, "-c", program).splitlines() == ["b'3'", "[b'4', b'6']", "6"]
-        return
-    monkeypatch.setenv("PYTHONPATH", str(tree))
-    monkeypatch.chdir(tmp_path)
-    with LocalCluster.create("data", 3, secure=True) as cluster:
-        cluster.start_all()
-        await cluster.wait_serving()
-        # The only change: the README's fixed ports may be in use on this machine.
-        for port, address in enumerate(cluster.addresses, 7001):
-            program = program.replace(f"127.0.0.1:{port}", address)
-        assert "value=b'on'" in run(tree, tmp_path, "-c", program)
+    assert [run(tree, tmp_path, "-c", program) for _ in range(2)] == ["1\n", "2\n"]

@@ -1,4 +1,4 @@
-"""No command, flag, setting, variable, metric or route disappears."""
+"""No command, flag, setting, variable, metric or route disappears unannounced."""
 
 import sys
 
@@ -14,7 +14,7 @@ from tests.compat import surface
 def test_the_list_and_the_code_have_the_same_names():
     listed, found = surface.listed(), surface.collect()
 
-    assert sorted(listed - found) == [], "these were released: restore them, with a deprecated alias if renamed"
+    assert sorted(listed - found) == [], "these were released: restore them, or announce them in breaks.py"
     assert sorted(found - listed) == [], "these are new: run `python -m tests.compat.surface`"
 
 

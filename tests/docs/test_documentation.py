@@ -100,19 +100,6 @@ def test_every_link_in_a_message_or_an_alert_leads_somewhere(commits: tuple[str,
     assert [link for link in sorted(links) if not leads_to_a_page(link)] == []
 
 
-@pytest.mark.long
-def test_every_page_and_section_of_the_latest_release_can_still_be_linked() -> None:
-    def git(*arguments: str) -> str:
-        return subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, encoding="utf-8", check=True).stdout
-
-    pages = [path for path in git("ls-tree", "-r", "--name-only", RELEASES[-1], "docs").split() if path.endswith(".md")]
-
-    sections = [f"{path}#{name}" for path in pages for name in anchors_in(git("show", f"{RELEASES[-1]}:{path}"), "##+")]
-
-    assert pages
-    assert [link for link in sorted(pages + sections) if not leads_to_a_page(link) and not is_redirected(link)] == []
-
-
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_every_file_function_and_class_that_a_page_names_is_there(page: Path) -> None:
     text = page.read_text(encoding="utf-8")

@@ -31,8 +31,7 @@ STEPS = {
             "compat/test_cluster_version.py",
             "compat/test_golden_replay.py",
             "compat/test_pinned_",
-            "compat/test_python_api.py::test_the_api_of_a_release_is_still_there[37cadf2]",
-            "compat/test_python_api.py::test_the_api_of_a_release_is_still_there[latest]",
+            "compat/test_python_api.py::test_the_api_of_the_latest_release_is_still_there",
             "project/test_ci.py",
         ],
         "gate-processes": [
