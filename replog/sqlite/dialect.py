@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 import sqlalchemy
-from sqlalchemy import exc, pool
+from sqlalchemy import event, exc, orm, pool
 from sqlalchemy.dialects.sqlite.base import SQLiteCompiler, SQLiteDialect, SQLiteExecutionContext
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 from sqlalchemy.engine import URL, Connection
@@ -27,7 +27,8 @@ if sqlalchemy.__version__.startswith("1."):
     )
 
 _LEVELS: Final = {
-    "SERIALIZABLE": "DEFERRED",
+    "DEFERRED": "DEFERRED",
+    "SERIALIZABLE": "SERIALIZABLE",
     "IMMEDIATE": "IMMEDIATE",
     "READ COMMITTED": "READ COMMITTED",
     "READ UNCOMMITTED": "READ UNCOMMITTED",
@@ -53,8 +54,33 @@ class _EmulatingCompiler(SQLiteCompiler):
         return f"CAST({base.visit_floordiv_binary(*arguments, **options)} AS INTEGER)"
 
 
+def _note_autobegin(connection: Connection) -> None:
+    """SQLAlchemy has begun the transaction by itself, so the program has asked for no snapshot."""
+    driver: Any = connection.connection.dbapi_connection
+    driver._settings.has_begun = False
+
+
+@event.listens_for(orm.Session, "after_begin")
+def _after_begin(session: orm.Session, transaction: orm.SessionTransaction, connection: Connection) -> None:
+    is_automatic = transaction.origin is orm.SessionTransactionOrigin.AUTOBEGIN and session.bind is not connection
+    if is_automatic and isinstance(connection.dialect, ReplogDialect):
+        _note_autobegin(connection)
+
+
 class _ExecutionContext(SQLiteExecutionContext):
+    _autobegins = False
+
+    def create_cursor(self) -> Any:
+        """SQLAlchemy calls this before it begins a transaction for the statement."""
+        self._autobegins = not self.root_connection.in_transaction()
+        return super().create_cursor()
+
     def pre_exec(self) -> None:
+        if self._autobegins:
+            _note_autobegin(self.root_connection)
+        self._limit_pages()
+
+    def _limit_pages(self) -> None:
         """Limit the pages of a bulk insert by their bytes, since SQLAlchemy counts only rows."""
         if self.execute_style is ExecuteStyle.INSERTMANYVALUES:
             option = "insertmanyvalues_page_size"
@@ -146,7 +172,7 @@ class ReplogDialect(SQLiteDialect):
 
     def get_isolation_level(self, connection: Any) -> Any:
         level = connection.isolation_level
-        return level if level in _LEVELS else "SERIALIZABLE"
+        return level if level in _LEVELS else "DEFERRED"
 
     def get_default_isolation_level(self, connection: Any) -> Any:
         """The pool restores this level after a connection has used another."""
@@ -163,6 +189,9 @@ class ReplogDialect(SQLiteDialect):
 
     def detect_autocommit_setting(self, connection: Any) -> bool:
         return connection._level is None
+
+    def do_begin(self, connection: Any) -> None:
+        connection._settings.has_begun = True
 
     def do_commit(self, connection: Any) -> None:
         try:

@@ -57,6 +57,7 @@ def test_reads_stay_consistent_on_a_server_without_snapshots(tmp_path):
         address = server.stdout.readline().strip()
         with closing(dbapi.connect(address, tls="")) as db, closing(dbapi.connect(address, tls="")) as writer:
             writer.executescript("CREATE TABLE t (id, v); CREATE TABLE other (v)")
+            db.execute("BEGIN")
             assert column(db) == []
             writer.executescript("INSERT INTO other VALUES (1)")
             assert column(db, "SELECT v FROM other") == [1]

@@ -46,7 +46,7 @@ _Owner = TypeVar("_Owner", bound="Connection | Cursor")
 _READ_COMMITTED: Final = "READ COMMITTED"
 _READ_UNCOMMITTED: Final = "READ UNCOMMITTED"
 """This level acts as `READ COMMITTED`. SQLite also ignores it, except with a shared cache."""
-_LEVELS: Final = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE", _READ_COMMITTED, _READ_UNCOMMITTED)
+_LEVELS: Final = ("", "DEFERRED", "SERIALIZABLE", "IMMEDIATE", "EXCLUSIVE", _READ_COMMITTED, _READ_UNCOMMITTED)
 _RELEASE_IS_NO_COMMIT: Final = (
     "rolled back the writes of a released savepoint, which sqlite3 would have committed at the RELEASE;"
     " to keep them, call commit() after it, or connect with emulate=sqlite3"
@@ -54,16 +54,6 @@ _RELEASE_IS_NO_COMMIT: Final = (
 _PRAGMA_IS_NOT_IGNORED: Final = (
     "PRAGMA foreign_keys has turned the keys on within a transaction, where sqlite3 ignores it, so deletes"
     " now cascade; to have it ignored, connect with emulate=sqlite3"
-)
-_SNAPSHOT_IS_OUTDATED: Final = (
-    "a SQL connection keeps reading an outdated snapshot, because its first read began a transaction that is still"
-    " open; to see newer data, call rollback() between reads, or connect with isolation_level='READ COMMITTED';"
-    " if you want the snapshot, run BEGIN first"
-)
-_READS_ARE_NOT_INHERITED: Final = (
-    "a forked child writes on a SQL connection whose transaction began before the fork; that transaction does not"
-    " continue here, so a value that is computed from its reads can overwrite newer data;"
-    " call rollback() before the fork, and read in the child"
 )
 _LEGACY_CONTROL: Final = -1
 """The value of `sqlite3.LEGACY_TRANSACTION_CONTROL`, which Python 3.11 lacks."""
@@ -190,9 +180,6 @@ class Connection:
         self._definitions: list[str] = []
         """The schema changes that have not been checked for objects that will fail."""
         self._is_in_script = False
-        self._has_warned_of_snapshot = False
-        self._has_lost_reads = False
-        """A fork has ended a transaction that had only read, and the program may not know."""
         self._statement_timeout: float | None = None
         self._trace: Callable[[str], object] | None = None
 
@@ -235,7 +222,9 @@ class Connection:
     def isolation_level(self) -> str | None:
         """When a transaction begins, and when it takes the write lock.
 
-        - `"DEFERRED"`: any statement begins a serializable transaction, and its first write locks.
+        - `"DEFERRED"`: any statement begins a transaction. Without `BEGIN`, each read sees the
+          newest data. The first write locks, and fails if the result of a read has changed.
+        - `"SERIALIZABLE"`: the same, but all reads see one snapshot, as they do after `BEGIN`.
         - `"IMMEDIATE"`: its first statement locks, so it waits for others and does not conflict.
         - `"READ COMMITTED"`: as in `sqlite3`, an INSERT, UPDATE or DELETE begins the transaction.
           Before that, each read sees the newest data, and a schema change commits by itself.
@@ -251,7 +240,8 @@ class Connection:
             self.commit()
         elif level is not None and str(level).upper() not in _LEVELS:
             raise ValueError(
-                f"isolation_level is {level!r}; it must be 'DEFERRED', 'IMMEDIATE', 'READ COMMITTED' or None"
+                f"isolation_level is {level!r};"
+                " it must be 'DEFERRED', 'SERIALIZABLE', 'IMMEDIATE', 'READ COMMITTED' or None"
             )
         self._isolation_level = level and level.upper()
 
@@ -261,7 +251,7 @@ class Connection:
 
         - `True`: each statement outside of `BEGIN` commits by itself. Setting this commits.
         - `False`: with `emulate`, a serializable transaction is always open. Without it,
-          `isolation_level` decides, and its default has that effect.
+          `isolation_level` decides, and its default then has that effect.
         - `-1`, the default, which is `sqlite3.LEGACY_TRANSACTION_CONTROL`: the level decides.
         """
         return self._autocommit
@@ -367,7 +357,7 @@ class Connection:
         After any `sqlite3.Error` but `CommitUnknown`, nothing was committed.
         """
         self._open()
-        self._was_ended_by_sql = self._has_lost_reads = False
+        self._was_ended_by_sql = self._settings.has_begun = False
         if self._transaction is not None:
             with self._open().time_limit(math.inf):
                 self._transaction.commit()
@@ -380,7 +370,7 @@ class Connection:
         """Drop the transaction. This succeeds even if the cluster is unreachable."""
         channel = self._open()
         transaction, self._transaction = self._transaction, None
-        self._was_ended_by_sql = self._has_lost_reads = False
+        self._was_ended_by_sql = self._settings.has_begun = False
         if not self._is_in_script:
             self._definitions = []
         if transaction is not None:
@@ -440,23 +430,19 @@ class Connection:
         if (channel := self._channel.in_this_process()) is not self._channel:
             self._channel = channel
             if (inherited := self._transaction) is not None:
-                self._transaction, self._has_lost_reads = inherited.after_fork(channel), inherited.has_only_read
+                self._transaction = inherited.after_fork(channel)
         return self._channel
 
     def _begin(self, level: str | None) -> ClientTransaction:
         if self._transaction is None:
-            locks = level in ("IMMEDIATE", "EXCLUSIVE")
-            self._transaction = ClientTransaction(self._open(), locks=locks, checks_reads=level != _READ_COMMITTED)
+            self._transaction = ClientTransaction(
+                self._open(),
+                locks=level in ("IMMEDIATE", "EXCLUSIVE"),
+                checks_reads=level != _READ_COMMITTED,
+                keeps_snapshot=level == "SERIALIZABLE" or self._autocommit is False or self._settings.has_begun,
+            )
             self._ends_at_release, self._began_with_savepoint, self._has_released_writes = level is None, False, False
         return self._transaction
-
-    def _begin_reading(self) -> ClientTransaction:
-        transaction = self._begin(self._level)
-        is_intended = not transaction.is_implicit or transaction.depth or self._autocommit is False
-        if not (is_intended or self._has_warned_of_snapshot) and transaction.has_outdated_snapshot():
-            self._has_warned_of_snapshot = True
-            _log.warning(_SNAPSHOT_IS_OUTDATED)
-        return transaction
 
     def _begin_writing(self) -> ClientTransaction:
         transaction, deferral, self._deferral = self._begin(self._level), self._deferral, ""
@@ -469,9 +455,6 @@ class Connection:
 
     def _prepared(self, sql: str, kind: str) -> str:
         """Return the SQL to send under this connection's settings, or raise if it must not run."""
-        if self._has_lost_reads and kind != "read":
-            self._has_lost_reads = False
-            _log.warning(_READS_ARE_NOT_INHERITED)
         self._settings.check_against_schema(sql, kind, self._schema)
         return self._settings.applied_to(sql, kind)
 
@@ -542,7 +525,7 @@ class Connection:
         statement = statement_of(sql, [bindings], keys_off=self._keys_off or kind == "drop_table")
         if self._transaction is not None or self._begins_transaction(sql, kind):
             if kind == "read":
-                return self._begin_reading().execute(StepKind.READ, statement)
+                return self._begin(self._level).execute(StepKind.READ, statement)
             return self._begin_writing().execute(StepKind.WRITE, statement)
         channel = self._open()
         if kind != "read":
@@ -565,13 +548,12 @@ class Connection:
     def _control(self, kind: str, argument: str) -> SQLReply:
         match kind:
             case "begin":
-                self._has_lost_reads = False  # earlier reads are not meant to be part of this transaction
                 if self._transaction is not None and self._level is not None and self._transaction.has_only_read:
                     self.rollback()  # in `sqlite3`, reads would not have begun one
                 if self._transaction is not None:
                     raise sqlite3.OperationalError("cannot start a transaction within a transaction")
                 transaction = self._begin(argument.upper())
-                transaction.is_implicit = False
+                transaction.keep_snapshot()
                 try:
                     if argument:
                         transaction.speculate([])
@@ -606,6 +588,7 @@ class Connection:
         # In `sqlite3`, a savepoint outside of a transaction is a BEGIN, whatever the level.
         transaction = self._begin(None if self._emulates_sqlite3 and level == _READ_COMMITTED else level)
         self._began_with_savepoint |= begins
+        transaction.keep_snapshot()
         transaction.savepoint(kind, name)
         if self._began_with_savepoint and not transaction.depth:
             if self._ends_at_release:

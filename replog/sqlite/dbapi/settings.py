@@ -5,7 +5,6 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Callable
 from contextlib import suppress
-from functools import cache
 from typing import Final
 
 from replog.sqlite.dbapi import schema_copy
@@ -13,7 +12,6 @@ from replog.sqlite.dbapi.like import with_case_sensitive_like
 from replog.sqlite.foreign_keys import BOOLEANS
 from replog.sqlite.protocol import UNCHECKED_DROP, SQLReply, error_of
 from replog.sqlite.statements import tokens
-from replog.text.loggers import named_logger
 
 SWITCHES: Final = {
     "foreign_keys": True,
@@ -55,17 +53,11 @@ _ECHOED: Final = {
 }
 """SQLite returns a row for an assignment to these."""
 _NOT_HONOURED: Final = {
-    "application_id": "the value is not stored, so only this connection sees it; user_version is stored",
-    "secure_delete": "deleted data stays in the nodes' files, logs and backups",
+    "application_id": "the value would not be stored; use user_version",
+    "secure_delete": "deleted data stays in the nodes' files, logs and backups; remove it if you accept that",
 }
-"""Assigning to these changes no query's result, but the program may rely on it in other ways."""
-_log: Final = named_logger("replog")
+"""A program that sets these relies on their effect, so only their default is accepted."""
 _BEFORE_TABLE: Final = {"into", "table", "exists", "references", "view", "with", "recursive", "."}
-
-
-@cache
-def _warn_once(pragma: str) -> None:
-    _log.warning("the SQL service cannot honour PRAGMA %s: %s", pragma, _NOT_HONOURED[pragma])
 
 
 class ConnectionSettings:
@@ -80,6 +72,8 @@ class ConnectionSettings:
         """The program itself has turned foreign keys on. In SQLite they are off by default."""
         self.tolerates_maintenance = False
         """`VACUUM` and `ANALYZE` follow the rules of `maintenance`, as they do in a script."""
+        self.has_begun = False
+        """The program has begun the next transaction explicitly, through a library's `begin()`."""
         self._tuning = dict(TUNING)
 
     @property
@@ -102,8 +96,8 @@ class ConnectionSettings:
         if name == "database_list":
             return SQLReply(columns=("seq", "name", "file"), rows=[(0, "main", "")])
         if name in _NOT_HONOURED and value and BOOLEANS.get(value, True):
-            _warn_once(name)
-        if name != "secure_delete" and isinstance(TUNING[name], int):
+            raise sqlite3.NotSupportedError(f"the SQL service cannot honour PRAGMA {name}: {_NOT_HONOURED[name]}")
+        if isinstance(TUNING[name], int):
             with suppress(ValueError):
                 self._tuning[name] = int(value, 16 if value.startswith("0x") else 10)
         return SQLReply(columns=(name,), rows=[(self._tuning[name],)]) if not value or name in _ECHOED else SQLReply()

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final, NoReturn
 
 from replog.client.requests import Affinity
-from replog.sqlite.dbapi.channel import CommitUnknown, SQLChannel, in_parts, statement_of
+from replog.sqlite.dbapi.channel import CommitUnknown, SQLChannel, in_parts
 from replog.sqlite.dbapi.results import Coverage, PagedReply, RemoteResult
 from replog.sqlite.protocol import (
     KILLED,
@@ -29,12 +29,9 @@ from replog.sqlite.protocol import (
 
 READS_MAX: Final = 10_000
 """Before the first write. More are forgotten, since a connection may never commit."""
-_OUTDATED_SECONDS: Final = 5.0
-"""How often a snapshot that is still read is compared with the newest data."""
 _SNAPSHOT_IS_GONE: Final = (
     "the transaction's snapshot is gone, and a result has changed; a snapshot ends at a failover, after ten minutes,"
-    " after about 128 MiB of writes, when 128 newer ones are open, or 30 seconds after a disconnection;"
-    " a connection that polls needs isolation_level='READ COMMITTED'"
+    " after about 128 MiB of writes, when 128 newer ones are open, or 30 seconds after a disconnection"
 )
 
 
@@ -49,7 +46,9 @@ class SerializationError(sqlite3.OperationalError):
 
 
 class ClientTransaction:
-    def __init__(self, channel: SQLChannel, *, locks: bool, checks_reads: bool = True) -> None:
+    def __init__(
+        self, channel: SQLChannel, *, locks: bool, checks_reads: bool = True, keeps_snapshot: bool = False
+    ) -> None:
         self._channel = channel
         self._number = channel.serial()
         self._checks_reads = checks_reads
@@ -69,9 +68,8 @@ class ClientTransaction:
         self._snapshot_node = Affinity()
         self._partial: list[tuple[SQLStep, RemoteResult]] = []
         """The steps whose digest does not yet cover all rows that the program may fetch."""
-        self._compared_at = time.monotonic()
-        self.is_implicit = True
-        """The program has not run `BEGIN`, so it may not know of this transaction."""
+        self._keeps_snapshot = keeps_snapshot
+        """Whether the reads before the first write see one version, or each sees the newest."""
         self.has_ended = False
         """The transaction was committed or rolled back. Its cursors may still be open."""
         self._seconds = 0.0
@@ -103,22 +101,21 @@ class ClientTransaction:
     def has_only_read(self) -> bool:
         return not (self._writes or self._savepoints or self.has_failed)
 
-    def has_outdated_snapshot(self) -> bool:
-        """Whether others have written since the snapshot began. It checks only now and then."""
-        if not self._snapshot or time.monotonic() - self._compared_at < _OUTDATED_SECONDS:
-            return False
-        self._compared_at = time.monotonic()
-        probe = Read(self._channel.serial(), [SQLStep(StepKind.READ, statement_of("SELECT 1", [[]]))])
-        return self._channel.query(probe, "stale").version != self._version
+    def keep_snapshot(self) -> None:
+        """Let all further reads see one version, in which the earlier results hold."""
+        self._keeps_snapshot = True
 
-    def after_fork(self, channel: SQLChannel) -> ClientTransaction | None:
+    def after_fork(self, channel: SQLChannel) -> ClientTransaction:
         """The child's copy. Only the parent may commit the writes, or they would apply twice.
 
-        Reads are dropped. Most are a query of a program's start-up, and would fail its workers.
+        The child keeps the reads, since it may compute a write from their results.
         """
+        inherited = ClientTransaction(
+            channel, locks=False, checks_reads=self._checks_reads, keeps_snapshot=self._keeps_snapshot
+        )
         if self.has_only_read:
-            return None
-        inherited = ClientTransaction(channel, locks=False)
+            inherited._steps = [step for step in self._steps if step.kind is StepKind.READ]
+            return inherited
         inherited._failure, inherited._cause = (
             SerializationError,
             "it began before a fork, so only the parent can commit",
@@ -250,13 +247,15 @@ class ClientTransaction:
             self._partial.append((step, result))
 
     def _read(self, step: SQLStep, replaces: SQLStep | None = None) -> SQLReply:
-        """Read in the transaction's snapshot.
+        """Read in the transaction's snapshot, if it keeps one.
 
         If the node has lost that, the transaction moves to a new one, provided that all of its
         earlier results still hold there, other than that of `replaces`. Otherwise the reply is a
         conflict.
         """
         channel = self._channel
+        if not self._keeps_snapshot:
+            return channel.query(Read(channel.serial(), [step], streams=True))
         if self._snapshot:
             reply = channel.query(
                 Read(channel.serial(), [step], self._snapshot, streams=True), "stale", node=self._snapshot_node
@@ -347,7 +346,7 @@ class ClientTransaction:
 
     def _commit(self) -> None:
         if not self._writes:
-            self.unlock()  # each read has agreed with the earlier ones
+            self.unlock()  # no write depends on the reads
             return
         deadline = self._channel.deadline()
         while True:

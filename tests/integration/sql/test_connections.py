@@ -35,23 +35,19 @@ os.wait()
 writing.commit()
 """
 READS_AND_FORKS = """
-import logging, os, sys
+import os, sys
 from replog.sqlite import dbapi
 
-logging.basicConfig(stream=sys.stdout, format="%(message)s")
 db = dbapi.connect(sys.argv[1], tls="")
-db.execute("SELECT count(*) FROM t")
-for name, action in {
-    "reads": lambda: db.execute("SELECT 1"),
-    "rolls back and writes": lambda: (db.rollback(), db.execute("DELETE FROM t")),
-    "begins and writes": lambda: (db.execute("BEGIN"), db.execute("DELETE FROM t")),
-    "writes": lambda: (db.execute("SELECT 1"), db.execute("DELETE FROM t"), db.execute("DELETE FROM t")),
-    "writes many": lambda: db.executemany("DELETE FROM t WHERE v = ?", [(1,), (2,)]),
-}.items():
-    print(name, flush=True)
+((count,),) = db.execute("SELECT count(*) FROM t")
+for _ in range(2):
     if not os.fork():
-        action()
-        db.commit()
+        try:
+            with db:
+                db.execute("INSERT INTO t (v) VALUES (?)", [f"{count} {os.getpid()}"])
+            print("committed", flush=True)
+        except dbapi.SerializationError:
+            print("conflict", *db.execute("SELECT count(*) FROM t").fetchone(), flush=True)
         os._exit(0)
     assert os.wait()[1] == 0
 """
@@ -60,6 +56,7 @@ import gc, os, sys
 from replog.sqlite import dbapi
 
 db, writer = dbapi.connect(sys.argv[1], tls=""), dbapi.connect(sys.argv[1], tls="", isolation_level=None)
+db.execute("BEGIN")
 before = db.execute("SELECT count(*) FROM t").fetchone()
 writer.execute("INSERT INTO t (v) VALUES (1)")
 if not os.fork():
@@ -94,19 +91,9 @@ def test_a_forked_child_reconnects_and_leaves_open_writes_to_its_parent(node, au
 
 
 @pytest.mark.long
-def test_a_forked_child_is_warned_that_its_write_is_not_checked_against_inherited_reads(node, auto):
+def test_the_write_of_a_forked_child_is_checked_against_the_inherited_reads(node, auto):
     command = [sys.executable, "-c", READS_AND_FORKS, node.bound_address]
-    lines = subprocess.check_output(command, timeout=120, text=True).splitlines()
-    found = ["warning" if "before the fork" in line else line for line in lines]
-    assert found == [
-        "reads",
-        "rolls back and writes",
-        "begins and writes",
-        "writes",
-        "warning",
-        "writes many",
-        "warning",
-    ]
+    assert subprocess.check_output(command, timeout=120, text=True).splitlines() == ["committed", "conflict 1"]
 
 
 @pytest.mark.long

@@ -9,7 +9,6 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from replog.sqlite import dbapi
-from replog.sqlite.dbapi import settings
 from replog.sqlite.service import jobs
 from tests.integration.sql.conftest import column
 
@@ -51,13 +50,14 @@ def test_diagnostic_pragmas_describe_the_database(auto):
             auto.execute(sql)
 
 
-def test_pragmas_that_cannot_be_honoured_are_reported(auto, caplog):
-    settings._warn_once.cache_clear()
-    assert column(auto, "PRAGMA secure_delete = ON") == [0]
-    auto.execute("PRAGMA application_id = 0x10")
-    assert column(auto, "PRAGMA application_id") == [16]
-    assert "PRAGMA secure_delete" in caplog.text
-    assert "PRAGMA application_id" in caplog.text
+@pytest.mark.parametrize(
+    ("name", "value"), [("secure_delete", "ON"), ("secure_delete", "FAST"), ("application_id", 16)]
+)
+def test_a_pragma_that_cannot_be_honoured_accepts_only_its_default(name, value, auto):
+    with pytest.raises(sqlite3.NotSupportedError, match=f"cannot honour PRAGMA {name}"):
+        auto.execute(f"PRAGMA {name} = {value}")
+    auto.execute(f"PRAGMA {name} = 0")
+    assert column(auto, f"PRAGMA {name}") == [0]
 
 
 def test_a_replaced_collation_fails_only_the_statements_that_need_it(auto):

@@ -140,7 +140,7 @@ def test_that_comparison_notices_a_faulty_inline_batch(lost, tmp_path):
 
 @pytest.mark.usefixtures("eager")
 def test_an_inline_read_sees_neither_uncommitted_rows_nor_rows_after_its_snapshot(auto, connect):
-    reader, writer = connect(), connect()
+    reader, writer = connect(isolation_level="SERIALIZABLE"), connect()
     assert column(reader) == column(reader) == []
     for value in (1, 2, 3):
         writer.execute("INSERT INTO t (v) VALUES (?)", [value])

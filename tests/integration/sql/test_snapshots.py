@@ -4,6 +4,8 @@ import gc
 import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -26,6 +28,11 @@ INSERT = "INSERT INTO t (v) VALUES (?)"
 @pytest.fixture(autouse=True)
 def patient_writes(monkeypatch):
     monkeypatch.setattr(snapshots, "_CHECKPOINT_SECONDS_MAX", AMPLE_SECONDS)
+
+
+@pytest.fixture
+def connect(connect):
+    return partial(connect, isolation_level="SERIALIZABLE")
 
 
 @pytest.fixture
@@ -85,7 +92,7 @@ def test_a_reused_connection_sees_the_schema_of_its_snapshot(auto, connect):
 
 def test_the_log_is_compacted_although_every_write_meets_a_read_transaction(tmp_path):
     with sql_node(tmp_path / "n1", snapshot_entries=10) as node:
-        writer, reader = (dbapi.connect(node, isolation_level=level) for level in (None, "DEFERRED"))
+        writer, reader = (dbapi.connect(node, isolation_level=level) for level in (None, "SERIALIZABLE"))
         writer.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, v)")
         for value in range(30):
             overlap(reader, writer, value)
@@ -169,7 +176,7 @@ def pass_seconds(monkeypatch):
 
 def test_the_snapshot_of_a_client_that_has_gone_ends_soon(node, service, auto, pass_seconds):
     with ReplogClient([node.bound_address], tls="") as client:
-        db = dbapi.connect(client)
+        db = dbapi.connect(client, isolation_level="SERIALIZABLE")
         assert column(db) == []
         auto.execute(INSERT, [1])
         (snapshot,) = (held := service._dispatcher.reads.snapshots._by_owner).values()
@@ -184,7 +191,9 @@ def test_the_snapshot_of_a_client_that_has_gone_ends_soon(node, service, auto, p
 @pytest.mark.parametrize("is_embedded", [False, True])
 def test_the_snapshot_of_a_connection_that_is_dropped_unclosed_ends(is_embedded, node, service, auto, pass_seconds):
     held = service._dispatcher.reads.snapshots._by_owner
-    cursor = dbapi.connect(node if is_embedded else node.bound_address, tls="").execute("SELECT v FROM t")
+    cursor = dbapi.connect(node if is_embedded else node.bound_address, tls="", isolation_level="SERIALIZABLE").execute(
+        "SELECT v FROM t"
+    )
     auto.execute(INSERT, [1])  # this connection keeps the process's client open
     gc.collect()
     assert [each.is_pinned for each in held.values()] == [True]
@@ -210,7 +219,7 @@ def test_a_live_client_keeps_its_snapshot(fate, node, auto, pass_seconds, monkey
 
     monkeypatch.setattr(ServedStream, "run", serve_and_note)
     with ReplogClient([node.bound_address], tls="") as client:
-        db = dbapi.connect(node if fate == "embedded" else client)
+        db = dbapi.connect(node if fate == "embedded" else client, isolation_level="SERIALIZABLE")
         assert column(db) == []
         auto.execute(INSERT, [1])
         if fate == "stalled":
@@ -288,19 +297,25 @@ def test_reads_go_around_a_long_statement(level, auto, connect, monkeypatch):
     assert column(auto) == [2]
 
 
-@pytest.mark.parametrize(("begins", "warnings"), [(False, 1), (True, 0)])
-def test_an_implicit_transaction_that_reads_outdated_data_warns_once(
-    begins, warnings, auto, connect, monkeypatch, caplog
-):
-    monkeypatch.setattr(transaction, "_OUTDATED_SECONDS", 0, raising=False)
-    db = connect()
-    assert column(db) == column(db) == column(db)
-    assert "outdated" not in caplog.text
-    for value in range(2):
-        db.rollback()
-        if begins:
-            db.execute("BEGIN")
-        seen = column(db)
-        auto.execute(INSERT, [value])
-        assert column(db) == column(db) == seen
-    assert caplog.text.count("READ COMMITTED") == warnings
+@pytest.mark.parametrize(
+    ("options", "first"),
+    [({}, "BEGIN"), ({}, "SAVEPOINT a"), ({"autocommit": False}, ""), ({"isolation_level": "serializable"}, "")],
+)
+def test_a_transaction_that_the_program_has_asked_for_keeps_a_snapshot(options, first, auto, connect):
+    db = connect(**{"isolation_level": "DEFERRED", **options})
+    db.execute(first)
+    assert column(db) == []
+    auto.execute(INSERT, [1])
+    assert column(db) == []
+
+
+def test_a_default_connection_sees_each_commit_and_its_write_detects_the_conflict(auto, node):
+    with closing(dbapi.connect(node.bound_address, tls="")) as db:
+        for count in range(3):
+            assert column(db) == [*range(count)]
+            auto.execute(INSERT, [count])
+        with pytest.raises(dbapi.SerializationError), db:
+            db.execute(INSERT, [9])
+        with db:
+            db.execute(INSERT, [len(column(db))])
+    assert column(auto) == [0, 1, 2, 3]

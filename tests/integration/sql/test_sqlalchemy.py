@@ -13,6 +13,7 @@ from alembic.autogenerate import compare_metadata
 from alembic.config import Config
 from alembic.migration import MigrationContext
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session
 
 from replog.sqlite.dialect import ReplogDialect
 from tests import ROOT
@@ -194,3 +195,22 @@ async def test_overlapping_calls_on_one_async_connection_get_their_own_results(n
         await asyncio.gather(driver.execute("INSERT INTO t (v) VALUES ('e')"), driver.commit())
         assert column(auto) == [*"abcde"]
     await engine.dispose()
+
+
+@pytest.mark.parametrize("connect_to", [sa.Engine.connect, Session])
+@pytest.mark.parametrize(
+    ("options", "begins", "counts"),
+    [({}, False, [0, 1]), ({}, True, [0, 0]), ({"isolation_level": "SERIALIZABLE"}, False, [0, 0])],
+)
+def test_reads_see_new_commits_unless_the_program_asks_for_a_snapshot(
+    connect_to, options, begins, counts, engine, auto
+):
+    count = sa.text("SELECT count(*) FROM other")
+    with engine.execution_options(isolation_level="SERIALIZABLE").begin() as earlier_user:
+        earlier_user.scalar(count)
+    with connect_to(engine.execution_options(**options)) as db:
+        if begins:
+            db.begin()
+        before = db.scalar(count)
+        auto.execute("INSERT INTO other VALUES (1)")
+        assert [before, db.scalar(count)] == counts
