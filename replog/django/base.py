@@ -15,7 +15,7 @@ from django.db.backends.sqlite3 import features, introspection
 from django.db.models.signals import pre_migrate
 from django.utils.asyncio import async_unsafe
 
-from replog.django import commands, pool
+from replog.django import commands, names, pool
 from replog.django.client import DatabaseClient
 from replog.django.creation import DatabaseCreation
 from replog.django.cursor import FormatCursor
@@ -88,14 +88,19 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
             return
         self.check_name()
         with suppress(sqlite3.Error):  # a reader may have nothing to migrate, and a write tries again
-            self.connection.claim_name()
-            self.connection.warn_if_unprotected()
+            if not names.has_tables(self.connection):
+                self.connection.claim_name()
         pre_migrate.connect(_check_migration_plan)
 
     def check_name(self) -> None:
         self.ensure_connection()
         with self.wrap_database_errors:
             self.connection.check_name()
+
+    def claim_name(self) -> None:
+        self.ensure_connection()
+        with self.wrap_database_errors:
+            self.connection.claim_name()
 
     def check_reset(self) -> None:
         self.ensure_connection()

@@ -21,6 +21,8 @@ class DatabaseClient(BaseDatabaseClient):
         if self.connection.settings_dict["NAME"]:
             self.connection.check_name()
         super().runshell(parameters)
+        if any(each.partition("=")[0] == "--import" for each in parameters):
+            self.connection.claim_name()
 
     @classmethod
     def settings_to_cmd_args_env(cls, settings_dict: dict[str, Any], parameters: list[str]) -> tuple[list[str], None]:

@@ -1,11 +1,10 @@
 """Keeps settings with another `NAME` from writing to a project's database.
 
 On a database server, "shop" and "shop_staging" at one `HOST` are two databases, but a cluster has
-only one. So the first write to an empty database records its `NAME` in a table, and other names can
-then only read.
+only one. So the first write records its `NAME` in a table, and other names can then only read.
 
-A database from an import or an earlier release has tables, but no name. Its next writer may well be
-staging, so only an operator can record one. Until then, every name may write, but not reset it.
+A database may have tables, but no name, until Django first writes to it. A reset such as `flush`
+cannot be that first write, since it may well come from staging.
 """
 
 # ruff: noqa: S608 - the name of the table is a constant
@@ -17,9 +16,6 @@ from django.core.exceptions import ImproperlyConfigured
 
 from replog.sqlite.dbapi import Connection
 from replog.sqlite.protocol import NAMES_TABLE, OWN_TABLES
-from replog.text.loggers import named_logger
-
-logger = named_logger("replog.sqlite")
 
 
 def comparable(name: object) -> str:
@@ -48,33 +44,14 @@ def has_tables(connection: Connection) -> bool:
     return any(name not in OWN_TABLES for (name,) in tables)
 
 
-def _is_unprotected(connection: Connection, name: str) -> bool:
-    """Return whether the database has data, which settings with any name can change."""
-    return bool(name) and not check(connection, name) and has_tables(connection)
-
-
-def _recording_statement(name: str) -> str:
-    literal = name.replace("'", "''")
-    return f"CREATE TABLE {NAMES_TABLE} AS SELECT '{literal}' AS name"
-
-
-def warn_if_unprotected(connection: Connection, name: str) -> None:
-    if _is_unprotected(connection, name):
-        logger.warning(
-            "the cluster has only one database, and no NAME is recorded for it, so settings with any other NAME, such"
-            " as those for staging, change the same rows. If the data belongs to %r, run this with `replog sql`: %s",
-            name,
-            _recording_statement(name),
-        )
-
-
 def check_reset(connection: Connection, name: str) -> None:
     """Raise unless the data is known to belong to this name."""
-    if _is_unprotected(connection, name):
+    if name and not check(connection, name) and has_tables(connection):
+        literal = name.replace("'", "''")
         raise ImproperlyConfigured(
             f"NAME is {name!r} in DATABASES, but the cluster has only one database, whose data may belong to another"
             " name. If this is the data that you want to delete, and no other name needs to write to it,"
-            f" first run this with `replog sql`: {_recording_statement(name)}"
+            f" first run this with `replog sql`: CREATE TABLE {NAMES_TABLE} AS SELECT '{literal}' AS name"
         )
 
 

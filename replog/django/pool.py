@@ -53,19 +53,16 @@ class _PooledConnection(Connection):
         if not self._is_for_tests:
             names.check_reset(self, self._name)
 
-    def warn_if_unprotected(self) -> None:
-        if not self._is_for_tests:
-            names.warn_if_unprotected(self, self._name)
-
     def claim_name(self) -> None:
         if self._name in self._accepted or (self._transaction and self._transaction is self._recorded_in):
             return
-        has_tables = names.has_tables(self)  # first, since another name may be creating them now
-        if names.check(self, self._name) or has_tables:
+        if names.check(self, self._name):
             self._accepted.add(self._name)
-        else:
+        elif self._name or not names.has_tables(self):
             names.record(self, self._name)
             self._recorded_in = self._transaction
+        else:  # settings without a NAME are always accepted, so they lay no claim to existing data
+            self._accepted.add(self._name)
 
     def _prepared(self, sql: str, kind: str) -> str:
         prepared = super()._prepared(sql, kind)

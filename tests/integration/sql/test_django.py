@@ -140,8 +140,10 @@ def test_the_commands_refuse_a_second_name_until_it_is_allowed(manage, connect):
 @pytest.mark.long
 def test_resetting_staging_neither_empties_nor_claims_an_upgraded_database(manage, auto):
     manage("migrate", "--run-syncdb", NAME="staging")
-    for name in ("staging", "shop"):
-        manage("loaddata", "order.json", NAME=name)
+    auto.execute("DROP TABLE IF EXISTS _replog_django_names")
+    for _ in range(2):
+        manage("loaddata", "order.json", NAME="")
+    manage("migrate", NAME="staging")
     refusal = manage("flush", "--noinput", NAME="staging", code=1)
     assert len(column(auto, DAYS)) == 2
     auto.execute(re.findall(r"CREATE TABLE .* AS name", refusal)[-1].replace("staging", "shop"))
@@ -157,6 +159,7 @@ def test_migrating_an_upgraded_database_to_zero_needs_a_recorded_name(manage, au
     migrate = ("migrate", "--settings=other", "contenttypes")
     manage(*migrate, NAME="shop")
     manage(*migrate, "0001", NAME="shop")
+    auto.execute("DROP TABLE _replog_django_names")
     refusal = manage(*migrate, "zero", NAME="shop", code=1)
     assert column(auto, "SELECT model FROM django_content_type") == ["contenttype"]
     auto.execute(re.findall(r"CREATE TABLE .* AS name", refusal)[-1])
@@ -165,13 +168,10 @@ def test_migrating_an_upgraded_database_to_zero_needs_a_recorded_name(manage, au
 
 
 @pytest.mark.long
-def test_migrate_warns_until_an_upgraded_database_has_a_name(manage, auto):
-    warning = manage("migrate", NAME="shop")
-    assert "no NAME is recorded" in warning
-
-    auto.execute(re.findall(r"CREATE TABLE .* AS name", warning)[-1])
-
-    assert "no NAME is recorded" not in manage("migrate", NAME="shop")
+def test_an_import_records_the_name(manage, tmp_path):
+    (dump := tmp_path / "dump.sql").write_text("CREATE TABLE customers (name)")
+    manage("dbshell", "--", "--import", str(dump), NAME="shop")
+    assert "belongs to 'shop'" in manage("migrate", NAME="staging", code=1)
 
 
 @pytest.mark.long
@@ -193,13 +193,6 @@ def test_a_second_name_can_run_the_commands_that_only_read(manage):
     assert "belongs to 'shop'" in manage("migrate", NAME="staging", code=1)
 
 
-@pytest.mark.filterwarnings("error")
-def test_the_advice_to_record_a_name_is_no_python_warning(named, auto, caplog):
-    with named("shop") as db:
-        db.warn_if_unprotected()
-    assert "no NAME is recorded" in caplog.text
-
-
 @pytest.fixture
 def named(node):
     yield lambda name: closing(pool.connect(name=name, cluster=node.bound_address, tls=""))
@@ -218,10 +211,16 @@ def test_a_second_name_can_only_read(first, named):
         assert column(staging) == [1, 2]
 
 
-def test_writing_to_existing_data_gives_no_name_a_claim(named, auto):
-    for name in ("staging", "", "shop"):
+def test_the_first_write_to_existing_data_records_its_name(named, auto):
+    for name in ("", "shop"):
         with named(name) as db:
             db.execute("INSERT INTO t (v) VALUES (?)", [name])
+    with named("staging") as staging, pytest.raises(ImproperlyConfigured, match="belongs to 'shop'"):
+        staging.execute("DELETE FROM t")
+    assert column(auto) == ["", "shop"]
+
+
+def test_a_reset_of_existing_data_needs_a_recorded_name(named, auto):
     with named("staging") as staging, named("shop") as production:
         for db in (staging, production):
             with pytest.raises(ImproperlyConfigured, match="may belong to another name") as refusal:
