@@ -88,6 +88,8 @@ def _read(value: Any) -> tuple[str, str]:
     try:
         with open(path, "rb") as file:
             return path, decoding.decode(file.read(MIB))
+    except decoding.NotText as error:
+        raise ConfigError("identity", path, f"a key file in UTF-8; {error}") from None
     except OSError as error:
         shown = re.sub(r"[A-Za-z0-9]{40,}", _HIDDEN, path)  # it may be a mistyped key
         raise ConfigError("identity", shown, f"a key file that can be read ({error.strerror})") from None

@@ -78,8 +78,8 @@ def append(
 ) -> None:
     """Append records to a stream, and print their positions.
 
-    Without DATA, each line of standard input is a record, and is appended as it arrives. A
-    Unicode text file (`< FILE`) is stored in UTF-8, but the bytes of a pipe are not converted.
+    Without DATA, each line of standard input is a record, and is appended as it arrives. The
+    input must be UTF-8, except with --whole, which stores any bytes as they are.
     """
     from replog.events import NewRecord
 

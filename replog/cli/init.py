@@ -93,14 +93,14 @@ def init(
         if not name.isprintable() or {"$", "#"} & set(name):
             raise ConfigError("MACHINE", name, "one line without $ or #, which Compose would interpret")
     host = Host()
-    deployments = _plan(host, split_services("MACHINE", machine or ([SAMPLE] if sample else [])))
-    deployments = [replace(each, port=declared_port(each.app)) for each in deployments]
-    former = {each.home: layout.app_of(host, str(each.home)) for each in deployments}
     choices = Choices(sample=sample, systemd=systemd, monitoring=monitoring, helm=helm)
     files: dict[str, str] = {}
     reports = []
-    has_rules = scaffold.has_ignore_rules()
     try:
+        deployments = _plan(host, split_services("MACHINE", machine or ([SAMPLE] if sample else [])))
+        deployments = [replace(each, port=declared_port(each.app)) for each in deployments]
+        former = {each.home: layout.app_of(host, str(each.home)) for each in deployments}
+        has_rules = scaffold.has_ignore_rules(host)
         machines = machines_from(hosts)
         environment = chosen(environment_name)
         is_listed = all((each.home / environment.inventory_file).exists() for each in deployments)

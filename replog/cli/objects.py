@@ -22,6 +22,7 @@ from replog.errors import CallerError, OutcomeUnknown, PeerRefused, Unavailable
 from replog.net.certificates import Certificates
 from replog.net.dial import CertificateRejected, ConnectFailed, NoResponse, fetch, needs_certificate
 from replog.server.services import OBJECTS
+from replog.text import decoding
 
 _RETRIED: Final = (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT)
 _OF_USAGE: Final = (400, 403, 404, 413, 422)
@@ -63,7 +64,10 @@ def call(
         raise typer.BadParameter(f"expected OBJECT.METHOD, got {method!r}; `replog objects list` shows them")
     if key is not None and not (key.strip() and key.isascii() and key.isprintable()):
         raise typer.BadParameter("--idempotency-key must be printable ASCII, and not empty")
-    body = sys.stdin.buffer.read() if arguments == "-" else os.fsencode(arguments)
+    try:
+        body = decoding.decode(sys.stdin.buffer.read()).encode() if arguments == "-" else os.fsencode(arguments)
+    except decoding.NotText as error:
+        raise typer.BadParameter(f"standard input is not UTF-8 text: {error}") from None
     path = f"/{_segment(owner)}/{_segment(name)}"
     _print(request, _ask(request, "POST", path, body, (key or str(uuid4())).strip()), "result")
 

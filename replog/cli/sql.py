@@ -80,7 +80,7 @@ def sql(
     ] = 0,
     as_csv: Annotated[bool, typer.Option("--csv", help="Print CSV with a header.")] = False,
     null: Annotated[
-        str | None, typer.Option("--null", help="In CSV, print this for NULL, and quote text that equals it.")
+        str | None, typer.Option("--null", help="In CSV, print this for NULL instead of nothing. Equal text is quoted.")
     ] = None,
     escape_formulas: Annotated[
         bool, typer.Option("--escape-formulas", help="In CSV, put ' before text that a spreadsheet would evaluate.")
@@ -95,7 +95,7 @@ def sql(
     BEGIN, each statement commits by itself. A script stops at its first error.
     """
     from replog.cli import sql_activity
-    from replog.sqlite import dbapi, transfer
+    from replog.sqlite import dbapi, script_text, transfer
 
     if sum(each is not None for each in (statements, script, source, target)) > 1:
         raise typer.BadParameter("give only one of STATEMENTS, --file, --import and --export")
@@ -109,7 +109,7 @@ def sql(
         raise ConfigError("--null", null, "text without a comma, a quote or a line break")
     if target is not None and (os.path.lexists(target) or not Path(target).parent.is_dir()):
         raise ConfigError("--export", target, "a new file in an existing directory")
-    print_csv = partial(_print_csv, null=null, escape_formulas=escape_formulas)
+    print_csv = partial(_print_csv, null=null or "", escape_formulas=escape_formulas)
     printer: _Printer = print_csv if as_csv else _print_json if as_json else _print_table
     addresses, cluster_id, tls = cluster.find(SQL)
     try:
@@ -132,11 +132,8 @@ def sql(
             elif script is None and sys.stdin.isatty():
                 _shell(connection, printer)
             else:
-                with (
-                    sys.stdin.buffer if script is None or script == "-" else open(script, "rb") as file,
-                    transfer.text_of(cast("io.BufferedReader", file)) as lines,
-                ):
-                    _run(connection, lines, printer)
+                with sys.stdin.buffer if script is None or script == "-" else open(script, "rb") as file:
+                    _run(connection, script_text.lines_of(cast("io.BufferedReader", file)), printer)
             if connection.in_transaction:
                 raise NegativeAnswer("the last transaction has no COMMIT, and was rolled back")
     except (sqlite3.Error, UnicodeError) as error:
@@ -147,7 +144,7 @@ def sql(
 
 def _run(connection: Connection, lines: Iterable[str], printer: _Printer) -> None:
     from replog.sqlite.dbapi.script import Script
-    from replog.sqlite.transfer import statements_in
+    from replog.sqlite.script_text import statements_in
 
     def execute(statement: str) -> None:
         cursor = connection.execute(statement)
@@ -181,7 +178,7 @@ def _shell(connection: Connection, printer: _Printer) -> None:
             elif command and not sqlite3.complete_statement(pending):
                 continue
             else:
-                _run(connection, [pending], printer)
+                _run(connection, io.StringIO(pending), printer)
         except EOFError:
             return
         except KeyboardInterrupt:
@@ -214,18 +211,17 @@ def _print_table(names: list[str], rows: _Rows) -> None:
         )
 
 
-def _print_csv(names: list[str], rows: _Rows, *, null: str | None, escape_formulas: bool) -> None:
+def _print_csv(names: list[str], rows: _Rows, *, null: str, escape_formulas: bool) -> None:
     def field(value: object) -> str:
         if value is None:
-            return null or ""
+            return null
         text = str(_plain(value))
         if escape_formulas and isinstance(value, str) and text.startswith(_FORMULA_STARTS):
             text = f"'{text}"
         return '"' + text.replace('"', '""') + '"' if text == null or not _CSV_SYNTAX.isdisjoint(text) else text
 
     for row in chain([names], rows):
-        line = ",".join(map(field, row))
-        write_data((line or ('""' if null is None else "")).encode())  # many readers skip an empty line
+        write_data(",".join(map(field, row)).encode())
 
 
 def _print_json(names: list[str], rows: _Rows) -> None:

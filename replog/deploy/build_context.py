@@ -9,6 +9,8 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from replog.deploy.project_text import read_text
+
 _WILDCARDS: Final = {"**/": "(.+/)?", "**": ".*", "*": "[^/]*", "?": "[^/]"}
 
 
@@ -23,7 +25,7 @@ def copy_context(project: Path, target: Path) -> Path:
     """Copy `project` to the new directory `target`, without what its `.dockerignore` excludes."""
     if not (path := project / ".dockerignore").is_file():
         sys.exit(f"{path} is missing, so keys and credentials would be copied; `replog init` writes it")
-    lines = (line.strip() for line in path.read_text(encoding="utf-8-sig", errors="surrogateescape").splitlines())
+    lines = (line.strip() for line in read_text(path).splitlines())
     rules = [(_expression(line.lstrip("! ")), line[0] == "!") for line in lines if line and line[0] != "#"]
 
     def is_excluded(path: Path) -> bool:

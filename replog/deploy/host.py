@@ -52,6 +52,13 @@ class Result(NamedTuple):
         return self.output
 
 
+def text_of(path: str, data: bytes) -> str:
+    try:
+        return decoding.decode(data)
+    except decoding.NotText as error:
+        raise Failure(f"{path} is not UTF-8 text: {error}") from None
+
+
 class Host:
     """The machine of this process. Operations use nothing else, so `RelayedHost` can replace it."""
 
@@ -96,21 +103,18 @@ class Host:
     def read(self, path: str) -> str | None:
         """Return the text of a file, or None if it does not exist."""
         try:
-            return decoding.decode(Path(path).read_bytes())
+            return text_of(path, Path(path).read_bytes())
         except FileNotFoundError:
             return None
 
-    def text_problem(self, path: str) -> str:
-        """Say why Compose and git would misread a file; empty if they would not."""
-        data = Path(path).read_bytes() if os.path.isfile(path) else b""
-        remedy = "which Compose and git cannot read; save it as UTF-8, with LF or CRLF line ends"
-        if encoding := decoding.wide_encoding(data):
-            return f"{path} is in {encoding[:6].upper()}, {remedy}"
-        return f"{path} has CR line ends, {remedy}" if b"\r" in data.rstrip() and b"\n" not in data else ""
-
     def check_plain_text(self, path: str) -> None:
-        if problem := self.text_problem(path):
-            raise Failure(problem)
+        """Raise `Failure` if Compose and git would misread a file."""
+        data = Path(path).read_bytes() if os.path.isfile(path) else b""
+        text_of(path, data)
+        if b"\r" in data.rstrip() and b"\n" not in data:
+            raise Failure(
+                f"{path} has CR line ends, which Compose and git cannot read; save it as UTF-8 with LF or CRLF"
+            )
 
     def read_all(self, pattern: str) -> str:
         """Return the text of all files that match a shell pattern."""

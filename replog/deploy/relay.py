@@ -12,7 +12,7 @@ import shlex
 import sys
 from typing import Final
 
-from replog.deploy.host import Failure, Host, Result, Streams
+from replog.deploy.host import Failure, Host, Result, Streams, text_of
 from replog.text.escaping import escape
 
 _REDIRECTIONS: Final = {
@@ -64,7 +64,7 @@ class RelayedHost(Host):
         if self.real_path(path) is None:
             return None
         # The path may be /dev/stdin, which must then be the user's.
-        return self._evaluate(f"cat -- {_quoted(path)} <&4").checked().removeprefix("\ufeff").replace("\r\n", "\n")
+        return text_of(path, self._evaluate(f"cat -- {_quoted(path)} <&4").checked().encode(errors="surrogateescape"))
 
     def read_all(self, pattern: str) -> str:
         return self._evaluate(f"cat -- {pattern} 2>/dev/null").output

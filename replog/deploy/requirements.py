@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import codecs
 import re
 from pathlib import Path
 from typing import Final
+
+from replog.deploy.project_text import read_text
 
 _BY_NAME: Final = re.compile(r"(?i)replog\s*(?P<extras>\[[^\]]*\])?\s*(?P<rest>$|[@;(<>=!~].*|--.*)")
 _LOCATION: Final = re.compile(r"(?P<place>[^\s#\[]+)(?P<fragment>#[^\s\[]*)?(?P<extras>\[[^\]]*\])?\S*(?P<rest>.*)")
@@ -50,11 +51,7 @@ def without_extras_of_replog(requirement: str) -> str:
 
 def read_lines(path: Path) -> list[str]:
     """Return the lines of a requirements file, without comments and continuations."""
-    data = path.read_bytes()
-    text = data.decode(
-        "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig", "replace"
-    )
-    text = re.sub(r"(?m)(^|[ \t])#.*", "", text.replace("\r\n", "\n")).replace("\\\n", " ")
+    text = re.sub(r"(?m)(^|[ \t])#.*", "", read_text(path)).replace("\\\n", " ")
     lines = (_without_editable(line.strip()) for line in text.splitlines())
     return [kept for line in lines if (kept := without_source_of_replog(line))]
 

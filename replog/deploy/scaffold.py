@@ -221,14 +221,9 @@ def _files(host: Host, deployment: Deployment, choices: Choices) -> Iterator[tup
         yield home / name, text
 
 
-def _ignore_file(path: Path) -> str | None:
-    """Read the file as git and Docker do. Lines in UTF-8 count even if they follow UTF-16."""
-    return path.read_text(encoding="utf-8-sig", errors="surrogateescape") if path.exists() else None
-
-
-def has_ignore_rules() -> bool:
+def has_ignore_rules(host: Host) -> bool:
     """Whether an earlier run has written the rules that apply to all of the project's images."""
-    return _IGNORE_HEADING in (_ignore_file(Path(".dockerignore")) or "")
+    return _IGNORE_HEADING in (host.read(".dockerignore") or "")
 
 
 def _add_rules(host: Host, path: Path, rules: str, new_home: str | None) -> str:
@@ -236,9 +231,8 @@ def _add_rules(host: Host, path: Path, rules: str, new_home: str | None) -> str:
 
     A file that has the rules for other homes gets only those that mention `new_home`.
     """
-    if problem := host.text_problem(str(path)):
-        host.say(f"warning: {problem}, and then repeat this command", stderr=True)
-    present = _ignore_file(path)
+    host.check_plain_text(str(path))
+    present = host.read(str(path))
     if present and _IGNORE_HEADING in present:
         missing = (line for line in rules.splitlines() if line not in present.splitlines())
         rules = "".join(f"{line}\n" for line in missing if new_home and new_home in line)

@@ -10,6 +10,7 @@ import tomllib
 from pathlib import Path
 from typing import Any, Final
 
+from replog.deploy.project_text import read_text
 from replog.deploy.requirements import name_of
 
 _UV_SETTINGS: Final = (
@@ -21,7 +22,7 @@ _UV_SETTINGS: Final = (
 
 def read_toml(path: Path) -> dict[str, Any]:
     try:
-        return tomllib.loads(path.read_text(encoding="utf-8-sig")) if path.is_file() else {}
+        return tomllib.loads(read_text(path)) if path.is_file() else {}
     except ValueError as error:
         sys.exit(f"{path.name} is not valid: {error}")
 

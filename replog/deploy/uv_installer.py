@@ -15,6 +15,7 @@ from typing import Final
 
 from replog.deploy import locks
 from replog.deploy.pip_installer import Pip, installed, installed_by, origin_of, provide_git, warn
+from replog.deploy.project_text import read_text
 from replog.deploy.requirements import ITSELF, located_name, name_of
 from replog.deploy.sources import local_libraries, read_toml, sources_of, uv_folders
 
@@ -95,7 +96,7 @@ class Uv:
         directory, wheels = self._pip.directory, json.dumps(str(self._pip.wheels))
         missing = [each for each in uv_folders(directory) if not (directory / each.removeprefix("file://")).exists()]
         for path in filter(Path.exists, (directory / "pyproject.toml", directory / "uv.toml")):
-            text = path.read_text(encoding="utf-8")
+            text = read_text(path)
             for folder in missing:
                 setting = rf"""((?:find-links\s*=\s*\[[^\]]*?|url\s*=\s*))["']{re.escape(folder)}["']"""
                 text = re.sub(setting, lambda found: found[1] + wheels, text)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-import textwrap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
@@ -17,7 +16,6 @@ from cryptography.hazmat.primitives.serialization import (
     Encoding,
     NoEncryption,
     PrivateFormat,
-    load_der_private_key,
     load_pem_private_key,
 )
 
@@ -26,13 +24,13 @@ from replog.filesystem import OS_FILE_SYSTEM
 from replog.security.discovery import dir_option, root_of
 from replog.system import platform
 from replog.system.ownership import inherit
-from replog.text.decoding import decode
+from replog.text.decoding import NotText, decode
 from replog.text.escaping import quote
 
 Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey | ed25519.Ed25519PrivateKey
 """The key types that all TLS implementations support."""
-_KEYS: Final = re.compile(rb"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?-----END [A-Z ]*PRIVATE KEY-----", re.DOTALL)
-_BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----((?:(?!-----).)*)-----END \1-----", re.DOTALL)
+_KEYS: Final = re.compile(rb"-----BEGIN [A-Z ]*PRIVATE KEY-----[^-]*-----END [A-Z ]*PRIVATE KEY-----")
+_BLOCK: Final = re.compile(r"(?ms)^-----BEGIN ([A-Z0-9 ]+)-----[ \t]*\n(?:(?!-----).)*+-----END \1-----")
 _FILE_BYTES_MAX: Final = 1 << 20
 _ADVICE: Final[Mapping[type[OSError], str]] = {
     FileNotFoundError: "; check the path, or copy the whole certificate directory again",
@@ -92,34 +90,17 @@ def fits(key: Key, certificate: x509.Certificate) -> bool:
 
 
 def read_normalized(path: str, what: str) -> bytes:
-    """The file as the strict PEM that OpenSSL and gRPC need. Raises `ConfigError`.
-
-    It may be DER, UTF-16 or indented, or have lost its line breaks in YAML, JSON or a variable.
-    """
-    data = _read(path, what)
-    if converted := _from_der(data):
-        return converted
-    text = re.sub(r"\\[rn]", "\n", decode(data))
-    blocks = _BLOCK.findall(text)
-    if len(blocks) != text.count("-----BEGIN"):
-        raise ConfigError(what, path, "a complete PEM file; a BEGIN line has no matching END line")
-    return b"".join(_block(label, body) for label, body in blocks)
-
-
-def _block(label: str, body: str) -> bytes:
-    lines = textwrap.wrap("".join(body.split()), 64)
-    return "\n".join([f"-----BEGIN {label}-----", *lines, f"-----END {label}-----\n"]).encode(errors="replace")
-
-
-def _from_der(data: bytes) -> bytes:
-    """Empty: it is neither a certificate nor a key in DER."""
-    if not data.startswith(b"\x30"):
-        return b""
-    with contextlib.suppress(ValueError, x509.InvalidVersion):
-        return x509.load_der_x509_certificate(data).public_bytes(Encoding.PEM)
-    with contextlib.suppress(ValueError, TypeError, UnsupportedAlgorithm):
-        return load_der_private_key(data, None).private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-    return b""
+    """The blocks of the file, with LF line ends, as OpenSSL and gRPC need. Raises `ConfigError`."""
+    try:
+        text = decode(_read(path, what))
+    except NotText as error:
+        allowed = f"a PEM file in UTF-8; {error}, or a DER file to PEM with `openssl x509` or `openssl pkey`"
+        raise ConfigError(what, path, allowed) from None
+    blocks = [found[0] for found in _BLOCK.finditer(text)]
+    if len(blocks) != text.count("-----BEGIN"):  # OpenSSL would skip that block without an error
+        cause = "a BEGIN line has no matching END line, or is not a line of its own without indentation"
+        raise ConfigError(what, path, f"a complete PEM file; {cause}")
+    return "".join(f"{block}\n" for block in blocks).encode("ascii", "replace")
 
 
 @contextlib.contextmanager
@@ -139,7 +120,7 @@ def normalized_file(path: str, what: str) -> Iterator[str]:
 def _read(path: str, what: str) -> bytes:
     try:
         with open(path, "rb") as file:
-            return file.read(_FILE_BYTES_MAX)
+            data = file.read(_FILE_BYTES_MAX + 1)
     except OSError as error:
         advice = _ADVICE.get(type(error), "")
         if isinstance(error, FileNotFoundError) and Path(path).name == "tls.crt":
@@ -147,6 +128,9 @@ def _read(path: str, what: str) -> bytes:
             out = f"{quote(directory)}{dir_option(root_of(directory))}"
             advice = f"; `replog cert node NODE --out {out}` or `replog cert client USER --out {out}` issues one"
         raise ConfigError(what, path, f"a PEM file that can be read ({error.strerror}){advice}") from None
+    if len(data) > _FILE_BYTES_MAX:
+        raise ConfigError(what, path, "a PEM file of at most 1 MiB")
+    return data
 
 
 def write_file(path: str, data: bytes, mode: int) -> None:

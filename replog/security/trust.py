@@ -31,7 +31,7 @@ from replog.config import CertificateFiles
 from replog.errors import ConfigError
 from replog.security.identity import Subject, identity_in, serial_of
 from replog.security.pem import read_certificates, write_file
-from replog.text.decoding import decode
+from replog.text.decoding import NotText, decode
 from replog.text.escaping import escape
 
 DISTINCTIVE_DIGITS: Final = 16
@@ -180,11 +180,8 @@ def _canonical(digits: str) -> str:
 class RevocationListError(ConfigError):
     """Some lines of a revocation list cannot be read. Correct them."""
 
-    def __init__(self, path: str, lines: Mapping[int, str], salvaged: frozenset[str]) -> None:
-        number, line = next(iter(lines.items()))
-        more = f" ({len(lines) - 1} more lines cannot be read)" if len(lines) > 1 else ""
-        allowed = "a line that begins with a serial number or the SHA-256 of a key, in hexadecimal, or with #"
-        super().__init__(f"{path}, line {number}", line, allowed + more)
+    def __init__(self, field: str, value: str, allowed: str, salvaged: frozenset[str]) -> None:
+        super().__init__(field, value, allowed)
         self.salvaged = salvaged
         """The marks on all other lines, and whatever looks like one on these."""
 
@@ -203,22 +200,33 @@ def read_revoked(path: str) -> dict[str, str]:
         # A short number in front of a long one could be a date, a name or the number of a row.
         is_ambiguous = is_short and (marks[1:] or _LONG_NUMBER.search(rest))
         is_list = (is_short and _NEXT_SHORT_NUMBER.match(rest)) or _NEXT_LIST_ITEM.search(rest)
-        if is_ambiguous or is_list or (not marks and rest) or "\0" in entry:
+        if is_ambiguous or is_list or (not marks and rest):
             unreadable[number] = line.strip()
         remark = f"{rest} {sign}{comment}".strip()
         found |= {mark: f"{mark}  {remark}".rstrip() for mark in marks}
     if unreadable:
-        numbers = _ANY_NUMBER.findall("\n".join(unreadable.values()).replace("\0", ""))
-        words = (word for each in numbers for word in (each, *each.split()) if len(word) >= DISTINCTIVE_DIGITS)
-        salvaged = {*found, *(_canonical(re.sub("[ :-]", "", word)) for word in words)}
-        raise RevocationListError(path, unreadable, frozenset(salvaged))
+        number, line = next(iter(unreadable.items()))
+        more = f" ({len(unreadable) - 1} more lines cannot be read)" if len(unreadable) > 1 else ""
+        allowed = "a line that begins with a serial number or the SHA-256 of a key, in hexadecimal, or with #"
+        salvaged = _possible_marks("\n".join(unreadable.values())).union(found)
+        raise RevocationListError(f"{path}, line {number}", line, allowed + more, salvaged)
     return found
+
+
+def _possible_marks(text: str) -> frozenset[str]:
+    """A running node refuses these too, so that a faulty list lets no revoked certificate in."""
+    numbers = _ANY_NUMBER.findall(text)
+    words = (word for each in numbers for word in (each, *each.split()) if len(word) >= DISTINCTIVE_DIGITS)
+    return frozenset(_canonical(re.sub("[ :-]", "", word)) for word in words)
 
 
 def _lines(path: str) -> list[str]:
     try:
         with open(path, "rb") as file:
-            return decode(file.read()).split("\n")
+            return decode(data := file.read()).split("\n")
+    except NotText as error:
+        salvaged = _possible_marks(data.replace(b"\0", b"").decode("ascii", "replace"))
+        raise RevocationListError("revoked", path, f"text in UTF-8; {error}", salvaged) from None
     except OSError as error:
         if isinstance(error, FileNotFoundError) and not _is_broken_link(path):
             return []

@@ -291,31 +291,34 @@ def _respelled(environment: Mapping[str, str]) -> Mapping[str, str]:
     return found
 
 
-def _read(path: str) -> dict[str, Any]:
+def read_text(path: str) -> str:
+    """Return the text of a configuration file. Raises `ConfigError`."""
     try:
         with open(path, "rb") as file:
             if reason := writers_of_open(file.fileno()):  # they could name any program as `app`
                 raise ConfigError("config file", path, f"a file that no other user can change; {reason}: chmod go-w")
-            text = decoding.decode(file.read())
+            return decoding.decode(file.read())
     except OSError as error:
         raise ConfigError("config file", path, f"a file that can be read ({error.strerror})") from None
-    # Text that is copied from a web page is indented and aligned with no-break spaces.
-    text = re.sub(r"(?m)^[^\n\"'#]+", lambda outside: outside[0].replace("\u00a0", " "), text)
+    except decoding.NotText as error:
+        raise ConfigError("config file", path, f"text in UTF-8; {error}") from None
+
+
+def _read(path: str) -> dict[str, Any]:
+    text = read_text(path)
     try:
-        document = tomllib.loads(text)
+        return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         raise ConfigError("config file", path, f"TOML ({error}){_syntax_advice(text, str(error))}") from None
-    if found := re.search(r"[^\n]{0,40}\\udc[89a-f][0-9a-f]", repr(document)):
-        raise ConfigError("config file", path, f"text in UTF-8 or UTF-16; a value is in another encoding: {found[0]}")
-    return document
 
 
 def _syntax_advice(text: str, error: str) -> str:
     """The line that tomllib complains of, and its likely cause."""
     number = re.search(r"at line (\d+)", error)
-    line = (text.split("\n")[int(number[1]) - 1] if number else text.rstrip().rpartition("\n")[2]).strip()
+    line = (text.split("\n")[int(number[1]) - 1] if number else text.rstrip().rpartition("\n")[2]).strip(" \t")[:200]
     causes = {
         "[“”‘’„]": "use straight quotes",
+        "\u00a0": "replace the no-break spaces by plain ones",
         r'=\s*"[^"]*\\': "a backslash needs single quotes around the value",
         r"^(;|//)": "comments begin with #",
         r"^[\w-]+\s*:": "write name = value",
@@ -323,7 +326,7 @@ def _syntax_advice(text: str, error: str) -> str:
         r"""^[\w.-]+\s*=\s*(?!["'\[{\s])""": "put the value in quotes",
     }
     advice = next((each for pattern, each in causes.items() if re.search(pattern, line)), "")
-    return f": {line[:200]!r}" + (f"; {advice}" if advice and "overwrite" not in error else "")
+    return f": {line!r}" + (f"; {advice}" if advice and "overwrite" not in error else "")
 
 
 def _normalized(table: Mapping[str, Any], where: str) -> dict[str, Any]:

@@ -32,11 +32,10 @@ from replog.filesystem import private
 from replog.security.authority import KEY_FILE, Authority
 from replog.security.discovery import CLUSTER_FILE
 from replog.security.identity import ClientRole
-from replog.server.config_file import load, render
+from replog.server.config_file import load, read_text, render
 from replog.server.state_machine import EVENTS, KEY_VALUE, SQL
 from replog.system import platform
 from replog.system.ownership import inherit
-from replog.text.decoding import decode
 from replog.text.escaping import quote
 from replog.types import NodeId
 
@@ -132,7 +131,7 @@ def change_app(local: LocalNode, app: str) -> None:
         raise error
     if old != app:
         line = render({"process": {"app": app}}).splitlines()[1]
-        text = decode(Path(local.config_path).read_bytes())
+        text = read_text(local.config_path)
         write_atomically(local.config_path, re.sub(r"""(?mi)^\s*["']?app["']?\s*=.*$""", lambda _: line, text))
 
 
@@ -213,7 +212,7 @@ def _relocated(local: LocalNode, root: Path) -> LocalNode:
     config = Path(moved.config_path)
     if config.exists():
         write_atomically(
-            moved.config_path, decode(config.read_bytes()).replace(_in_toml(local.directory), _in_toml(home))
+            moved.config_path, read_text(moved.config_path).replace(_in_toml(local.directory), _in_toml(home))
         )
     return moved
 

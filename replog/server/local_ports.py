@@ -5,16 +5,14 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
 from replog.errors import ConfigError
-from replog.server.config_file import load
+from replog.server.config_file import load, read_text
 from replog.server.declared_port import declared_port
 from replog.server.local_files import LocalNode, free_ports, taken_port, write_atomically
 from replog.server.state_machine import module_names
 from replog.service import HasPort
-from replog.text.decoding import decode
 
 SERVICE_PORT_OFFSET: Final = 1000
 """If the user has chosen a node's port, that of its service is this much higher, if free."""
@@ -37,7 +35,7 @@ def assign_service_ports(nodes: Iterable[LocalNode], project: Sequence[LocalNode
             while port in reserved or taken_port(port, 1) is not None:
                 port = free_ports(1)[0]
             reserved.add(port)
-            text = _EMPTY_SETTING.sub("", decode(Path(local.config_path).read_bytes()))
+            text = _EMPTY_SETTING.sub("", read_text(local.config_path))
             line = f'service_bind_address = "127.0.0.1:{port}"\n'
             write_atomically(local.config_path, _NODE_SECTION.sub(rf"\g<0>{line}", text, count=1))
 

@@ -16,6 +16,7 @@ _TCL_PARAMETER: Final = re.compile(r"[$@:#](?:\w|[^\0-\x7f])*+\(")
 _TOKENS: Final = re.compile(
     rf"""{_SPACE}|((?:'[^']*')+|(?:"[^"]*")+|(?:`[^`]*`)+|\[[^\]]*\]|(?:[\w$]|[^\0-\x7f])+|.)""", re.DOTALL
 )
+_PARAMETERS: Final = re.compile(rf"({_NOT_KEYWORDS.pattern})|\?\d*|(?<![\w$])[:@$]\w+", re.DOTALL)
 
 
 def keywords(sql: str) -> str:
@@ -112,6 +113,11 @@ def without_prefix(sql: str) -> str:
     return _PREFIX.sub("", sql, count=1)
 
 
+def without_parameters(sql: str) -> str:
+    """The statement with NULL for each parameter, so that it compiles without values."""
+    return _PARAMETERS.sub(lambda found: found[1] or " NULL ", sql)
+
+
 def may_recurse(sql: str) -> bool:
     """The keyword `RECURSIVE` is optional, but these two are not."""
     upper = sql.upper()
@@ -124,7 +130,7 @@ def split(script: str) -> Iterator[str]:
     start = previous = 0
     for end in (found.end() for found in _SEMICOLONS.finditer(script) if found[1]):
         # Only a trigger continues after a semicolon, and then up to `; END;`.
-        may_end = previous == start or has_keyword(script[previous:end], r"^\s*END\s*;")
+        may_end = previous == start or may_end_trigger(script[previous:end])
         if may_end and sqlite3.complete_statement(script[start:end]):
             yield script[start:end]
             start = end
@@ -132,6 +138,11 @@ def split(script: str) -> Iterator[str]:
     if rest := script[start:]:
         sqlite3.complete_statement(rest)  # raises ValueError for a NUL, as for the other statements
         yield rest
+
+
+def may_end_trigger(clause: str) -> bool:
+    """Whether the text after one semicolon, up to and with the next, is `END;`."""
+    return has_keyword(clause, r"^\s*END\s*;")
 
 
 def write_verb(words: str) -> str:

@@ -3,7 +3,6 @@
 # ruff: noqa: S608 - all names are quoted
 from __future__ import annotations
 
-import codecs
 import math
 import os
 import re
@@ -12,7 +11,6 @@ import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
 from graphlib import CycleError, TopologicalSorter
-from io import BufferedReader, TextIOWrapper
 from itertools import chain, groupby, pairwise
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -29,15 +27,14 @@ from replog.sqlite.library.zones import definition_with_rules, without_rules
 from replog.sqlite.planner import STATISTICS_TABLE
 from replog.sqlite.protocol import OWN_TABLES, UNCHECKED_DROP, ExportFile, Statement
 from replog.sqlite.rowids import quoted, rowid_of
-from replog.sqlite.statements import split, tokens
+from replog.sqlite.script_text import lines_of, statements_in
+from replog.sqlite.statements import tokens
 from replog.system import sqlite_connection
 from replog.text.loggers import named_logger
 
 _log: Final = named_logger("replog")
 _CONTENTLESS: Final = r"""(?i)\bcontent\s*=\s*(?:''|""|[,)])"""
 _DERIVED: Final = r"(?i)\bUSING\W+(?:fts5vocab|fts4aux|fts3tokenize)\b"
-_LEFT_OPEN: Final = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]|--.*|/\*.*?\*/|(['"`\[]|/\*).*""", re.DOTALL)
-"""The group matches the start of a string, name or comment that continues in the next line."""
 _LATE_INDEXES: Final = """
     SELECT name FROM sqlite_master AS this WHERE type = 'index' AND NOT EXISTS (
         SELECT 1 FROM sqlite_master WHERE tbl_name = this.tbl_name AND rowid >= this.rowid AND sql LIKE 'CREATE UNIQUE%'
@@ -47,40 +44,6 @@ _LATE_INDEXES: Final = """
 
 The indexes of a table keep their order, which decides between plans of equal cost.
 """
-
-
-def text_of(file: BufferedReader) -> TextIOWrapper:
-    """UTF-8, or UTF-16 with a byte order mark, as PowerShell redirects output."""
-    is_wide = file.peek(2)[:2] in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
-    return TextIOWrapper(file, "utf-16" if is_wide else "utf-8-sig", newline="")
-
-
-def _with_line_feeds(lines: Iterable[str]) -> Iterator[str]:
-    """SQLite ends a `--` comment only at LF, so convert a script whose lines end with CR alone.
-
-    The first line decides. A CR in a string or a quoted name stays.
-    """
-    lines, opener = iter(lines), ""
-    first = next(lines, "")
-    if not first.endswith("\r"):
-        yield from chain([first], lines)
-        return
-    for line in chain([first], lines):
-        opener = "".join(_LEFT_OPEN.findall(opener + line))
-        yield f"{line[:-1]}\n" if line.endswith("\r") and opener in ("", "/*") else line
-
-
-def statements_in(lines: Iterable[str]) -> Iterator[str]:
-    """The statements of a script that may not fit in memory."""
-    pending = ""
-    for line in _with_line_feeds(lines):
-        if "\0" in line:
-            raise sqlite3.DataError("the file is not SQL text: it contains a null character")
-        pending += line
-        if ";" in line and sqlite3.complete_statement(pending):
-            yield from split(pending)
-            pending = ""
-    yield from split(pending)
 
 
 def import_file(connection: Connection, path: Path) -> int:
@@ -143,8 +106,7 @@ def _source(path: Path) -> Iterator[sqlite3.Connection]:
     with path.open("rb") as file, tempfile.TemporaryDirectory(prefix="replog-import-") as directory:
         if not file.peek(16).startswith(b"SQLite format 3\0"):
             path = Path(directory, "dump.sqlite3")
-            with text_of(file) as lines:
-                _load_dump(lines, path)
+            _load_dump(lines_of(file), path)
         with closing(
             sqlite_connection.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True, isolation_level=None)
         ) as source:

@@ -114,10 +114,10 @@ async def test_a_port_that_is_in_use_is_refused(tmp_path):
                 pass
 
 
-def test_a_certificate_that_was_saved_as_utf_16_reaches_the_ssl_module(tmp_path):
+def test_a_certificate_that_was_saved_with_a_byte_order_mark_reaches_the_ssl_module(tmp_path):
     files = LocalCluster.create(str(tmp_path), 1, secure=True).certificate_files
     with open(files.certificate, encoding="ascii") as original:
-        (tmp_path / "saved.crt").write_text(text := original.read(), encoding="utf-16")
+        (tmp_path / "saved.crt").write_text(text := original.read(), encoding="utf-8-sig")
 
     with normalized_file(str(tmp_path / "saved.crt"), "certificate") as path, open(path, encoding="ascii") as file:
         assert file.read() == text

@@ -19,6 +19,7 @@ from replog.deploy.cluster import FIVE, THREE
 from replog.deploy.host import Failure
 from replog.deploy.hosts.environment import DEFAULT, Environment, named_in
 from replog.security.pem import write_file
+from replog.text.decoding import decode
 
 _NAME: Final = r"[A-Za-z0-9_][A-Za-z0-9_.-]*"
 _SSH: Final = re.compile(rf"(?:({_NAME})@)?({_NAME}|\[[0-9A-Fa-f:.]+\])(?::([0-9]{{1,5}}))?")
@@ -124,7 +125,7 @@ def read(directory: Path | str = ".", environment: Environment = DEFAULT) -> Inv
     except (FileNotFoundError, NotADirectoryError):
         return None
     try:
-        values = tomllib.loads(data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig"))
+        values = tomllib.loads(decode(data))
         return _inventory(values, environment)
     except (Failure, ValueError) as error:
         raise Failure(f"{path}: {error}") from None

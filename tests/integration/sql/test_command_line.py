@@ -48,8 +48,8 @@ def test_output_formats(sql):
 
 def test_csv_can_distinguish_null_and_keep_formulas_as_text(sql):
     query = """SELECT NULL AS "=a", '' AS b, '=1+1' AS c, -1 AS d, 'say "x"' AS e"""
-    assert sql(query, "--csv")[1] == '=a,b,c,d,e\n,,=1+1,-1,"say ""x"""\n'
-    assert sql(query, "--csv", "--null", "", "--escape-formulas")[1] == '\'=a,b,c,d,e\n,"",\'=1+1,-1,"say ""x"""\n'
+    assert sql(query, "--csv")[1] == '=a,b,c,d,e\n,"",=1+1,-1,"say ""x"""\n'
+    assert sql(query, "--csv", "--escape-formulas")[1] == '\'=a,b,c,d,e\n,"",\'=1+1,-1,"say ""x"""\n'
     assert sql("SELECT NULL AS n UNION ALL SELECT 'NULL'", "--csv", "--null", "NULL")[1] == 'n\nNULL\n"NULL"\n'
     assert sql(query, "--null", "x")[0] == sql(query, "--csv", "--null", ",")[0] == 2
 
@@ -61,15 +61,28 @@ OLD_MAC = "-- it's old\rCREATE TABLE m (v); /* a '\r*/ -- one;\rINSERT INTO m VA
 def test_a_comment_ends_with_its_line_if_lines_end_with_cr(option, sql, connect, tmp_path):
     (script := tmp_path / "script.sql").write_bytes(OLD_MAC.encode())
     assert (sql(option, script) if option.startswith("-") else sql("--", OLD_MAC))[0] == 0
-    assert column(connect(), "SELECT v FROM m") == ["a\r-- b\r", 2]
+    assert column(connect(), "SELECT v FROM m") == ["a\n-- b\n", 2]
 
 
 def test_an_error_has_its_line_if_lines_end_with_cr(sql):
-    assert sql("--", f"{OLD_MAC}oops")[2].endswith("in line 6: oops;\n")
+    assert sql("--", f"{OLD_MAC}oops")[2].endswith("in line 8: oops;\n")
 
 
-def test_a_stray_cr_does_not_end_a_comment(sql):
-    assert sql("--csv", "SELECT 1 AS a\n-- not\r, 2 AS b\n")[1] == "a\n1\n"
+@pytest.mark.parametrize("ending", ["\n", "\r\n", "\r"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+def test_a_script_means_the_same_however_it_was_saved(encoding, ending, sql, tmp_path):
+    text = "SELECT hex('é\nb') AS a, -- one\n2 AS b;\n"
+    (script := tmp_path / "script.sql").write_bytes(text.replace("\n", ending).encode(encoding))
+    assert sql("--csv", "-f", script)[1] == "a,b\nC3A90A62,2\n"
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "latin-1"])
+@pytest.mark.parametrize("option", ["--file", "--import"])
+def test_a_script_in_another_encoding_changes_nothing(option, encoding, sql, connect, tmp_path):
+    (script := tmp_path / "script.sql").write_text("CREATE TABLE m (v);\nINSERT INTO m VALUES ('é');", encoding)
+    code, _, error = sql(option, script)
+    assert (code, encoding[:5] in error.lower(), "UTF-8" in error) == (1, True, True)
+    assert column(connect(), "SELECT name FROM sqlite_master WHERE name = 'm'") == []
 
 
 def test_a_script_stops_at_its_first_error(sql, auto, tmp_path, monkeypatch):
@@ -90,7 +103,7 @@ def test_the_shell_continues_after_an_error(sql, auto, monkeypatch):
     assert "syntax error" in err
 
 
-@pytest.mark.parametrize("encoding", [None, "utf-8", "utf-16"])
+@pytest.mark.parametrize("encoding", [None, "utf-8", "utf-8-sig"])
 def test_an_export_equals_the_imported_file_or_dump(encoding, sql, tmp_path):
     source, target = tmp_path / "a b%#.db", tmp_path / "out.db"
     lines = dump(source, PLAIN)

@@ -1,4 +1,4 @@
-"""Files that reach the command line as an editor has saved them, and bytes that a program pipes."""
+"""Files that reach the command line as an editor has saved them, or through a pipe."""
 
 import io
 import os
@@ -10,11 +10,12 @@ from replog.cli import lines
 from replog.deploy import env_file
 from replog.deploy.host import Host
 from replog.errors import ConfigError
+from replog.text import decoding
 from tests.unit.cli.test_events import node  # noqa: F401
 from tests.unit.cli.test_init import init  # noqa: F401
 
 RECORDS = ['{"name": "Zoë"}', "", "a tab\tand a \u2028 separator", "the last record \u010a\u0d0a"]
-ENCODINGS = ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"]
+ENCODINGS = ["utf-8", "utf-8-sig"]
 
 
 def read_file(path, data):
@@ -35,38 +36,45 @@ def read_pipe(data):
 @pytest.mark.parametrize("has_final_break", [False, True])
 @pytest.mark.parametrize("ending", ["\n", "\r\n", "\r"])
 @pytest.mark.parametrize("encoding", ENCODINGS)
-def test_a_file_gives_the_same_records_however_it_was_saved(
+def test_a_file_and_a_pipe_give_the_same_records_however_it_was_saved(
     encoding, ending, has_final_break, piece_bytes, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr(lines, "_PIECE_BYTES", piece_bytes)
+    monkeypatch.setattr(decoding, "_PIECE_BYTES", piece_bytes)
     data = (ending.join(RECORDS) + ending * has_final_break).encode(encoding)
-    assert read_file(tmp_path / "file", data) == [each.encode() for each in RECORDS]
+    assert read_file(tmp_path / "file", data) == read_pipe(data) == [each.encode() for each in RECORDS]
 
 
 @pytest.mark.parametrize(
     ("data", "records"),
-    [
-        (b"", []),
-        (b"\xef\xbb\xbf", []),
-        (b"\xef\xbb\xbfa\n\xef\xbb\xbfb\n", [b"a", b"b"]),
-        (b"a\rb\nc\n", [b"a\rb", b"c"]),
-        (b"caf\xe9\n\x00\xff\n", [b"caf\xe9", b"\x00\xff"]),
-        (b"\x01\x00\x02\x00\x03\x00", [b"\x01\x00\x02\x00\x03\x00"]),
-    ],
-    ids=["empty", "only a mark", "concatenated", "CR within a line", "not UTF-8", "small integers"],
+    [(b"", []), (b"\xef\xbb\xbf", []), (b"\n", [b""]), (b"a\rb\r\nc\nd\r", [b"a", b"b", b"c", b"d"])],
 )
-def test_a_file_loses_only_its_marks_and_line_ends(data, records, tmp_path):
-    assert read_file(tmp_path / "file", data) == records
+def test_an_input_loses_only_its_mark_and_line_ends(data, records, tmp_path):
+    assert read_file(tmp_path / "file", data) == read_pipe(data) == records
 
 
-@pytest.mark.parametrize("line", [b"\xef\xbb\xbfa", b"\xff\xfea\x00", b"a\rb"])
-def test_the_bytes_of_a_pipe_stay_as_they_are(line):
-    assert read_pipe(line + b"\n" + line) == [line, line]
+@pytest.mark.parametrize(
+    ("data", "cause"),
+    [
+        *(("one\ntwo".encode(each), "line 1 .* UTF-16") for each in ("utf-16", "utf-16-le", "utf-16-be", "utf-32")),
+        ("one\r\ncafé\r\n".encode("cp1252"), "line 2 has the byte 0xe9, as in Latin-1"),
+        (b"\xef\xbb", "0xef"),
+    ],
+)
+def test_any_other_encoding_is_refused_by_name(data, cause, tmp_path):
+    for read in (read_pipe, lambda data: read_file(tmp_path / "file", data)):
+        with pytest.raises(ConfigError, match=f"{cause}.*--whole. Nothing was appended"):
+            read(data)
 
 
-def test_a_file_that_is_not_what_its_mark_says_is_refused_before_its_first_record(tmp_path):
-    (path := tmp_path / "file").write_bytes(("line\n" * 100_000).encode("utf-16") + b"x")
-    with path.open("rb") as file, pytest.raises(ConfigError, match="UTF-16"):
+def test_a_refusal_says_how_many_lines_of_a_pipe_were_appended(monkeypatch):
+    monkeypatch.setattr(decoding, "_PIECE_BYTES", 4)
+    with pytest.raises(ConfigError, match=r"line 3 .* Only the first 2 lines"):
+        read_pipe(b"one\ntwo\n\xe9")
+
+
+def test_a_file_that_ends_in_another_encoding_is_refused_before_its_first_record(tmp_path):
+    (path := tmp_path / "file").write_bytes(b"line\n" * 100_000 + b"\xe9")
+    with path.open("rb") as file, pytest.raises(ConfigError, match="line 100001"):
         next(lines.batches(file))
 
 
@@ -106,18 +114,13 @@ def test_an_env_file_that_compose_would_misread_is_refused_by_name(name, encodin
 
 @pytest.mark.parametrize("name", [".gitignore", ".dockerignore"])
 @pytest.mark.parametrize(("text", "encoding", "cause"), [("build\r\n", "utf-16", "UTF-16"), ("a\rb\r", "utf-8", "CR")])
-def test_init_warns_of_an_unreadable_ignore_file_and_appends_once(name, text, encoding, cause, init, replog):  # noqa: F811
+def test_init_refuses_an_unreadable_ignore_file_until_it_is_converted(name, text, encoding, cause, init, replog):  # noqa: F811
     Path(name).write_bytes(data := text.encode(encoding))
 
     done = replog("init", "kv")
-    extended = Path(name).read_bytes()
 
-    assert (done.code, name in done.err, cause in done.err) == (0, True, True)
-    assert extended.startswith(data + b"\n")
-    assert b".env" in extended.removeprefix(data), "git and Docker read these lines"
-    assert (replog("init", "kv").code, Path(name).read_bytes()) == (0, extended)
-
-
-def test_a_file_in_a_legacy_code_page_keeps_its_bytes_with_a_warning(tmp_path, capsys):
-    assert read_file(tmp_path / "file", "café\r\n".encode("cp1252")) == [b"caf\xe9"]
-    assert "not in UTF-8" in capsys.readouterr().err
+    assert (bool(done.code), name in done.err, cause in done.err) == (True, True, True)
+    assert Path(name).read_bytes() == data
+    Path(name).write_text("build\n")
+    assert replog("init", "kv").code == 0
+    assert ".env" in Path(name).read_text()

@@ -191,14 +191,10 @@ def test_a_directory_that_an_earlier_release_made_under_the_literal_name_stays_i
     assert "exists under exactly that name" in caplog.text
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("ending", ["\r\n", "\r"])
 def test_a_file_is_read_however_it_was_saved(encoding, ending):
-    text = (
-        '# für Köln\n[Node]\n\u00a0\u00a0cache-bytes\u00a0= "1k"\n'
-        if "utf" in encoding
-        else "[node] # für\ncache_bytes=1024"
-    )
+    text = '# für Köln\n[Node]\n  cache-bytes = "1k"\n'
 
     assert loaded(text.replace("\n", ending).encode(encoding)).node.cache_bytes == 1024
 
@@ -213,7 +209,10 @@ def test_a_file_is_read_however_it_was_saved(encoding, ending):
         ('[node]\nnode_id = "a"\nnode-id = "b"', "set twice"),
         ('[node]\nlog_level = "info"', "only under [process]"),
         ('node_id = "n1"', "only under [node]"),
-        ('[node]\ndata_dir = "Köln"'.encode("latin-1"), "a value is in another encoding"),
+        ('[node]\ndata_dir = "Köln"'.encode("latin-1"), "line 2 has the byte 0xf6, as in Latin-1"),
+        ("[node]".encode("utf-16"), "UTF-16"),
+        ("[node]".encode("utf-16-le"), "UTF-16"),
+        ('[node]\n\u00a0node_id = "n1"', "no-break spaces"),
     ],
 )
 def test_a_file_that_is_no_toml_is_refused_with_the_cause(content, cause):

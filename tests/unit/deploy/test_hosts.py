@@ -42,7 +42,7 @@ def clone(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "first"))
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_the_inventory_survives_an_editor(encoding):
     inventory.write(LISTED)
     Path(DEFAULT.inventory_file).write_text(Path(DEFAULT.inventory_file).read_text(), encoding=encoding, newline="\r\n")

@@ -23,7 +23,7 @@ from replog.deploy import requirements
         ("-e .", "."),
     ],
 )
-@pytest.mark.parametrize(("encoding", "newline"), [("utf-8", "\n"), ("utf-8-sig", "\r\n"), ("utf-16", "\r\n")])
+@pytest.mark.parametrize(("encoding", "newline"), [("utf-8", "\n"), ("utf-8-sig", "\r\n"), ("utf-8", "\r")])
 def test_a_requirement_on_replog_loses_its_source(tmp_path, line, kept, encoding, newline):
     (path := tmp_path / "requirements.txt").write_text(f"{line}\nflask\n", encoding=encoding, newline=newline)
 

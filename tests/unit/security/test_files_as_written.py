@@ -67,7 +67,7 @@ def spellings(certificate):
     ]
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_a_certificate_is_revoked_however_the_list_names_it(authority, tmp_path, encoding):
     stolen, other = authority.client("anna"), authority.client("bob")
     for line, ending in zip(spellings(read_certificates(stolen.certificate)[0]), itertools.cycle(("\n", "\r\n", "\r"))):
@@ -78,9 +78,22 @@ def test_a_certificate_is_revoked_however_the_list_names_it(authority, tmp_path,
         assert not is_revoked(other, listed_in(tmp_path)), line
 
 
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-be", "cp1252"])
+def test_a_list_in_another_encoding_stops_a_start_and_on_reload_lets_nobody_in(authority, encoding):
+    node, stolen = authority.node("n1"), authority.client("anna")
+    certificates = Certificates(node, itertools.count().__next__, node="n1")
+    Path(node.revoked).write_text(f"{serial_of(read_certificates(stolen.certificate)[0])} # Köln\n", encoding)
+
+    certificates.poll()
+
+    assert is_revoked(stolen, certificates.trust)
+    with pytest.raises(ConfigError, match=r"revoked\.txt.*UTF-8"):
+        Certificates(node, node="n1")
+
+
 def test_adding_to_a_list_keeps_its_comments_and_writes_what_earlier_releases_read(tmp_path):
     path = tmp_path / "revoked.txt"
-    path.write_bytes("# stolen keys\r\nserial=0a:1b anna # Monday\r\n".encode("utf-16"))
+    path.write_bytes("# stolen keys\r\nserial=0a:1b anna # Monday\r\n".encode("utf-8-sig"))
 
     add_revoked(str(path), {"CD": "CD  bob\nEF"})
 
@@ -151,12 +164,17 @@ def handshake(server, client):
 
 PEM_VARIANTS = {
     "bom": lambda text: text.encode("utf-8-sig"),
-    "windows": lambda text: text.replace("\n", "\r\n").encode("utf-16"),
+    "windows": lambda text: text.replace("\n", "\r\n").encode(),
     "cr": lambda text: text.replace("\n", "\r").encode(),
+    "attributes": lambda text: ("Bag Attributes\n    friendlyName: Köln\n" + text).encode(),
+}
+NOT_PEM = {
+    "utf-16": lambda text: text.encode("utf-16"),
+    "utf-16 without a mark": lambda text: text.encode("utf-16-le"),
     "indented": lambda text: textwrap.indent(text, "    ").encode(),
     "one line": lambda text: text.replace("\n", " ").encode(),
     "escaped": lambda text: ('"' + text.replace("\n", "\\n") + '"').encode(),
-    "attributes": lambda text: ("Bag Attributes\n    friendlyName: Köln\n" + text).encode("latin-1"),
+    "latin-1": lambda text: ("friendlyName: Köln\n" + text).encode("latin-1"),
     "der": lambda text: ssl.PEM_cert_to_DER_cert(text.replace("PRIVATE KEY", "CERTIFICATE")),
 }
 
@@ -170,6 +188,16 @@ def test_pem_files_work_however_they_were_saved(authority, variant):
         assert read_pem(path) == strict
 
     handshake(node, client)
+
+
+@pytest.mark.parametrize("variant", NOT_PEM)
+@pytest.mark.parametrize("file", ["certificate", "key", "authority"])
+def test_a_file_that_is_not_pem_in_utf_8_is_refused_by_name(authority, variant, file):
+    path = Path(getattr(node := authority.node("n1"), file))
+    path.write_bytes(NOT_PEM[variant](path.read_text()))
+
+    with pytest.raises(ConfigError, match=rf"{path.name}.*PEM file( in UTF-8|; a BEGIN line)"):
+        Certificates(node, node="n1")
 
 
 def test_a_truncated_bundle_is_refused(authority):

@@ -10,9 +10,7 @@ from replog.server.local import LocalCluster
 from replog.server.local_files import change_app
 
 
-@pytest.mark.parametrize(
-    ("name", "encoding"), [("app", "latin-1"), ("app", "utf-16"), ("App", "utf-8"), ('"app"', "utf-8")]
-)
+@pytest.mark.parametrize(("name", "encoding"), [("app", "utf-8-sig"), ("App", "utf-8"), ('"app"', "utf-8")])
 def test_an_edited_file_gets_the_new_application(tmp_path, name, encoding):
     local = LocalCluster.create(str(tmp_path), 1, process={"app": "shop:Old"}).node("n1")
     path = Path(local.config_path)
