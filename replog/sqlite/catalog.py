@@ -90,6 +90,15 @@ def opcodes(connection: sqlite3.Connection, sql: str, parameters: Any = ()) -> s
     return {row[5].partition(b"(")[0] if row[1] in (b"Function", b"PureFunc") else row[1] for row in program}
 
 
+def function_calls(connection: sqlite3.Connection, sql: str) -> tuple[set[str], set[str]]:
+    """The functions that a statement calls for the expressions of the schema, and its others."""
+    stored, other = set[str](), set[str]()
+    for row in _explain(connection, sql, ()):
+        if row[1].startswith((b"PureFunc", b"Function")):
+            (stored if row[1].startswith(b"Pure") else other).add(row[5].partition(b"(")[0].decode().lower())
+    return stored, other
+
+
 def compiled(connection: sqlite3.Connection, sql: str, parameters: Any, count_max: int) -> list[Instruction]:
     """Empty if it has more instructions."""
     with closing(_explain(connection, sql, parameters)) as all_rows:

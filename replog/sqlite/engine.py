@@ -32,6 +32,7 @@ from replog.cluster_version import (
     VERSION_12,
     VERSION_13,
     VERSION_14,
+    VERSION_17,
 )
 from replog.sqlite.authorizer import MAY_BE_ACTION, Authorizer
 from replog.sqlite.budget import (
@@ -47,7 +48,7 @@ from replog.sqlite.budget import (
 from replog.sqlite.catalog import Instruction, Recursion, SchemaInfo, compiled, opcodes
 from replog.sqlite.failures import Aborted, depends_on_machine, suggests_corruption
 from replog.sqlite.failures import RefusedSQL as RefusedSQL
-from replog.sqlite.foreign_keys import KEY_ERRORS, ForeignKeys, OwnWrite
+from replog.sqlite.foreign_keys import KEY_ERRORS, ForeignKeys, OwnWrite, is_parent
 from replog.sqlite.hidden_keys import KEEPS_REFERENCES, HiddenKeys
 from replog.sqlite.library.registry import add_library
 from replog.sqlite.planner import Analysis, Statistics, analysis_in, load_afresh
@@ -55,9 +56,10 @@ from replog.sqlite.probe import NO_ROWID, Probe
 from replog.sqlite.recursive_statements import RecursiveStatements
 from replog.sqlite.replaced_functions import ReplacedFunctions
 from replog.sqlite.rowids import TOO_LARGE, guard_rowids, has_large_sequence, unguard_rowids
-from replog.sqlite.rows import Rows, fetch
+from replog.sqlite.rows import SHIFTED_ROWS_MAX, SHIFTS_MAX, Rows, fetch
 from replog.sqlite.screening import PRAGMA, QUERY, Mode, Parameters, Screened, screen
 from replog.sqlite.statements import has_keyword, renames_table, split
+from replog.sqlite.stored_dates import StoredDates
 from replog.sqlite.virtual_tables import IndexSettings, index_tables, reload_schema
 from replog.types import Entry
 
@@ -72,6 +74,10 @@ _VIOLATION_COLUMNS: Final = ("table", "rowid", "parent", "fkid")
 _ADDS_KEY_WITH_DEFAULT: Final = r"(?s)^(?=.*\bREFERENCES\b).*\bDEFAULT\b"
 _KEY_WITH_DEFAULT: Final = "Cannot add a REFERENCES column with non-NULL default value"
 """Newer versions of SQLite raise this error only when the statement runs."""
+_DROP_ADVICE: Final = (
+    "DROP TABLE {table} runs no ON DELETE action, so create the table again with its rows in the same command,"
+    " or run DELETE FROM {table} before you drop it"
+)
 
 
 class _Unwind(BaseException):
@@ -104,10 +110,9 @@ class Engine:
         """From cluster version 8 on, it is up to date during a command's statement."""
         self._is_schema_changed = False
         """In this batch, so that a rollback outdates the catalog."""
-        self.has_run_definition = False
-        """The current command may have changed the schema."""
-        self.dropped_tables: dict[str, int] = {}
-        """The tables that the current command has dropped, and the other rows that each changed."""
+        self._dropped_parent = ""
+        """The last referenced table that the current command has dropped while keys were on."""
+        self._stored_dates = StoredDates()
         self._schema_reloads: int | None = None
         """The rollbacks since the last schema change; None once that is committed."""
         self._limits_recursion = limits_recursion
@@ -330,6 +335,8 @@ class Engine:
                 cursor.execute("")  # an active statement would block the trial's savepoint
             raise
         rows.rowcount = cursor.rowcount
+        if len(rows) > SHIFTED_ROWS_MAX and self.defers_row_removal:
+            rows._shifts_left = SHIFTS_MAX
         return rows
 
     def executemany(self, sql: str, parameters: Iterable[Parameters]) -> Rows:
@@ -467,12 +474,34 @@ class Engine:
                 run = partial(self._analyze, statement.analysis)
         elif "optimize" in str(sql).lower() and (analysis := analysis_in(sql)) and not analysis.writes:
             sql, parameters = self._listing(analysis), ()
+        if statement.change == "DROP" and self._spares_children_of(statement.target):
+            return self._drop_parent(partial(self._run_statement, run, sql, parameters, statement), statement.target)
         rows = self._run_statement(run, sql, parameters, statement)
         if self._authorizer.key_pragma is not None:
             apply = partial(
                 self._keys.apply_pragma, *self._authorizer.key_pragma, self.catalog, keeps_orphans=self.keeps_orphans
             )
             self.internally(apply)
+        return rows
+
+    def _spares_children_of(self, table: str) -> bool:
+        """SQLite would first delete the rows of the dropped table, and run `ON DELETE` actions."""
+        return self.drops_keep_children and not self._keys.is_off and self.internally(partial(is_parent, parent=table))
+
+    def _drop_parent(self, drop: Callable[[], Rows], table: str) -> Rows:
+        """Drop a table with keys off. The command fails if it ends with rows that lack it."""
+
+        def switch_keys(value: str) -> None:
+            self.internally(partial(self._keys.apply_pragma, "foreign_keys", value, self.catalog, keeps_orphans=True))
+
+        self._keys.checks_while_off = True
+        try:
+            switch_keys("off")
+            rows, self._dropped_parent = drop(), table
+        finally:
+            self._keys.checks_while_off = False
+            if self._keys.is_off and self._failure is None:
+                switch_keys("on")
         return rows
 
     def _analyze(self, analysis: Analysis, *_: object) -> Rows:
@@ -492,6 +521,18 @@ class Engine:
         return self.cluster_version >= VERSION_12
 
     @property
+    def drops_keep_children(self) -> bool:
+        return self.cluster_version >= VERSION_17
+
+    @property
+    def refuses_stored_clock(self) -> bool:
+        return self.cluster_version >= VERSION_17
+
+    @property
+    def defers_row_removal(self) -> bool:
+        return self.mode == "query" or self.cluster_version >= VERSION_17
+
+    @property
     def replicates_statistics(self) -> bool:
         return self.mode == "command" and self.cluster_version >= VERSION_14
 
@@ -500,6 +541,8 @@ class Engine:
         self._may_recurse = False
         if self.cluster_version >= VERSION_8 and self.mode == "command":
             catalog = self.current_catalog()
+            if self.refuses_stored_clock and not statement.is_pragma:
+                self._guard_stored_dates(sql, catalog, is_definition=statement.is_definition)
             if self._limits_recursion and not statement.is_pragma:  # that takes effect when it is compiled
                 self._may_recurse = statement.may_recurse or catalog.may_recurse
         if self._authorizer.key_pragma is not None and has_keyword(sql, r"\w"):
@@ -513,6 +556,12 @@ class Engine:
         if statement.outdates_guards:  # the triggers must be those that a restart would create
             self.internally(partial(unguard_rowids, table=statement.target))
 
+    def _guard_stored_dates(self, sql: str, catalog: SchemaInfo, *, is_definition: bool) -> None:
+        functions = frozenset[str]()
+        if self._stored_dates.may_concern(sql, catalog, is_definition=is_definition):
+            functions = self.internally(partial(self._stored_dates.functions_of, sql, is_definition=is_definition))
+        self._functions.deny_clock_to(functions)
+
     def _run_statement(self, run: Any, sql: str, parameters: object, statement: Screened) -> Rows:
         self._prepare(sql, statement)
         cursor, hidden, text = self._connection.cursor(), None, sql
@@ -524,10 +573,7 @@ class Engine:
                 text = hidden.hidden_in(sql) if statement.change == "ALTER" else sql
             # The authorizer does not see a cached statement again, so its text has the mode.
             mode = self.mode if self._budget.rows is None else "exact"
-            changes_before = self._connection.total_changes if statement.change == "DROP" else None
             rows: Rows = run(cursor, f"/* {mode} {self.cluster_version} {self._keys.is_off} */ {text}", parameters)
-            if changes_before is not None and statement.target:
-                self._note_drop(statement.target, self._connection.total_changes - changes_before)
             if cursor.description:
                 rows.columns = tuple([column[0] for column in cursor.description])
             if rows.rowcount < 0 and statement.write:
@@ -563,12 +609,6 @@ class Engine:
             if statement.writes_sequences and self._failure is None and self.internally(has_large_sequence):
                 self.abort(RefusedSQL(f"refused {TOO_LARGE}"))
         return rows
-
-    def _note_drop(self, table: str, changes: int) -> None:
-        """`changes` includes the table's own rows, which SQLite deletes first if it is a parent."""
-        self.dropped_tables.setdefault(table, 0)
-        if changes and not self._keys.is_off:
-            self.dropped_tables[table] += changes - self.internally(lambda _: self._probe.changes())
 
     def _measure_period(self, sql: str, statement: Screened, own: OwnWrite) -> None:
         """Prepare a `DELETE` so that the authorizer can tell it from the cascades to its table."""
@@ -610,7 +650,7 @@ class Engine:
 
     def _check_definition(self) -> None:
         """Abort if the statement has made a virtual table unsafe. Even a savepoint could crash."""
-        self._schema_reloads, self.has_run_definition = 0, True
+        self._schema_reloads = 0
         if (before := self.catalog) is not None:
             self.catalog, self._is_schema_changed = self.internally(SchemaInfo), True
             for table, cause in self.catalog.hazards.items():
@@ -624,7 +664,12 @@ class Engine:
         if self._keys.is_off and self._authorizer.key_pragma is not None:
             raise RefusedSQL("refused PRAGMA foreign_keys = OFF as the last statement: it ends with its command")
         if self._keys.is_deferred or self._probe.may_defer:
-            self.internally(partial(self._keys.check, keeps_orphans=self.keeps_orphans))
+            try:
+                self.internally(partial(self._keys.check, keeps_orphans=self.keeps_orphans))
+            except sqlite3.IntegrityError as error:
+                if self._dropped_parent:
+                    error.args = (f"{error}; {_DROP_ADVICE.format(table=self._dropped_parent)}",)
+                raise
 
     def reset(self) -> None:
         """Forget what a command has set."""
@@ -634,8 +679,7 @@ class Engine:
             self.set_tick()
         self._functions.forget_clock_and_seed()
         self._authorizer.forget_key_pragma()
-        if self.has_run_definition:
-            self.has_run_definition, self.dropped_tables = False, {}
+        self._dropped_parent = ""
         self._keys.checks_while_off = False  # it is set before a pragma, which may have failed
         if self._keys.is_deferred and self._failure is None:
             self.internally(self._keys.reset)

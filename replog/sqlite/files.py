@@ -14,7 +14,6 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
-from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
@@ -28,7 +27,7 @@ from replog.sqlite.engine import Engine
 from replog.sqlite.failures import as_local_failure, first_fault, free_bytes_in, suggests_corruption, verify
 from replog.sqlite.functions import declare_functions
 from replog.sqlite.memory import heap_bytes
-from replog.sqlite.schema_warnings import SchemaWarnings
+from replog.sqlite.schema_stamp import stamp_of
 from replog.sqlite.screening import RECORD_TABLE, Mode
 from replog.sqlite.space import PageUsage, is_full
 from replog.sqlite.virtual_tables import reload_schema
@@ -62,7 +61,7 @@ class DatabaseFile:
         *,
         limits_recursion: bool = False,
         memory_bytes: float = math.inf,
-        warns_of_schema: bool = False,
+        guards_schema: bool = False,
     ) -> None:
         """`is_cancelled` is polled during long statements, and interrupts them."""
         self.path = Path(directory, FILE_NAME).absolute()
@@ -78,7 +77,7 @@ class DatabaseFile:
         self.has_restored_pages = False
         """A rollback has read pages back from the WAL. They enlarge the cache until a commit."""
         self._schema = schema
-        self._warnings = SchemaWarnings() if warns_of_schema else None
+        self._stamp = stamp_of(schema) if guards_schema else 0
         self._limits_recursion = limits_recursion
         self._is_cancelled = is_cancelled
         self._connection: sqlite3.Connection | None = None
@@ -104,15 +103,20 @@ class DatabaseFile:
             self._create()
         elif self._record is None:
             raise StateCorrupt(f"{self.path}: holds no checkpoint")
-        if self._warnings is not None:
-            with as_local_failure(self.path):
-                try:
-                    self._warnings.report({}, self._opened())
-                except sqlite3.Error:
-                    # After an I/O error SQLite rolls back, and each command would commit by itself.
-                    if not self._opened().in_transaction:
-                        raise
+        else:
+            self._check_stamp()
         return self._record
+
+    def _stored_stamp(self) -> int:
+        with as_local_failure(self.path):
+            return int(self.run("PRAGMA application_id")[0][0])
+
+    def _check_stamp(self) -> None:
+        if self._stamp and self._stored_stamp() not in (0, self._stamp):
+            raise LocalFailure(
+                f"{self.path}: the state machine's `schema` is not the one that has built this database, and an edit"
+                " would have no effect; restore its former text, and make the change with a command"
+            )
 
     def reopen(self, *, verifies: bool) -> None:
         """Return to the last checkpoint, on a connection that has cached nothing."""
@@ -224,9 +228,6 @@ class DatabaseFile:
         try:
             result = self.call("command", work, budget)
             self.engine.check_command()
-            if self.engine.has_run_definition and self._warnings is not None:
-                with suppress(sqlite3.Error):  # a report must not decide the outcome
-                    self.engine.internally(partial(self._warnings.report, self.engine.dropped_tables))
         except LocalFailure:
             raise
         except BaseException:
@@ -340,12 +341,14 @@ class DatabaseFile:
             with as_local_failure(self.path):
                 self.pages = PageUsage.of(self._connection)
 
-    def commit(self, record: bytes) -> None:
+    def commit(self, record: bytes, *, stamps_schema: bool = False) -> None:
         """Raises `DiskFull`, and changes nothing, if the new pages cannot fit."""
         self.measure()
         with as_local_failure(self.path):
             self.pages.check_commit(self.path)
             self.run(f"REPLACE INTO {RECORD_TABLE} (rowid, record) VALUES (1, ?)", record)  # noqa: S608 - a constant
+            if stamps_schema and self._stamp and not self._stored_stamp():
+                self.run(f"PRAGMA application_id = {self._stamp}")
             self.run("COMMIT")
             self.engine.after_commit()
             self._has_batch, self._is_new, self._record = False, False, record
@@ -433,6 +436,7 @@ class DatabaseFile:
             OS_FILE_SYSTEM.sync_dir(str(self.path.parent))
             self._connect()
             self._is_new, self._record = self._stored()
+        self._check_stamp()
 
 
 @contextmanager

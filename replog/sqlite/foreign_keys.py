@@ -65,7 +65,7 @@ class ForeignKeys:
         """All keys are, until the command ends."""
         self.is_off = False
         self.checks_while_off = False
-        """Keys that are off are still checked. The SQL service sets this for `DROP TABLE`."""
+        """Keys that are off are still checked. This is set for `DROP TABLE`."""
         self._orphans_max: dict[str, float] | None = None
         """The orphans that each table had when the check began. None if they are not checked."""
         self.children: set[str] = set()
@@ -243,14 +243,13 @@ def _check_orphans(connection: sqlite3.Connection, before: dict[str, float]) -> 
             raise _violation(f" in table {table}")
 
 
-def changed_by_deletes(connection: sqlite3.Connection, parent: str) -> list[str]:
-    """The tables with an `ON DELETE` action for `parent`, which is in lower case."""
-    return [
-        table
+def is_parent(connection: sqlite3.Connection, parent: str) -> bool:
+    """Whether another table has a foreign key to `parent`, which is in lower case."""
+    return any(
+        target.lower() == parent != table.lower()
         for table in _tables(connection)
-        for _, _, target, *_, on_delete, _ in connection.execute(f"PRAGMA foreign_key_list({quoted(table)})").fetchall()
-        if target.lower() == parent and on_delete.startswith(("SET", "CASCADE"))
-    ]
+        for _, _, target, *_ in connection.execute(f"PRAGMA foreign_key_list({quoted(table)})").fetchall()
+    )
 
 
 def _tables(connection: sqlite3.Connection) -> list[str]:

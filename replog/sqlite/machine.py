@@ -13,7 +13,7 @@ from functools import partial
 from threading import Lock, get_ident
 from typing import Any, BinaryIO, ClassVar, Final, NamedTuple, TypeVar
 
-from replog.cluster_version import VERSION_2
+from replog.cluster_version import VERSION_2, VERSION_17
 from replog.errors import LocalFailure, QueryFailed
 from replog.service.query_deadline import current_deadline, run_query
 from replog.sqlite.budget import Budget
@@ -70,7 +70,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     """
 
     schema: ClassVar[str] = ""
-    """SQL that initializes an empty database. Change an existing one with commands."""
+    """SQL that initializes an empty database. An edit is refused, so change it with commands."""
     query_seconds_max: ClassVar[float] = 10.0
     """A query that runs longer fails, because commands wait for it."""
     query_bytes_max: ClassVar[float] = 1 << 30
@@ -346,7 +346,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
             self._is_cancelled,
             limits_recursion=self.limits_recursion,
             memory_bytes=self._replog_meter.available_bytes() if self._replog_meter else math.inf,
-            warns_of_schema=self._replog_traits.kind is MachineKind.SQLITE,
+            guards_schema=self._replog_traits.kind is MachineKind.SQLITE,
         )
         self.__open_transaction = OpenTransaction(self._file, self._execute)
         return self._submit(self._file.open).result()
@@ -357,7 +357,8 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         return self._submit_at_applied(partial(self._replog_commit, checkpoint)).result
 
     def _replog_commit(self, checkpoint: Checkpoint, kept_wal_bytes: int = 0) -> None:
-        self.__open_transaction.commit(checkpoint.encode(), kept_wal_bytes)
+        stamps_schema = self._cluster_version >= VERSION_17
+        self.__open_transaction.commit(checkpoint.encode(), kept_wal_bytes, stamps_schema=stamps_schema)
 
     def needs_checkpoint(self) -> bool:
         """Whether the commands since the last checkpoint, or their changes, exceed 32 MiB."""

@@ -68,6 +68,8 @@ class ReplacedFunctions:
         """`CURRENT_TIMESTAMP` and the like at `_now`, since SQLite asks again for each row."""
         self._random: Randomness = None
         self._is_interrupted = False
+        self._stored: frozenset[str] = frozenset()
+        """The date functions whose results the current statement stores or checks."""
         self._plain = sqlite_connection.connect(":memory:", check_same_thread=False)
         """This connection still has the built-in functions."""
         for name in (*VOLATILE, *OF_CONNECTION):
@@ -83,6 +85,9 @@ class ReplacedFunctions:
         self._now = _EPOCH + timedelta(0, unix_seconds)
         self._clock_values.clear()
 
+    def deny_clock_to(self, functions: frozenset[str]) -> None:
+        self._stored = functions
+
     def set_randomness(self, randomness: Randomness) -> None:
         self._random = randomness
 
@@ -91,7 +96,7 @@ class ReplacedFunctions:
         return copy(self._random) if isinstance(self._random, RandomStream) else self._random
 
     def forget_clock_and_seed(self) -> None:
-        self._now, self._random = None, None
+        self._now, self._random, self._stored = None, None, frozenset()
 
     def take_interruption(self) -> bool:
         """Return, once, whether `charge` has ended a function.
@@ -113,7 +118,7 @@ class ReplacedFunctions:
             self.refuse(f"{name}(): it changes at a restart; use RETURNING or rowcount")
         is_new = self._host.mode == "query" or self._host.cluster_version >= VERSION_6
         if is_new and name in CLOCK_KEYWORDS and not arguments:
-            return self._date(CLOCK_KEYWORDS[name])
+            return self._date_at_clock(CLOCK_KEYWORDS[name])
         if is_new and self._random is not None and (name, len(arguments)) in (("random", 0), ("randomblob", 1)):
             stream = self._random_stream()
             return stream.blob(self._blob_size(arguments)) if arguments else stream.integer()
@@ -127,6 +132,14 @@ class ReplacedFunctions:
         return size
 
     def _date(self, name: str, *given: object) -> Any:
+        if name in self._stored and reads_clock(name, given):
+            self.refuse(
+                f"non-deterministic use of {name}() in an index, a CHECK constraint or a generated column, as SQLite"
+                " does: its value would go stale; replace that definition, or the text 'now' in the row"
+            )
+        return self._date_at_clock(name, *given)
+
+    def _date_at_clock(self, name: str, *given: object) -> Any:
         arguments = at_time(self._now, name, given) if self._now else given
         if self._host.mode != "query" and reads_clock(name, arguments):
             remedy = USE_SET_CLOCK if self._host.cluster_version >= VERSION_6 else USE_ENTRY_TIME
@@ -152,7 +165,7 @@ class ReplacedFunctions:
         return self._random
 
     def current_time(self) -> datetime:
-        return datetime.fromisoformat(self._date("strftime", "%Y-%m-%d %H:%M:%f"))
+        return datetime.fromisoformat(self._date_at_clock("strftime", "%Y-%m-%d %H:%M:%f"))
 
     def charge(self, steps: int) -> None:
         if self._host.on_tick(steps):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import math
 import sqlite3
+from collections import deque
+from collections.abc import Callable
 from itertools import chain
 from operator import length_hint
 from sys import getsizeof
@@ -14,6 +16,10 @@ _VALUE_BYTES: Final = 16
 """Roughly what a row and a value take in memory, beyond their contents."""
 _SMALL_ROW_BYTES: Final = 256
 _LARGE_ROW_BYTES: Final = 8 << 20
+SHIFTED_ROWS_MAX: Final = 16_384
+"""Shifting this many rows in `fetchone` takes a few microseconds."""
+SHIFTS_MAX: Final = 64
+"""How often `fetchone` shifts more rows than that, before it moves them to a queue."""
 
 
 class Rows(list[Any]):
@@ -26,16 +32,61 @@ class Rows(list[Any]):
     lastrowid: int | None = None
     """The last rowid that this call of `execute` has inserted, from cluster version 6 on."""
 
-    def fetchone(self) -> Any:
-        """Remove and return the first row, or return `None` if there is none.
+    _shifts_left = math.inf
+    _queue: deque[Any] | None = None
 
-        That shifts the others, so iterate over a large result instead.
-        """
+    def fetchone(self) -> Any:
+        """Remove and return the first row, or return `None` if there is none."""
+        if len(self) > SHIFTED_ROWS_MAX:
+            self._shifts_left -= 1
+            if self._queue is None and self._shifts_left < 0:
+                self._queue, self[:] = deque(self), [_CallFetchallForTheRemainingRows()]
+                self.__class__ = _QueuedRows
+            if self._queue is not None:
+                return self._queue.popleft()
         return self.pop(0) if self else None
 
     def fetchall(self) -> list[Any]:
         """The rows as a plain list."""
         return list(self)
+
+
+class _CallFetchallForTheRemainingRows:
+    """An encoder in C that reads a `_QueuedRows` without its methods fails, and names this type."""
+
+
+class _QueuedRows(Rows):
+    """A large result during a loop of `fetchone`, which would take quadratic time on a list.
+
+    Any other method of a list first turns it back into `Rows`.
+    """
+
+    _queue: deque[Any]
+
+    def __len__(self) -> int:
+        return len(self._queue)
+
+    def __radd__(self, other: list[Any]) -> list[Any]:
+        return other + self._as_list()
+
+    def _as_list(self) -> Rows:
+        rows: Rows = self
+        rows.__class__ = Rows
+        rows[:], rows._shifts_left = vars(rows).pop("_queue"), SHIFTS_MAX
+        return rows
+
+
+def _on_list(name: str) -> Callable[..., Any]:
+    def method(*arguments: Any, **options: Any) -> Any:
+        lists = [each._as_list() if isinstance(each, _QueuedRows) else each for each in arguments]
+        return getattr(Rows, name)(*lists, **options)
+
+    return method
+
+
+for _name in {*vars(list), "__reduce_ex__"} - {*vars(_QueuedRows), "__new__", "__getattribute__", "__class_getitem__"}:
+    if _name != "__hash__":
+        setattr(_QueuedRows, _name, _on_list(_name))
 
 
 def fetch(cursor: sqlite3.Cursor, bytes_max: float, memory_bytes: float) -> Rows:

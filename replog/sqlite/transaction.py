@@ -85,10 +85,10 @@ class OpenTransaction:
             return True
         return self._kept_bytes > _BYTES_MAX or self._file.unflushed_bytes() > _BYTES_MAX
 
-    def commit(self, record: bytes, kept_wal_bytes: int = 0) -> None:
+    def commit(self, record: bytes, kept_wal_bytes: int = 0, *, stamps_schema: bool = False) -> None:
         """Raises `DiskFull`, after which the transaction has the same changes as before."""
         try:
-            self._file.commit(record)
+            self._file.commit(record, stamps_schema=stamps_schema)
         except LocalFailure as error:
             if not is_full(error.__cause__):
                 raise

@@ -28,7 +28,7 @@ SCHEMA_QUERY: Final = """
 """
 _SUSPECT: Final = re.compile(r"(?i)\b(?:VIEW|TRIGGER|REFERENCES|DEFAULT\s*\()|'(?:now|localtime|utc)'")
 _UNKNOWN: Final = ("no such function", "unknown function", "no such collation")
-_STALE: Final = "'now' in an index, a constraint or a generated column goes stale, and SQLite itself refuses it"
+_STALE: Final = "'now' in an index, a constraint or a generated column fails each write that evaluates it, as in SQLite"
 _log: Final = named_logger("replog")
 
 
@@ -90,11 +90,6 @@ def report(
         for each in suspects:
             for cause in dict.fromkeys([*_refused_calls(each), *_unresolved(copy, each, is_complete=is_complete)]):
                 _log.warning("the SQL service cannot honour the %s %s: %s", each.kind, each.name, cause)
-
-
-def goes_stale(definition: Definition) -> bool:
-    """Whether an index, a constraint or a generated column visibly reads the clock."""
-    return _STALE in _refused_calls(definition)
 
 
 def _is_stored(definition: Definition, enclosing: list[str]) -> bool:

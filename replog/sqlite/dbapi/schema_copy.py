@@ -5,7 +5,6 @@ Only connections with an unusual setting need this. A `Schema` is the result of 
 
 from __future__ import annotations
 
-import re
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
@@ -15,13 +14,10 @@ from itertools import takewhile
 from typing import Final
 
 from replog.sqlite.library.registry import add_library
-from replog.sqlite.statements import name_in, tokens
+from replog.sqlite.statements import name_in, tokens, without_parameters
 from replog.system import sqlite_connection
 
 Schema = tuple[tuple[str, str, str, str], ...]
-_PARAMETERS: Final = re.compile(
-    r"""('[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]|--[^\n]*|/\*.*?(?:\*/|\Z))|\?\d*|(?<![\w$])[:@$]\w+""", re.DOTALL
-)
 _EVENTS: Final = {sqlite3.SQLITE_INSERT: "insert", sqlite3.SQLITE_UPDATE: "update", sqlite3.SQLITE_DELETE: "delete"}
 
 
@@ -36,15 +32,11 @@ def _copy_of(schema: Schema) -> Iterator[sqlite3.Connection]:
         yield copy
 
 
-def _without_parameters(sql: str) -> str:
-    return _PARAMETERS.sub(lambda found: found[1] or " NULL ", sql)
-
-
 @lru_cache(maxsize=256)
 def declared_types(schema: Schema, sql: str) -> tuple[str, ...]:
     """The declared type of each column of a query. Any other statement has none."""
     with _copy_of(schema) as copy, suppress(sqlite3.Error):
-        copy.execute(f"CREATE TEMP VIEW _replog_query AS {_without_parameters(sql)}")
+        copy.execute(f"CREATE TEMP VIEW _replog_query AS {without_parameters(sql)}")
         return tuple([column[2] for column in copy.execute("PRAGMA temp.table_info(_replog_query)")])
     return ()
 
@@ -55,7 +47,7 @@ def uses_collation(schema: Schema, sql: str, name: str) -> bool:
     with _copy_of(schema) as copy:
         copy.create_collation(name, None)
         try:
-            copy.execute(f"EXPLAIN {_without_parameters(sql)}")
+            copy.execute(f"EXPLAIN {without_parameters(sql)}")
         except sqlite3.Error as error:  # the node reports any other
             return "no such collation" in str(error) or "no query solution" in str(error)
     return False
@@ -91,7 +83,7 @@ def _trigger_actions(copy: sqlite3.Connection, sql: str, is_recursive: str) -> d
     copy.execute(f"PRAGMA recursive_triggers = {is_recursive}")
     copy.set_authorizer(record)
     with suppress(sqlite3.Error):  # the node reports it
-        copy.execute(f"EXPLAIN {_without_parameters(sql)}")
+        copy.execute(f"EXPLAIN {without_parameters(sql)}")
     return actions
 
 

@@ -1,5 +1,7 @@
 """Results, the clock, random numbers and foreign keys under cluster version 6."""
 
+import copy
+import json
 import sqlite3
 from random import Random
 
@@ -7,9 +9,11 @@ import msgspec
 import pytest
 
 from replog import Entry
-from replog.cluster_version import VERSION_5
+from replog.cluster_version import VERSION_5, VERSION_17
 from replog.sqlite import RefusedSQL, Rows
 from replog.sqlite.probe import PROBE
+from replog.sqlite.rows import SHIFTED_ROWS_MAX, SHIFTS_MAX
+from replog.sqlite.script_text import statements_in
 from replog.sqlite.statements import split
 from tests.unit.sqlite.test_containment import BASES, Sql, opened
 from tests.unit.sqlite.test_sqlite_machine import checkpoint, rows, run
@@ -82,6 +86,42 @@ def test_a_c_extension_sees_only_the_rows_that_fetchone_has_left():
     assert len(msgspec.json.decode(msgspec.json.encode(result))) == 12_000
 
 
+LARGE = "WITH RECURSIVE n (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n LIMIT 40000) SELECT i FROM n"
+
+
+@pytest.fixture
+def large(machine):
+    machine.set_cluster_version(VERSION_17)
+    run(machine, f"python:self.result = db.execute({LARGE!r})")
+    return machine.result
+
+
+def test_a_loop_of_fetchone_shifts_a_large_result_a_bounded_number_of_times(large, monkeypatch):
+    shifted = []
+    monkeypatch.setattr(Rows, "pop", lambda rows, at: shifted.append(len(rows)) or list.pop(rows, at), raising=False)
+    assert [*iter(large.fetchone, None)] == [*zip(range(40_000))]
+    assert sum(count > SHIFTED_ROWS_MAX for count in shifted) <= SHIFTS_MAX
+
+
+@pytest.mark.parametrize(
+    "use",
+    [len, list, repr, json.dumps, copy.copy, lambda rows: rows[0], lambda rows: [0] + rows, lambda rows: (5,) in rows],  # noqa: RUF005
+)
+def test_a_large_result_is_still_a_list_during_such_a_loop(use, large):
+    for _ in range(1000):
+        large.fetchone()
+    assert use(large) == use([*zip(range(1000, 40_000))])
+    assert (large.fetchone(), large.columns, len(large.fetchall())) == ((1000,), ("i",), 38_999)
+
+
+def test_a_c_extension_fails_rather_than_sees_wrong_rows_during_such_a_loop(large):
+    for _ in range(1000):
+        large.fetchone()
+    with pytest.raises(TypeError, match="CallFetchall"):
+        msgspec.json.encode(large)
+    assert len(msgspec.json.decode(msgspec.json.encode(large.fetchall()))) == 39_000
+
+
 def test_a_script_is_split_wherever_sqlite_finds_a_statement_complete():
     random, tokens = Random(1), [*";;;'\"`[]\n x", "--", "/*", "*/", " CREATE TRIGGER ", " end ", ";END;"]
     for _ in range(5000):
@@ -90,6 +130,22 @@ def test_a_script_is_split_wherever_sqlite_finds_a_statement_complete():
             expected[-1] += f"{piece};"
             expected += [""] * sqlite3.complete_statement(expected[-1])
         assert [*split(script)] == [*filter(None, expected)]
+        assert [*statements_in(script.splitlines(keepends=True))] == [*split(script)]
+
+
+@pytest.mark.parametrize(
+    ("first", "line", "last"),
+    [
+        ("INSERT INTO t VALUES\n", "('a&amp;b'),\n", "(1);"),
+        ("SELECT 'O'Brien';\n", "SELECT 'a;';\n", ""),
+        ("CREATE TRIGGER g AFTER INSERT ON t BEGIN\n", "SELECT 1;\n", "END;"),
+    ],
+)
+def test_the_lines_of_a_script_are_scanned_a_bounded_number_of_times(first, line, last, monkeypatch):
+    lines, scanned, is_complete = [first, *[line] * 2000, last], [], sqlite3.complete_statement
+    monkeypatch.setattr(sqlite3, "complete_statement", lambda sql: scanned.append(len(sql)) or is_complete(sql))
+    assert "".join(statements_in(lines)) == "".join(lines) + ";"
+    assert sum(scanned) <= 2 * len("".join(lines))
 
 
 def test_a_script_is_scanned_a_bounded_number_of_times(monkeypatch):
