@@ -125,7 +125,7 @@ class KeyValueClient:
     ) -> CasResult:
         """Atomically set `key` if it matches `expected`: a value, a revision or None (absent).
 
-        The result's `swapped` tells whether it did.
+        The result is true if it did, as is its `swapped`.
         """
         check_bytes("key", key)
         check_bytes("value", value)
@@ -153,8 +153,9 @@ class KeyValueClient:
     ) -> Answer:
         """Atomically run `success` if every comparison holds, and `failure` otherwise.
 
-        The answer's `result` is a `Decided`, with one result per executed operation. A transaction
-        that writes in neither branch is a linearizable read and needs only the reader role.
+        The answer is true if `success` has run. Its `result` is a `Decided`, with one result per
+        executed operation. A transaction that writes in neither branch is a linearizable read and
+        needs only the reader role.
         """
         transaction = Transaction(list(compare), list(success), list(failure))
         payload = commands.encode_checked(transaction)

@@ -7,17 +7,19 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from replog.kv.commands.requests import Item
-from replog.text.advice import advise
 
 
 class Found(Struct, frozen=True, array_like=True, tag=1):
-    """The result of a `Range`."""
+    """The result of a `Range`. It is true if the range has a key."""
 
     items: list[Item]
     count: int
     """The number of keys in the whole range, regardless of limits."""
     more: bool = False
     """Whether a limit truncated `items`."""
+
+    def __bool__(self) -> bool:
+        return self.count > 0
 
 
 class Written(Struct, frozen=True, array_like=True, tag=2):
@@ -32,6 +34,10 @@ class Deleted(Struct, frozen=True, array_like=True, tag=3):
     count: int
     previous: list[Item] = []
 
+    def __bool__(self) -> bool:
+        """Whether a key was deleted."""
+        return self.count > 0
+
 
 class Decided(Struct, frozen=True, array_like=True, tag=4):
     """The result of a `Transaction`, with one result per operation of the branch that ran."""
@@ -40,6 +46,10 @@ class Decided(Struct, frozen=True, array_like=True, tag=4):
     """True if the `success` branch ran, False if the `failure` branch did."""
     results: list[Found | Written | Deleted | Decided]
 
+    def __bool__(self) -> bool:
+        """Whether the comparisons held."""
+        return self.succeeded
+
 
 class Leased(Struct, frozen=True, array_like=True, tag=5):
     """The result of granting or renewing a lease."""
@@ -47,6 +57,10 @@ class Leased(Struct, frozen=True, array_like=True, tag=5):
     lease: int
     ttl: int
     """The TTL in seconds; 0 if the lease does not exist."""
+
+    def __bool__(self) -> bool:
+        """Whether the lease exists."""
+        return self.ttl > 0
 
 
 class Changed(Struct, frozen=True, array_like=True, tag=7):
@@ -68,22 +82,22 @@ Result = Found | Written | Deleted | Decided | Leased | Changed | Done
 
 
 class Answer(Struct, frozen=True, array_like=True):
-    """The response to a command or query."""
+    """The response to a command or query. It is true if its result is."""
 
     revision: int
     """The store's revision after the request."""
     result: Result
 
+    def __bool__(self) -> bool:
+        return bool(self.result)
+
 
 class CasResult(NamedTuple):
-    """The result of a compare-and-set."""
+    """The result of a compare-and-set. It is true if the key was written."""
 
     swapped: bool
     revision: int
     """The new revision if swapped, otherwise the key's current revision (0 if absent)."""
 
     def __bool__(self) -> bool:
-        """A result is always true, as released programs may expect. A failed one is logged."""
-        if not self.swapped:
-            advise("compare_and_set has failed, but its result is true; test `.swapped`")
-        return True
+        return self.swapped
