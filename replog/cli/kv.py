@@ -160,7 +160,7 @@ def cas(
 @app.command(short_help="List the keys with a prefix.")
 def scan(
     prefix: Annotated[str, typer.Argument(help="Key prefix. Default: all keys.")] = "",
-    limit: Annotated[int, typer.Option("--limit", min=1, help="Maximum number of keys.")] = 1000,
+    limit: Annotated[int | None, typer.Option("--limit", min=1, help="Print at most this many keys.")] = None,
     consistency: ConsistencyName = "linearizable",
     request: Request = Request(),
 ) -> None:
@@ -173,13 +173,14 @@ def scan(
     async def read(client: KeyValueClient) -> None:
         count = 0
         async for item in client.scan(os.fsencode(prefix), consistency=named, timeout=request.timeout):
+            if count == limit:
+                say(f"more keys follow; --limit has ended the list after {limit}", stderr=True)
+                return
             if request.as_json:
                 emit_one(Form.JSON, item_as_json(item))
             else:
                 write_item(item)
             count += 1
-            if count == limit:
-                return
 
     ask(request, read)
     sys.stdout.flush()
