@@ -27,13 +27,16 @@ from replog.net.http2.headers import (
     TABLE_BYTES_FIRST,
     BadHeaders,
     HeaderReader,
+    HeadersTooLarge,
     RequestHead,
+    write_headers,
 )
 from replog.net.http2.limits import STREAMS_MAX, FloodBudget, StreamLimit
 from replog.net.http2.streams import STREAM_WINDOW, FindSmall, Http2Stream, MakeSmall, Serve, SmallRequest, StreamIds
 from replog.net.http2.wire import PREFACE, ConnectionFault, ErrorCode, StreamFault, frame
 from replog.net.scheduling import SHORT_BYTES_MAX
 from replog.net.slots import ConnectionSlot
+from replog.net.streams import RESOURCE_EXHAUSTED
 from replog.net.transports import SendProgress, close_gracefully
 from replog.text.loggers import named_logger
 
@@ -392,8 +395,9 @@ class Http2(asyncio.Protocol):
         """Handle a complete header block: a new request, or the trailers of an open one."""
         if len(block) > _BLOCK_BYTES_MAX:
             raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, f"header block exceeds {_BLOCK_BYTES_MAX} bytes")
+        is_request = number >= self._ids.next and number & 1
         try:
-            if number >= self._ids.next and number & 1:
+            if is_request:
                 self._begin(flags, number, block)
                 return
             if (stream := self._receiving(number)) is not None:
@@ -403,17 +407,37 @@ class Http2(asyncio.Protocol):
                 stream.receive_end()
                 return
             self._reader.skip(block)
+        except HeadersTooLarge as error:
+            self.slot.refused("HTTP/2", str(error))
+            if is_request:
+                self._answer_too_large(flags, number, str(error))
+            if error.loses_table:
+                raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, str(error)) from None
+            if not is_request:
+                raise StreamFault(number, ErrorCode.ENHANCE_YOUR_CALM, str(error)) from None
+            self.floods.charge()
+            return
         except BadHeaders as error:
-            if error.code is ErrorCode.ENHANCE_YOUR_CALM:
-                self.slot.refused("HTTP/2", str(error))
-            raise StreamFault(number, error.code, str(error)) from None
+            raise StreamFault(number, ErrorCode.PROTOCOL_ERROR, str(error)) from None
         except HPACKError as error:
             raise ConnectionFault(ErrorCode.COMPRESSION_ERROR, f"{type(error).__name__}: {error}") from None
         self._check_late_frame(number, "headers")
 
     def _begin(self, flags: int, number: int, block: bytes) -> None:
         self._ids.open(number)
-        head, timeout = self._reader.request(block)
+        stream = self._open_stream(number, *self._reader.request(block))
+        stream.receiver = self._serve(stream)
+        if flags & wire.END_STREAM:
+            stream.receive_end()
+
+    def _answer_too_large(self, flags: int, number: int, text: str) -> None:
+        """The kind of the request is unknown, so the response suits both HTTP and gRPC."""
+        stream = self._open_stream(number, RequestHead(method=""), "")
+        stream.is_received = bool(flags & wire.END_STREAM)
+        fields = [("content-type", "text/plain"), ("grpc-status", str(RESOURCE_EXHAUSTED)), ("grpc-message", text)]
+        stream.answer(write_headers(431, fields), f"{text}\n".encode())
+
+    def _open_stream(self, number: int, head: RequestHead, timeout: str) -> Http2Stream:
         if len(self.streams) >= self._stream_limit.streams:
             self._stream_limit.grow(number)
         stream = Http2Stream(self, number, head, timeout, self.stream_window, self.read_at)
@@ -421,9 +445,7 @@ class Http2(asyncio.Protocol):
             self.slot.hold()
             self._start_keepalive()
         self.streams[number] = stream
-        stream.receiver = self._serve(stream)
-        if flags & wire.END_STREAM:
-            stream.receive_end()
+        return stream
 
     def _take_small(self, data: bytes, at: int) -> int:
         if self._block is not None:

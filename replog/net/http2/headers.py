@@ -25,8 +25,6 @@ from hpack.huffman import HuffmanEncoder
 from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
 from hpack.huffman_table import decode_huffman
 
-from replog.net.http2.wire import ErrorCode
-
 HEADERS_BYTES_MAX: Final = 16 * 1024
 """Of all names and values of a request, with 32 bytes for each pair (RFC 9113, section 6.5.2)."""
 TABLE_BYTES_FIRST: Final = 4_096
@@ -47,9 +45,14 @@ _MANY_TABLE_SIZES: Final = re.compile(rb"(?:[\x20-\x3e]|\x3f[\x80-\xff]*[\x00-\x
 class BadHeaders(Exception):
     """The block is valid HPACK, but not a valid request (RFC 9113, section 8)."""
 
-    def __init__(self, text: str, code: ErrorCode = ErrorCode.PROTOCOL_ERROR) -> None:
-        super().__init__(text)
-        self.code = code
+
+class HeadersTooLarge(BadHeaders):
+    """The block was not decoded to its end."""
+
+    def __init__(self, *, loses_table: bool) -> None:
+        super().__init__(f"request headers too large: at most {HEADERS_BYTES_MAX} bytes")
+        self.loses_table = loses_table
+        """The skipped part might update the dynamic table, so no later block can be decoded."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -151,10 +154,8 @@ class HeaderReader:
             if len(block) > HEADERS_BYTES_MAX:
                 raise OversizedHeaderListError(f"header block too large: {len(block)} bytes")  # noqa: TRY301 - as hpack does
             return [(name.decode("latin-1"), value.decode("latin-1")) for name, value in decoder.decode(block, True)]
-        except OversizedHeaderListError as error:
-            if decoder.header_table_size:
-                raise  # the skipped part might update the table
-            raise BadHeaders(str(error), ErrorCode.ENHANCE_YOUR_CALM) from None
+        except OversizedHeaderListError:
+            raise HeadersTooLarge(loses_table=bool(decoder.header_table_size)) from None
         except (IndexError, ValueError, KeyError) as error:  # a truncated block
             raise HPACKError(f"truncated header block: {error}") from None
 

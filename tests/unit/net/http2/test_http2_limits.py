@@ -8,6 +8,7 @@ import gzip
 import tracemalloc
 from weakref import WeakSet
 
+import hpack
 import pytest
 
 from replog.net.grpc.unary import _response_parts
@@ -64,6 +65,22 @@ async def test_a_header_block_has_a_limit(is_whole: bool) -> None:
     assert ended_with(client) is ErrorCode.ENHANCE_YOUR_CALM
 
 
+@pytest.mark.parametrize("has_table", [False, True])
+@pytest.mark.parametrize("has_body", [False, True])
+async def test_a_long_header_gets_status_431_with_the_limit(has_table: bool, has_body: bool) -> None:
+    client, encoder = RawClient(Site(), HELLO), hpack.Encoder()
+    encoder.header_table_size = 4096 if has_table else 0
+    head = encoder.encode([*GET, ("cookie", "x" * 20_000)], huffman=False)
+
+    client.send(frame(HEADERS, END_HEADERS | (0 if has_body else END_STREAM), 1, head))
+    await client.settle()
+    response, body = (each.data for each in client.frames() if each.type in (HEADERS, DATA))
+
+    assert dict(hpack.Decoder().decode(response))[":status"] == "431"
+    assert body == b"request headers too large: at most 16384 bytes\n"
+    assert client.wire.is_over == has_table
+
+
 async def test_too_many_headers_cost_their_own_request_only() -> None:
     """Without a table nothing that follows depends on them."""
     client = RawClient(Site(), HELLO)
@@ -72,7 +89,7 @@ async def test_too_many_headers_cost_their_own_request_only() -> None:
     await client.settle()
     found = client.frames()
 
-    assert [(frame.stream_id, frame.error_code) for frame in found if frame.type == RST] == [(3, 0xB)]
+    assert [frame.stream_id for frame in found if frame.type == DATA and b"headers too large" in frame.data] == [3]
     assert any(frame.type == HEADERS and frame.stream_id == 5 for frame in found)
 
 
