@@ -55,7 +55,7 @@ class GrpcClient:
 
     def __init__(self, addresses: Mapping[str, str], tls: CertificateFiles | None) -> None:
         backoff = [(f"grpc.{bound}_reconnect_backoff_ms", 100) for bound in ("initial", "max")]
-        options = [*channel_options(MIB), *backoff]
+        options = [*(dict(channel_options(MIB)) | {"grpc.keepalive_time_ms": 2000}).items(), *backoff]
         connect: Callable[..., Any] = grpc.aio.insecure_channel
         if tls is not None:
             credentials = grpc.ssl_channel_credentials(*map(read_pem, (tls.authority, tls.key, tls.certificate)))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import asdict, dataclass
-from functools import cache
+from functools import cache, partial
 from typing import Annotated, Final
 
 import typer
@@ -17,9 +17,9 @@ from replog.client.client import ReplogClient
 from replog.errors import ConfigError
 from replog.kv.client import KeyValueClient
 from replog.kv.mirror.copying import FOLLOWING, Copied, Copying
-from replog.kv.mirror.etcd_client import EtcdClient, EtcdRefused
+from replog.kv.mirror.etcd_client import EtcdClient
 from replog.kv.mirror.targets import Adopting, Putting
-from replog.kv.mirror.users import UserCopy, copy_users
+from replog.kv.mirror.users import UserCopy, check_readable, copy_users
 from replog.net.certificates import HTTP2, Certificates, read_pem
 from replog.net.grpc.client import NodeChannel
 from replog.rpc.channel import GrpcioChannel
@@ -74,11 +74,12 @@ def import_(
 
     Keys keep their revisions and versions, so clients that have cached them keep working. This
     requires a target that is new or holds only an earlier copy. Both sides are compared at the end;
-    exits with 1 if they differ. Run the command again to resume after an interruption.
+    exits with 1 if they differ. Run the command again to resume after an interruption. If etcd has
+    authentication enabled, the cluster gets it too, and --user keeps its password there.
     """
     where = cluster.find(KEY_VALUE)
 
-    async def copy() -> tuple[Copied, UserCopy | str]:
+    async def copy() -> tuple[Copied, UserCopy]:
         async with (
             _etcd(source, "--from", options) as etcd,
             _replog(where, options.replog_user) as nodes,
@@ -105,7 +106,7 @@ def export(
     """
     where = cluster.find(KEY_VALUE)
 
-    async def copy() -> tuple[Copied, UserCopy | str]:
+    async def copy() -> tuple[Copied, UserCopy]:
         async with _etcd(target, "--to", options) as etcd, _replog(where, options.replog_user) as nodes:
             return await _copy(
                 nodes,
@@ -117,24 +118,23 @@ def export(
     _report(asyncio.run(copy()), as_json=as_json)
 
 
-async def _copy(
-    source: EtcdClient, target: EtcdClient, copying: Copying, *, follow: bool
-) -> tuple[Copied, UserCopy | str]:
+async def _copy(source: EtcdClient, target: EtcdClient, copying: Copying, *, follow: bool) -> tuple[Copied, UserCopy]:
     stop = asyncio.Event() if follow else None
     if stop is not None:
         platform.on_signals(asyncio.get_running_loop(), ("SIGINT", "SIGTERM"), lambda _: stop.set())
-    copied = await copying.run(stop)
-    try:
-        return copied, await copy_users(source, target)
-    except EtcdRefused as error:
-        return copied, str(error)
+    await check_readable(source)
+    copies: list[UserCopy] = []
+
+    async def protect() -> None:
+        copies.append(await copy_users(source, target, partial(say, stderr=True)))
+
+    return await copying.run(stop, protect), copies[-1]
 
 
-def _report(result: tuple[Copied, UserCopy | str], *, as_json: bool) -> None:
+def _report(result: tuple[Copied, UserCopy], *, as_json: bool) -> None:
     copied, users = result
     if as_json:
-        about_users = asdict(users) if isinstance(users, UserCopy) else {"users_refused": users}
-        emit_one(Form.JSON, {**asdict(copied), **about_users})
+        emit_one(Form.JSON, {**asdict(copied), **asdict(users)})
         return
     say(f"{copied.keys} keys and {copied.leases} leases, as they were at revision {copied.revision}")
     if copied.target_revision != copied.revision:
@@ -145,17 +145,14 @@ def _report(result: tuple[Copied, UserCopy | str], *, as_json: bool) -> None:
             f"! {copied.keys_written_since} keys changed at the source afterwards and were not copied: "
             "stop its clients and copy again before any write to the target"
         )
-    if isinstance(users, str):
-        say(f"! failed to copy some or all users and roles: {users}")
-        return
     for kind, names in (("user", users.other_users), ("role", users.other_roles)):
         if names:
             say(f"! only on the target, not deleted: etcdctl {kind} delete NAME ({', '.join(names)})")
     if users.users or users.roles:
         say(f"{len(users.users)} users and {len(users.roles)} roles; passwords cannot be copied")
         say(f"! set their passwords: etcdctl user passwd NAME ({', '.join(users.users)})")
-        if users.is_enabled:
-            say("! then enable authentication, as on the source: etcdctl auth enable")
+    if users.is_enabled:
+        say("authentication is enabled, as at the source")
 
 
 def _print_step(step: str, done: int, total: int) -> None:

@@ -19,7 +19,8 @@ from replog.net.streams import Refused
 
 _aio: Any = grpc.aio
 """grpcio's asyncio API, untyped because its stubs are out of date."""
-KEEPALIVE_SECONDS: Final = 2.0
+KEEPALIVE_SECONDS: Final = 10.0
+"""By default, etcd closes the connection of a client that pings more often than every 5 seconds."""
 KEEPALIVE_TIMEOUT_SECONDS: Final = 2.0
 _WINDOW_BYTES: Final = 4 * 1024 * 1024
 """The HTTP/2 flow control window. With gRPC's default, large messages take nearly twice as long."""

@@ -4,6 +4,7 @@
 
     read      all keys at one revision, in pages
     write     what differs at the target
+    protect   the keys with the source's users, and again after the last write
     follow    later writes, until the caller says to stop
     compare   all keys of both sides
 
@@ -14,7 +15,7 @@ differences are written. In the same way, rerunning an interrupted copy resumes 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
@@ -68,13 +69,18 @@ class Copying:
         self._leases: dict[int, int] = {}
         """The TTLs of the leases that the target has, by ID."""
 
-    async def run(self, enough: asyncio.Event | None = None) -> Copied:
+    async def run(
+        self, enough: asyncio.Event | None = None, protect: Callable[[], Awaitable[None]] | None = None
+    ) -> Copied:
         """Copy the source, and follow its writes until `enough` is set; without it, copy once.
 
+        `protect` runs before the writes are followed, and before clients may use the target.
         Raises `Differs`, `NotACopy` and the errors of `EtcdClient.call`.
         """
         while True:
             reading = await self._fill()
+            if protect is not None and enough is not None:
+                await protect()
             revision = reading.revision
             try:
                 if enough is not None:
@@ -87,6 +93,8 @@ class Copying:
                 break
             self._report("a lease was granted again with a different TTL: rereading all keys", 0, 0)
         at_target = await newest_revision(self._target)
+        if protect is not None:
+            await protect()
         await self._into.finish(leases)
         self._report("copied: clients may use the target now; comparing both sides", 0, 0)
         if reading.revision != revision:

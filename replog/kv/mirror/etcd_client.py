@@ -22,6 +22,8 @@ _ATTEMPT_SECONDS: Final = 15.0
 _PAUSE_SECONDS: Final = 0.2
 _ELSEWHERE: Final = (streams.UNAVAILABLE, streams.DEADLINE_EXCEEDED)
 _TOKEN_ENDED: Final = "invalid auth token"  # noqa: S105 - etcd's error text, not a token
+_NEEDS_LEADER: Final = (("hasleader", "true"),)
+"""Without this, a watch on a member that is cut off from its peers stays open and silent."""
 
 
 class EtcdRefused(CallerError):
@@ -65,7 +67,12 @@ class EtcdClient:
         self._warn = warn
         self._user = user
         self._timeout = timeout
-        self._metadata: Metadata = ()
+        self._token: Metadata = ()
+        self._enabling_auth = asyncio.Lock()
+
+    @property
+    def _metadata(self) -> Metadata:
+        return (*self._token, *_NEEDS_LEADER)
 
     @property
     def where(self) -> str:
@@ -77,9 +84,19 @@ class EtcdClient:
         return self._user[0] if self._user is not None else ""
 
     @property
-    def is_known(self) -> bool:
-        """Whether this client has logged in, which means that the server enforces auth."""
-        return bool(self._metadata)
+    def login(self) -> tuple[str, str] | None:
+        return self._user
+
+    async def enable_auth(self, login: tuple[str, str]) -> None:
+        """Turn authentication on at the server, and continue as this user."""
+        async with self._enabling_auth:
+            request = pb.AuthEnableRequest().SerializeToString()
+            # If the response to a first attempt was lost, the second one needs the login.
+            with ignoring("user name is empty", "permission denied"):
+                await self._retry(
+                    lambda to: to.call("/etcdserverpb.Auth/AuthEnable", request, _ATTEMPT_SECONDS, self._metadata)
+                )
+            self._user, self._token = login, ()
 
     async def call(self, method: str, request: Message, response: type[_M]) -> _M:
         """Call a unary method such as `KV/Range`. Raises `EtcdRefused` or `EtcdUnreachable`.
@@ -111,13 +128,24 @@ class EtcdClient:
                     yield pb.WatchResponse.FromString(response)
 
     async def _attempt(self, send: Callable[[RpcChannel], Awaitable[_T]]) -> _T:
+        """Like `_retry`. A call that `enable_auth` has overtaken is repeated with the new login."""
+        user = self._user
+        try:
+            return await self._retry(send)
+        except EtcdRefused:
+            async with self._enabling_auth:
+                if self._user is user:
+                    raise
+        return await self._retry(send)
+
+    async def _retry(self, send: Callable[[RpcChannel], Awaitable[_T]]) -> _T:
         """Run `send` on a channel, with login and failover. Raises like `call`."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._timeout
         while True:
             channel = self._channels[0]
             try:
-                if self._user is not None and not self._metadata:
+                if self._user is not None and not self._token:
                     await self._log_in(channel, *self._user)
                 return await send(channel)
             except ConnectFailed as error:
@@ -125,8 +153,8 @@ class EtcdClient:
                 if isinstance(error, CertificateRejected):
                     self._warn(failure)
             except Refused as error:
-                if _TOKEN_ENDED in error.text and self._metadata and loop.time() < deadline:
-                    self._metadata = ()
+                if _TOKEN_ENDED in error.text and self._token and loop.time() < deadline:
+                    self._token = ()
                     continue
                 if error.status not in _ELSEWHERE:
                     raise EtcdRefused(channel.address, error.text) from None
@@ -140,7 +168,7 @@ class EtcdClient:
     async def _log_in(self, channel: RpcChannel, name: str, password: str) -> None:
         request = pb.AuthenticateRequest(name=name, password=password)
         answer = await channel.call("/etcdserverpb.Auth/Authenticate", request.SerializeToString(), _ATTEMPT_SECONDS)
-        self._metadata = (("token", pb.AuthenticateResponse.FromString(answer).token),)
+        self._token = (("token", pb.AuthenticateResponse.FromString(answer).token),)
 
     async def __aenter__(self) -> Self:
         return self

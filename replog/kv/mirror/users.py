@@ -1,9 +1,8 @@
-"""Copies users and roles. Passwords cannot be copied, because the API does not expose them."""
+"""Copies users, roles and whether auth is enabled. The API does not expose passwords."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from secrets import token_urlsafe
 
@@ -20,15 +19,24 @@ class UserCopy:
     """Newly created users have random passwords."""
     roles: list[str]
     is_enabled: bool
-    """Whether the source has auth enabled. The copy does not enable it at the target."""
+    """Whether the source has auth enabled, and so the target too."""
     other_users: list[str]
     other_roles: list[str]
     """Users and roles that only the target has. They are kept, since a login may need them."""
 
 
-async def copy_users(source: EtcdClient, target: EtcdClient) -> UserCopy:
+async def check_readable(source: EtcdClient) -> None:
+    """Raise `EtcdRefused` if a copy might get the keys without the permissions that guard them."""
+    try:
+        await _names(source)
+    except EtcdRefused as error:
+        raise EtcdRefused(source.where, f"{error.text}; a copy needs the login of a user with the role root") from None
+
+
+async def copy_users(source: EtcdClient, target: EtcdClient, tell: Callable[[str], None] = lambda _: None) -> UserCopy:
     """Copy all users and roles to the target, with exactly the permissions of the source.
 
+    If the source has auth enabled, the target gets it too, and `tell` is told how to log in there.
     Raises `EtcdRefused` if the client may not read or change them.
     """
     users, roles = await _names(source)
@@ -39,9 +47,9 @@ async def copy_users(source: EtcdClient, target: EtcdClient) -> UserCopy:
     surplus.sort(key=lambda each: (each.role == ROOT, each.name == target.user))  # revoke our own access last
     for request in surplus:
         await _change(target, "UserRevokeRole", request)
-    is_enabled = source.is_known
-    with suppress(EtcdRefused):  # etcd 3.4 has no such method
-        is_enabled = (await source.call("Auth/AuthStatus", pb.AuthStatusRequest(), pb.AuthStatusResponse)).enabled
+    is_enabled = await _has_auth(source)
+    if is_enabled and not await _has_auth(target):
+        await _enable_auth(target, source.login, tell)
     return UserCopy(
         users=users,
         roles=roles,
@@ -49,6 +57,25 @@ async def copy_users(source: EtcdClient, target: EtcdClient) -> UserCopy:
         other_users=sorted({*users_there} - {*users}),
         other_roles=sorted({*roles_there} - {*roles, ROOT}),
     )
+
+
+async def _has_auth(store: EtcdClient) -> bool:
+    with ignoring("unknown method"):
+        return (await store.call("Auth/AuthStatus", pb.AuthStatusRequest(), pb.AuthStatusResponse)).enabled
+    try:  # etcd 3.4 tells only in the error of a login
+        await store.call("Auth/Authenticate", pb.AuthenticateRequest(), pb.AuthenticateResponse)
+    except EtcdRefused as error:
+        return "not enabled" not in error.text
+    return True
+
+
+async def _enable_auth(target: EtcdClient, login: tuple[str, str] | None, tell: Callable[[str], None]) -> None:
+    """Give one user with the role root a known password first, or nobody could log in."""
+    name, password = login or (ROOT, token_urlsafe(16))
+    await _change(target, "UserChangePassword", pb.AuthUserChangePasswordRequest(name=name, password=password))
+    known_as = "its password of the source" if login else f"the password {password}"
+    tell(f"enabling authentication at {target.where}, as at the source; log in there as {name} with {known_as}")
+    await target.enable_auth((name, password))
 
 
 async def _names(store: EtcdClient) -> tuple[list[str], list[str]]:

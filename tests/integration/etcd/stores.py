@@ -57,6 +57,22 @@ class Store(EtcdClient):
                 case _:
                     await self.put(key, b"%d" % number)
 
+    async def protect(self) -> None:
+        """Enable authentication, with the users root and ann, whose password is `old`."""
+        for user in ("root", "ann"):
+            await self.call("Auth/UserAdd", pb.AuthUserAddRequest(name=user, password="old"), pb.AuthResponse)
+        await self.call("Auth/RoleAdd", pb.AuthRoleAddRequest(name="root"), pb.AuthResponse)
+        await self.call("Auth/UserGrantRole", pb.AuthUserGrantRoleRequest(user="root", role="root"), pb.AuthResponse)
+        await self.enable_auth(("root", "old"))
+
+    async def check_protected(self, password: str) -> None:
+        """Only root, with this password, can read the keys."""
+        async with Store(self.address, self.channel) as stranger:
+            with pytest.raises(EtcdRefused, match="user name is empty"):
+                await stranger.content()
+        async with Store(self.address, self.channel, ("root", password)) as root:
+            await root.content()
+
     async def check_logins(self) -> None:
         """After root has got a new password, nobody gets in with an old one, or with none."""
         new = pb.AuthUserChangePasswordRequest(name="root", password="new")

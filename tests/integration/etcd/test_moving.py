@@ -17,6 +17,7 @@ import pytest
 from google.protobuf.message import Message
 
 from replog import ReplogClient
+from replog.cli import main
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import Item
 from replog.kv.errors import NotACopy
@@ -26,6 +27,7 @@ from replog.kv.mirror.reading import changes, read_leases
 from replog.kv.mirror.targets import Adopting, Putting
 from replog.kv.mirror.users import copy_users
 from replog.net.streams import UNAVAILABLE, Refused
+from replog.rpc.channel import channel_options
 from replog.rpc.etcd import api_pb2 as pb
 from tests.integration.cluster_of_nodes import until
 from tests.integration.etcd.etcd_caller import etcd_nodes
@@ -267,6 +269,64 @@ async def test_copied_users_log_in_when_they_have_new_passwords(source: Store, t
     await source.check_logins()
 
 
+@pytest.mark.parametrize("command", ["import", "export"])
+async def test_a_copy_enables_authentication_as_at_its_source(command: str, source: Store, target: Store) -> None:
+    """`source` is the one that may be an etcd, so an export goes to it."""
+    origin, copy = (source, target) if command == "import" else (target, source)
+    await origin.put(b"secret", b"1")
+    await origin.protect()
+    etcd, login = ("--from", "--user") if command == "import" else ("--to", "--replog-user")
+    words = ["etcd", command, etcd, f"http://{source.address}", "-e", target.address, "--certificates", "", login]
+
+    assert await asyncio.to_thread(main.run, [*words, "ann:old"]) == 2
+    assert (await copy.content())[1] == []
+    assert await asyncio.to_thread(main.run, [*words, "root:old"]) == 0
+    await copy.check_protected("old")
+
+
+async def test_a_copy_is_protected_while_it_follows(source: Store, target: Store) -> None:
+    await source.protect()
+    protected, enough = asyncio.Event(), asyncio.Event()
+
+    async def protect() -> None:
+        await copy_users(source, target)
+        protected.set()
+
+    async with adopting(source, target) as copying:
+        work = asyncio.create_task(copying.run(enough, protect))
+        await protected.wait()
+        await target.check_protected("old")
+        await source.put(b"later", b"")
+        enough.set()
+        assert (await work).keys == 1
+
+
+async def test_root_gets_a_known_password_if_the_source_needs_none(source: Store, target: Store) -> None:
+    await source.protect()
+    told: list[str] = []
+
+    await copy_users(SimpleNamespace(call=source.call, login=None), target, told.append)
+
+    await target.check_protected(told[0].rpartition(" ")[2])
+
+
+async def test_calls_and_watches_ask_for_a_member_that_has_a_leader() -> None:
+    sent = []
+
+    async def stream(_path: str, _requests: object, _seconds: object, metadata: Any) -> AsyncIterator[bytes]:
+        sent.append(dict(metadata))
+        yield b""
+
+    client = EtcdClient([SimpleNamespace(stream=stream)])
+    assert [each async for each in client.watch(pb.WatchCreateRequest())] == [pb.WatchResponse()]
+    await client.send_all("Lease/LeaseKeepAlive", [])
+    assert sent == [{"hasleader": "true"}] * 2
+
+
+def test_the_client_pings_less_often_than_etcd_allows() -> None:
+    assert dict(channel_options(1))["grpc.keepalive_time_ms"] > 5000
+
+
 @asynccontextmanager
 async def following(source: Store, target: Store, *, adopts: bool = False) -> AsyncIterator[None]:
     """The body runs when the keys were copied. After it the copy is finished."""
@@ -404,4 +464,5 @@ async def test_an_export_logs_in_at_replog(target: Store) -> None:
         process = await asyncio.create_subprocess_exec(sys.executable, "-m", "replog_program", *command)
 
         assert await process.wait() == 0
-    assert await queue_of(target) == [b"k"]
+    async with Store(target.address, user=("root", "p")) as root:
+        assert await queue_of(root) == [b"k"]

@@ -174,16 +174,12 @@ async def test_a_real_etcd_continues_with_all_that_a_snapshot_has(writes: int, t
 
 
 @needs_etcd
-async def test_restored_users_log_in_when_they_have_new_passwords(tmp_path: Path) -> None:
+async def test_a_restored_etcd_keeps_authentication_and_passwords(tmp_path: Path) -> None:
     file, directory = str(tmp_path / "file"), tmp_path / "restored"
     async with replog_store() as store:
-        for user in ("root", "ann"):
-            await store.call("Auth/UserAdd", pb.AuthUserAddRequest(name=user, password="old"), pb.AuthResponse)
-        root = pb.AuthUserGrantRoleRequest(user="root", role="root")
-        await store.call("Auth/UserGrantRole", root, pb.AuthResponse)
-        await run(ETCDCTL, "--endpoints", store.address, "snapshot", "save", file)
+        await store.protect()
+        await run(ETCDCTL, "--endpoints", store.address, "--user", "root:old", "snapshot", "save", file)
     await run(READER, "snapshot", "restore", file, "--data-dir", str(directory))
 
     async with etcd_store(directory) as restored:
-        await restored.content()
-        await restored.check_logins()
+        await restored.check_protected("old")

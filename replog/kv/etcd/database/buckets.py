@@ -12,7 +12,8 @@
 Integers are big-endian. The cluster, member and alarm buckets stay empty, because a restore creates
 a new cluster.
 
-Users are exported without passwords, which etcd hashes differently, and auth is disabled.
+Users keep the hashes of their passwords, and auth stays enabled. etcd verifies only bcrypt hashes,
+so it refuses the login of a user whose hash is scrypt (`replog.kv.etcd.services.auth`).
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ def write_database(snapshot: StoreSnapshot, term: Term, file: IO[bytes]) -> None
     if head.compacted:
         compacted = _revision.pack(head.compacted, b"_", 0)
         meta |= {b"scheduledCompactRev": compacted, b"finishedCompactRev": compacted}
-    auth = {b"authEnabled": b"\0", b"authRevision": _number.pack(head.auth.revision)}
+    auth = {b"authEnabled": bytes([head.auth.is_on]), b"authRevision": _number.pack(head.auth.revision)}
     buckets: dict[bytes, Iterable[tuple[bytes, bytes]]] = {
         b"alarm": (),
         b"auth": sorted(auth.items()),
@@ -82,7 +83,8 @@ def _lease(lease: StoredLease) -> tuple[bytes, bytes]:
 def _users(auth: Auth) -> Iterator[tuple[bytes, bytes]]:
     for user in auth.users.values():
         name = user.name.encode()
-        yield name, stored.User(name=name, roles=user.roles, options=pb.UserAddOptions()).SerializeToString()
+        record = stored.User(name=name, password=user.password, roles=user.roles, options=pb.UserAddOptions())
+        yield name, record.SerializeToString()
 
 
 def _roles(auth: Auth) -> Iterator[tuple[bytes, bytes]]:

@@ -1,7 +1,7 @@
 """Converts an etcd database (3.4 to 3.6) into a snapshot of the key-value store.
 
 `replog.kv.etcd.database.buckets` describes the schema. Members and alarms are not imported, because
-a restore creates a new cluster. Passwords stay bcrypt hashes until they are changed.
+a restore creates a new cluster.
 """
 
 from __future__ import annotations

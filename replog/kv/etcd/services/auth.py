@@ -29,6 +29,10 @@ _SALT_BYTES: Final = 16
 _BCRYPT: Final = re.compile(rb"\$2[abxy]\$[0-9]{2}\$[./A-Za-z0-9]{53}")
 _BCRYPT_BYTES_MAX: Final = 72
 """bcrypt ignores the rest of a password."""
+_BCRYPT_ROUNDS: Final = 10
+"""etcd's default."""
+_NO_PASSWORD: Final = b"$2a$%d$" % _BCRYPT_ROUNDS + b"." * 53
+"""A hash that matches no password, and takes as long to check as any other."""
 _CONCURRENT_HASHES: Final = 2
 """Concurrent login hashes. The other executor threads stay free for resolving peer addresses."""
 _PERMISSIONS: Final = {
@@ -68,7 +72,7 @@ class AuthService(Handlers):
             raise Refused(*errors.AUTH_OFF)
         user = api.store.auth.users.get(request.name)
         # Hash for unknown users too, so that timing does not reveal which names exist.
-        known = user.password if user is not None and user.password else bytes(_SALT_BYTES)
+        known = user.password if user is not None and user.password else _NO_PASSWORD
         async with self._hashing:
             is_right = await _matches(request.password, known)
         current = api.store.auth.users.get(request.name)  # the password may have changed meanwhile
@@ -117,13 +121,10 @@ async def _command_of(request: Message) -> AuthCommand:
         return _COMMANDS[type(request)](request)
     if request.hashedPassword:
         raise Refused(streams.INVALID_ARGUMENT, "etcdserver: a hashed password cannot be taken; give the password")
-    salt = secrets.token_bytes(_SALT_BYTES)
     if isinstance(request, pb.AuthUserAddRequest):
-        return commands.AddUser(
-            request.name, b"" if request.options.no_password else await _hashed(request.password, salt)
-        )
+        return commands.AddUser(request.name, b"" if request.options.no_password else await _new_hash(request.password))
     # As in etcd, an empty password disables login by password.
-    return commands.ChangePassword(request.name, await _hashed(request.password, salt) if request.password else b"")
+    return commands.ChangePassword(request.name, await _new_hash(request.password) if request.password else b"")
 
 
 def _permission_in(request: pb.AuthRoleGrantPermissionRequest) -> Permission:
@@ -136,8 +137,14 @@ def _permission_in(request: pb.AuthRoleGrantPermissionRequest) -> Permission:
     return Permission(given.key, given.range_end, reads, writes)
 
 
+async def _new_hash(password: str) -> bytes:
+    """Use bcrypt, which etcd can verify after a restore, unless it would ignore a part."""
+    if len(data := password.encode()) > _BCRYPT_BYTES_MAX:
+        return await _hashed(password, secrets.token_bytes(_SALT_BYTES))
+    return await asyncio.to_thread(bcrypt.hashpw, data, bcrypt.gensalt(_BCRYPT_ROUNDS, b"2a"))
+
+
 async def _matches(password: str, known: bytes) -> bool:
-    """Users that were restored from an etcd snapshot have its bcrypt hashes."""
     if not _BCRYPT.fullmatch(known):
         return hmac.compare_digest(await _hashed(password, known[:_SALT_BYTES]), known)
     try:
