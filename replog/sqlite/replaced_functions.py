@@ -132,7 +132,7 @@ class ReplacedFunctions:
         return size
 
     def _date(self, name: str, *given: object) -> Any:
-        if name in self._stored and reads_clock(name, given):
+        if name in self._stored and self._host.mode == "command" and reads_clock(name, given):
             self.refuse(
                 f"non-deterministic use of {name}() in an index, a CHECK constraint or a generated column, as SQLite"
                 " does: its value would go stale; replace that definition, or the text 'now' in the row"

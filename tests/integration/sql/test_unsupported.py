@@ -112,3 +112,12 @@ def test_the_import_of_a_parent_key_that_is_not_unique_needs_version_13(connect,
         with pytest.raises(sqlite3.OperationalError, match=r"foreign key mismatch.*version 13.*a unique index"):
             import_file(db, tmp_path / "in.db")
         assert column(db, "SELECT name FROM sqlite_master WHERE name = 'c'") == []
+
+
+def test_a_row_cannot_put_the_clock_into_an_index_but_a_read_may_use_it(auto, connect):
+    auto.execute("CREATE INDEX days ON other (date(v))")
+    with pytest.raises(sqlite3.ProgrammingError, match="non-deterministic use of date"):
+        auto.execute("INSERT INTO other VALUES (?)", ["now"])
+    with connect() as db:
+        db.execute("INSERT INTO other VALUES (?)", ["2020-01-01"])
+        assert db.execute("SELECT count(*) FROM other WHERE date(v) < date('now')").fetchall() == [(1,)]
