@@ -10,6 +10,7 @@ from typing import Annotated, Final
 import typer
 
 from replog.cli import values
+from replog.cli.exit_codes import NegativeAnswer
 from replog.cli.groups import Commands
 from replog.cli.options import ClusterOptions, Where
 from replog.cli.output import JSON_OPTION, Form, emit_one, print_progress, print_warning, say
@@ -88,7 +89,7 @@ def import_(
             into = Putting(nodes, replaces=True) if options.replace else Adopting(store, nodes)
             return await _copy(etcd, nodes, Copying(etcd, nodes, into, _print_step), follow=options.follow)
 
-    _report(asyncio.run(copy()), as_json=as_json)
+    _conclude(*asyncio.run(copy()), as_json=as_json)
 
 
 @app.command(short_help="Copy a replog cluster into a running etcd.")
@@ -115,7 +116,7 @@ def export(
                 follow=options.follow,
             )
 
-    _report(asyncio.run(copy()), as_json=as_json)
+    _conclude(*asyncio.run(copy()), as_json=as_json)
 
 
 async def _copy(source: EtcdClient, target: EtcdClient, copying: Copying, *, follow: bool) -> tuple[Copied, UserCopy]:
@@ -131,8 +132,16 @@ async def _copy(source: EtcdClient, target: EtcdClient, copying: Copying, *, fol
     return await copying.run(stop, protect), copies[-1]
 
 
-def _report(result: tuple[Copied, UserCopy], *, as_json: bool) -> None:
-    copied, users = result
+def _conclude(copied: Copied, users: UserCopy, *, as_json: bool) -> None:
+    _report(copied, users, as_json=as_json)
+    if copied.keys_written_since:
+        raise NegativeAnswer(
+            f"{copied.keys_written_since} keys changed at the source afterwards and were not copied: "
+            "stop its clients and copy again before any write to the target"
+        )
+
+
+def _report(copied: Copied, users: UserCopy, *, as_json: bool) -> None:
     if as_json:
         emit_one(Form.JSON, {**asdict(copied), **asdict(users)})
         return
@@ -140,11 +149,6 @@ def _report(result: tuple[Copied, UserCopy], *, as_json: bool) -> None:
     if copied.target_revision != copied.revision:
         say(f"the target is at revision {copied.target_revision}: restart clients that cache revisions")
     say(f"both sides have the same: sha256 {copied.digest}")
-    if copied.keys_written_since:
-        say(
-            f"! {copied.keys_written_since} keys changed at the source afterwards and were not copied: "
-            "stop its clients and copy again before any write to the target"
-        )
     for kind, names in (("user", users.other_users), ("role", users.other_roles)):
         if names:
             say(f"! only on the target, not deleted: etcdctl {kind} delete NAME ({', '.join(names)})")

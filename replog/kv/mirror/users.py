@@ -60,8 +60,11 @@ async def copy_users(source: EtcdClient, target: EtcdClient, tell: Callable[[str
 
 
 async def _has_auth(store: EtcdClient) -> bool:
-    with ignoring("unknown method"):
+    try:
         return (await store.call("Auth/AuthStatus", pb.AuthStatusRequest(), pb.AuthStatusResponse)).enabled
+    except EtcdRefused as error:
+        if "unknown method" not in error.text:
+            raise
     try:  # etcd 3.4 tells only in the error of a login
         await store.call("Auth/Authenticate", pb.AuthenticateRequest(), pb.AuthenticateResponse)
     except EtcdRefused as error:

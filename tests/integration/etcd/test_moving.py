@@ -284,6 +284,24 @@ async def test_a_copy_enables_authentication_as_at_its_source(command: str, sour
     await copy.check_protected("old")
 
 
+async def test_an_import_that_has_missed_a_write_fails_until_it_is_repeated(
+    source: Store, target: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    words = ["etcd", "import", "--from", f"http://{source.address}", "-e", target.address, "--certificates", ""]
+    loop, finish = asyncio.get_running_loop(), Adopting.finish
+
+    async def finish_late(self: Adopting, leases: Any) -> None:
+        await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(source.put(b"late", b""), loop))
+        await finish(self, leases)
+
+    await source.put(b"early", b"")
+    with monkeypatch.context() as patch:
+        patch.setattr(Adopting, "finish", finish_late)
+        assert await asyncio.to_thread(main.run, words) == 1
+    assert await asyncio.to_thread(main.run, words) == 0
+    assert await target.content() == await source.content()
+
+
 async def test_a_copy_is_protected_while_it_follows(source: Store, target: Store) -> None:
     await source.protect()
     protected, enough = asyncio.Event(), asyncio.Event()
