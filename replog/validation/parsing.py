@@ -300,6 +300,10 @@ def path(source: str, value: object) -> str:
     assert isinstance(value, str)
     if "\0" in text:
         raise ConfigError(source, value, "a path without a NUL character")
+    try:
+        os.fsencode(text)
+    except UnicodeEncodeError as error:
+        raise ConfigError(source, value, f"a path that {error.encoding} can encode; set PYTHONUTF8=1") from None
     meant = os.path.expanduser(re.sub(r"^\$(HOME|\{HOME\})(?=/|$)", "~", text))
     if os.path.lexists(value):
         if meant != value:

@@ -191,6 +191,12 @@ def test_a_directory_that_an_earlier_release_made_under_the_literal_name_stays_i
     assert "exists under exactly that name" in caplog.text
 
 
+def test_a_path_that_the_locale_cannot_encode_is_refused(monkeypatch):
+    monkeypatch.setattr("os.fsencode", lambda path: str(path).encode("ascii"))
+    with pytest.raises(ConfigError, match=r"data_dir.*ascii.*PYTHONUTF8"):
+        loaded('[node]\ndata_dir = "Köln"')
+
+
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("ending", ["\r\n", "\r"])
 def test_a_file_is_read_however_it_was_saved(encoding, ending):
