@@ -193,8 +193,8 @@ def test_a_directory_that_an_earlier_release_made_under_the_literal_name_stays_i
 
 def test_a_path_that_the_locale_cannot_encode_is_refused(monkeypatch):
     monkeypatch.setattr("os.fsencode", lambda path: str(path).encode("ascii"))
-    with pytest.raises(ConfigError, match=r"data_dir.*ascii.*PYTHONUTF8"):
-        loaded('[node]\ndata_dir = "Köln"')
+    with pytest.raises(ConfigError, match=r"DATA_DIR.*ascii.*PYTHONUTF8"):
+        load(None, NEEDED | {"REPLOG_DATA_DIR": "Köln"})
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
