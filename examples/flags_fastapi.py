@@ -33,7 +33,9 @@ name, port, *members = sys.argv[1:]
 addresses = dict(member.split("=") for member in members)
 flags, app = Flags(), FastAPI()
 cluster = replog.ClusterConfig(cluster_id="flags", initial_members=addresses)
-node = replog.Node(cluster, replog.NodeConfig(node_id=name, data_dir=name, bind_address=addresses[name]), flags)
+# `insecure` lets every process on this machine in. In production, pass `certificates` instead.
+config = replog.NodeConfig(node_id=name, data_dir=name, bind_address=addresses[name], insecure=True)
+node = replog.Node(cluster, config, flags)
 PAGE = "<pre id=now></pre><script>new EventSource('live').onmessage = event => now.textContent = event.data</script>"
 app.get("/")(lambda: HTMLResponse(PAGE))
 

@@ -52,7 +52,8 @@ def unbatched(stream: Iterable[pb.Replies]) -> Iterator[pb.Reply]:
 
 async def main(directory: str) -> None:
     cluster = ClusterConfig(initial_members={"n1": "127.0.0.1:0"})  # one node, on any free port
-    config = NodeConfig(node_id="n1", data_dir=directory, bind_address="127.0.0.1:0")
+    # `insecure` lets every local process in. In production, pass `certificates`.
+    config = NodeConfig(node_id="n1", data_dir=directory, bind_address="127.0.0.1:0", insecure=True)
     async with Node(cluster, config, KeyValueStore()) as node:
         await node.read_barrier()  # waits until the node is the leader
         print(await asyncio.to_thread(put_and_get, node.bound_address))

@@ -22,7 +22,8 @@ name, port, *members = sys.argv[1:]
 addresses = dict(member.split("=") for member in members)
 mails = Queue[str]()
 cluster = replog.ClusterConfig(cluster_id="jobs", initial_members=addresses)
-config = replog.NodeConfig(node_id=name, data_dir=name, bind_address=addresses[name])
+# `insecure` lets every process on this machine in. In production, pass `certificates` instead.
+config = replog.NodeConfig(node_id=name, data_dir=name, bind_address=addresses[name], insecure=True)
 app = Flask(__name__)
 
 

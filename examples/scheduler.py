@@ -33,7 +33,8 @@ class Runs(replog.Replicated):
 async def main(name: str, addresses: dict[str, str]) -> None:
     runs = Runs()
     cluster = replog.ClusterConfig(cluster_id="scheduler", initial_members=addresses)
-    config = replog.NodeConfig(node_id=name, data_dir=name, bind_address=addresses[name])
+    # `insecure` lets every local process in. In production, pass `certificates`.
+    config = replog.NodeConfig(node_id=name, data_dir=name, bind_address=addresses[name], insecure=True)
     async with replog.Node(cluster, config, runs) as node:
         async for leading in node.election("scheduler", ttl=5):
             while leading:

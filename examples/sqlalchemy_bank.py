@@ -56,6 +56,7 @@ if __name__ == "__main__":
     else:
         cluster = ClusterConfig(cluster_id="bank", initial_members={"me": "127.0.0.1:0"})  # one node, on any free port
         with tempfile.TemporaryDirectory() as directory:
-            config = NodeConfig(node_id="me", data_dir=directory, bind_address="127.0.0.1:0")
+            # `insecure` lets every local process in. In production, pass `certificates`.
+            config = NodeConfig(node_id="me", data_dir=directory, bind_address="127.0.0.1:0", insecure=True)
             with Node(cluster, config, SQLService()) as node:
                 main(f"sqlite+replog://{node.bound_address}")

@@ -43,10 +43,11 @@ def free_address() -> str:
 async def main(directory: str) -> None:
     addresses = {name: free_address() for name in ("a", "b", "c")}
     cluster = ClusterConfig(cluster_id="three", initial_members=addresses)
-    nodes = {
-        name: Node(cluster, NodeConfig(node_id=name, data_dir=f"{directory}/{name}", bind_address=address), Register())
-        for name, address in addresses.items()
-    }
+    nodes = {}
+    for name, address in addresses.items():
+        # `insecure` lets every local process in. In production, pass `certificates`.
+        config = NodeConfig(node_id=name, data_dir=f"{directory}/{name}", bind_address=address, insecure=True)
+        nodes[name] = Node(cluster, config, Register())
     await asyncio.gather(*(node.start() for node in nodes.values()))
 
     async with ReplogClient(list(addresses.values()), cluster_id="three") as client:

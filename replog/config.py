@@ -363,8 +363,15 @@ class NodeConfig:
     """PEM file with the certificate authorities (CAs) trusted to sign node and client
     certificates.
     """
+    insecure: bool = field(default=False, repr=False)
+    """Serve peers and clients without certificates, on a loopback address.
+
+    Any process on the machine can then read and change all data. Without this choice, a node that
+    has no certificates serves only the program that embeds it. In a configuration file, the setting
+    belongs under `[process]`.
+    """
     insecure_anywhere: bool = False
-    """Allow plaintext on a non-loopback address.
+    """Allow plaintext on any address.
 
     Anyone who can connect can then read and change all data, without authentication.
     """
@@ -648,6 +655,21 @@ class NodeConfig:
                     f"127.0.0.1 or [::1] without certificates; create them (`replog cert node {self.node_id}`) and set "
                     "`certificates`, or set `insecure_anywhere`, which gives anyone who can connect full access",
                 )
+
+    @property
+    def serves_others(self) -> bool:
+        """Whether the node may accept peers and clients, and not only its own program's calls."""
+        return self.certificate_files is not None or self.insecure or self.insecure_anywhere
+
+    def check_serves_peers(self) -> None:
+        """Raise `ConfigError` unless the node may be one of several members."""
+        if not self.serves_others:
+            raise ConfigError(
+                "certificates",
+                "",
+                f"a directory from `replog cert node {self.node_id}`, because the node has peers; or insecure=True in "
+                "NodeConfig, which gives every process on this machine full access",
+            )
 
     @property
     def certificate_files(self) -> CertificateFiles | None:

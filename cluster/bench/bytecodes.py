@@ -86,7 +86,7 @@ def _measure(directory: str, in_flight: int) -> dict[str, list[_TracedNode]]:
     members = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(free_ports(3))}
     cluster, clock, nodes = replog.ClusterConfig(initial_members=members), _Clock(), []
     for name, address in members.items():
-        config = replog.NodeConfig(node_id=name, data_dir=f"{directory}/{name}", bind_address=address)
+        config = replog.NodeConfig(node_id=name, data_dir=f"{directory}/{name}", bind_address=address, insecure=True)
         nodes.append(_TracedNode(replog.Node(cluster, config, CommandCounter(), clock=clock), clock))
         nodes[-1].run(nodes[-1].node.start())
     for each in nodes:

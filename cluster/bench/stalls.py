@@ -95,7 +95,11 @@ async def _serve(where: str, address: str, pipe: Connection) -> None:
 
     # By default a connection may have 128 MiB waiting, and all keys with their values are more.
     config = NodeConfig(
-        node_id="n1", data_dir=f"{where}/n1", bind_address=address, caller_bytes_max=2 * CALLER_BYTES_DEFAULT
+        node_id="n1",
+        data_dir=f"{where}/n1",
+        bind_address=address,
+        caller_bytes_max=2 * CALLER_BYTES_DEFAULT,
+        insecure=True,
     )
     async with Node(ClusterConfig(initial_members={"n1": address}), config, KeyValueStore(), services=services) as node:
         await node.read_barrier()

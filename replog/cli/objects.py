@@ -118,7 +118,7 @@ def _ask(request: Request, method: str, path: str, body: bytes = b"", key: str =
                 reason, may_have_run = str(error), may_have_run or isinstance(error, NoResponse)
             else:
                 if status == HTTPStatus.FORBIDDEN and certificates is None:
-                    raise PeerRefused(f"{address}: {needs_certificate()}")
+                    raise PeerRefused(f"{address}: {needs_certificate(data.decode(errors='replace'))}")
                 content = _content(address, status, data)
                 if status == HTTPStatus.OK:
                     return content

@@ -60,7 +60,9 @@ def _serve(directory: str) -> None:
 
     # The only member never connects to itself, so its listed address need not be the real one.
     cluster = ClusterConfig(cluster_id="django-test", initial_members={"test": "127.0.0.1:1"}, tick_ms=20)
-    config = NodeConfig(node_id="test", data_dir=f"{directory}/data", bind_address="127.0.0.1:0", preallocate=False)
+    config = NodeConfig(
+        node_id="test", data_dir=f"{directory}/data", bind_address="127.0.0.1:0", insecure=True, preallocate=False
+    )
     with Node(cluster, config, SQLService()) as node:
         print(node.bound_address, flush=True)  # noqa: T201 - for the parent
         sys.stdin.read()

@@ -23,6 +23,7 @@ from replog.net.frames import FramedConnection
 from replog.net.scheduling import HandshakeQueue
 from replog.net.tls import TlsLayer
 from replog.net.transports import switch_protocol
+from replog.security.callers import UNINVITED
 from replog.security.discovery import nearby
 from replog.security.identity import CERTIFIED_NAME
 from replog.security.trust import Credential, TrustStore, parse_peer_certificate
@@ -111,7 +112,7 @@ async def dial(
     except ConnectFailed as error:
         transport.abort()
         if certificates is None and error.status == HTTPStatus.FORBIDDEN:
-            raise CertificateRejected(f"{address}: {needs_certificate()}", error.status) from None
+            raise CertificateRejected(f"{address}: {needs_certificate(str(error))}", error.status) from None
         raise
     except BaseException:
         transport.abort()
@@ -449,11 +450,13 @@ class _AnyResponse(_HttpClient):
         self._complete(bytes(self._body))
 
 
-def needs_certificate() -> str:
-    """The message for a client that presented no certificate.
+def needs_certificate(refusal: str) -> str:
+    """The message for a client that presented no certificate, and got `refusal` from the node.
 
     A certificate found nearby may belong to another cluster, so it is only suggested.
     """
+    if UNINVITED.flaw in refusal:  # no certificate would help
+        return UNINVITED.flaw
     found = nearby()
     if not found:
         return (

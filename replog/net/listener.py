@@ -65,11 +65,13 @@ class Listener:
         certificates: Certificates | None = None,
         slots: ConnectionSlots | None = None,
         audit: AuditLog | None = None,
+        plain_text_caller: Principal = TRUSTED,
     ) -> None:
         """Without `http2`, HTTP/2 connections are refused.
 
         With `certificates`, plain-text connections get only HTTP/1.1. The client is authenticated
         (`ConnectionSlot.caller`) before its first request; authorization is up to the handlers.
+        Without them, every client is `plain_text_caller`.
         """
         self.slots = slots if slots is not None else ConnectionSlots()
         self._handle = handle
@@ -85,7 +87,7 @@ class Listener:
         self._servers: list[tuple[asyncio.Server, str]] = []
         """Each with the address that was asked for."""
         self.is_stopping = False
-        self.caller = TRUSTED if certificates is None else ANONYMOUS
+        self.caller = plain_text_caller if certificates is None else ANONYMOUS
         """The identity of a connection before it has presented a certificate."""
 
     async def bind(self, address: str, only: MakeProtocol | None = None) -> str:

@@ -23,6 +23,7 @@ from replog.node.driver.ticker import Ticker
 from replog.node.driver.watchdog import Watchdog
 from replog.node.troubles import Troubles
 from replog.security.audit import AuditLog
+from replog.security.callers import TRUSTED, UNINVITED
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.transport import PeerTransport, WireLimits
 from replog.transport.interface import Handshake
@@ -89,6 +90,7 @@ class Host:
             certificates=self.certificates,
             slots=ConnectionSlots(connections_max, self._config.caller_bytes_max),
             audit=self.audit,
+            plain_text_caller=TRUSTED if self._config.serves_others else UNINVITED,
         )
         self.listeners.append(listener)
         return await listener.bind(address)

@@ -108,16 +108,16 @@ class Node(EmbeddedAccess):
         - `clock`: monotonic seconds, for an event loop with virtual time.
 
         Raises `ConfigError` if the two configurations conflict, or if a node without certificates
-        would be reachable from other machines (unless `insecure_anywhere` is set). Raises
-        `WrongClass` for objects that cannot be encoded.
+        has peers (unless `insecure` is set) or would be reachable from other machines (unless
+        `insecure_anywhere` is set). Raises `WrongClass` for objects that cannot be encoded.
         """
         check_type("cluster", cluster, ClusterConfig)
         check_type("config", config, NodeConfig)
         state_machine = as_state_machine(state_machine)
         config.check_seeds(cluster)
-        if open_storage is None and not hard_state.exists(OS_FILE_SYSTEM, config.directory):
-            _check_is_initial_member(cluster, config)  # before the directory is created
         config.check_plain_text()
+        if open_storage is None and not hard_state.exists(OS_FILE_SYSTEM, config.directory):
+            _check_first_start(cluster, config)  # before the directory is created
         self.cluster = cluster
         self.config = config
         self.state_machine = state_machine
@@ -192,7 +192,9 @@ class Node(EmbeddedAccess):
                 raise DirectoryLocked(error.path, error.pid, _ONE_NODE_PER_DIRECTORY) from None
             raise
         if not replica.core.last_index:
-            _check_is_initial_member(self.cluster, self.config)
+            _check_first_start(self.cluster, self.config)
+        elif replica.core.membership.members.keys() != {config.node_id}:
+            config.check_serves_peers()
         await self._group.services.lifecycles.start()
         services = self._services(self) if self._services is not None else None
         self._join_service = joins = JoinService(self._group, self._joiner, host.audit)
@@ -685,9 +687,11 @@ class Node(EmbeddedAccess):
         return self._endpoints.bound_address
 
 
-def _check_is_initial_member(cluster: ClusterConfig, config: NodeConfig) -> None:
+def _check_first_start(cluster: ClusterConfig, config: NodeConfig) -> None:
     """Only for a node without a log; otherwise the membership comes from the log."""
     if cluster.initial_members and config.node_id not in cluster.initial_members:
         known = ", ".join(sorted(cluster.initial_members))
         allowed = f"one of initial_members: {known}; or no initial_members to join a running cluster"
         raise ConfigError("node_id", config.node_id, allowed)
+    if len(cluster.initial_members) != 1:
+        config.check_serves_peers()

@@ -151,6 +151,8 @@ async def change_membership(
     core = group.running().replica.core
     for change in changes:
         check_change(change, core.membership.members)
+        if change.node != group.config.node_id:
+            group.config.check_serves_peers()
     if (
         core.is_leader
         and len(core.membership.all_voters) > 1

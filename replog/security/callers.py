@@ -19,7 +19,7 @@ class Principal:
     is_trusted: bool = False
     """The node runs without TLS, so every caller has full access."""
     flaw: str = ""
-    """Why the presented certificate is invalid; empty if it is not."""
+    """Why the caller is refused, such as an invalid certificate; empty if none is known."""
     etcd_user: str = ""
     """The user whose etcd token came with a call. It is set only for the audit log."""
 
@@ -35,3 +35,8 @@ class Principal:
 
 ANONYMOUS: Final = Principal()
 TRUSTED: Final = Principal(is_trusted=True)
+UNINVITED: Final = Principal(
+    flaw="this node serves only the program that embeds it. To let others in, set `certificates` in its NodeConfig, "
+    "or `insecure=True`, which gives every process on its machine full access"
+)
+"""Every caller of a node that has neither certificates nor the permission to run without them."""

@@ -108,7 +108,8 @@ class ProcessConfig:
     insecure: bool = False
     """Allow a node without certificates to serve plaintext, with no authentication.
 
-    It is limited to loopback addresses unless the node's `insecure_anywhere` is also set.
+    It is limited to loopback addresses unless the node's `insecure_anywhere` is also set. An
+    embedded node takes it as `NodeConfig(insecure=True)`.
     """
 
     def __post_init__(self) -> None:
@@ -254,6 +255,7 @@ def load(path: str | None, environment: Mapping[str, str]) -> Configuration:
     if not is_given("memory_limit_from_cgroup"):
         node = replace(node, memory_limit_from_cgroup=True)
     process = _section("process", ProcessConfig, document, path, environment)
+    node = replace(node, insecure=process.insecure)
     etcd = _section("etcd", EtcdOptions, document, path, environment)
     return Configuration(cluster=cluster, node=node, process=process, etcd=etcd)
 

@@ -48,7 +48,9 @@ NEW = [
 def replies(tmp_path):
     async def exchange(machine, version, requests):
         cluster = ClusterConfig(initial_members={"n1": "127.0.0.1:7000"}, tick_ms=2)
-        async with Node(cluster, NodeConfig(node_id="n1", data_dir=tmp_path, preallocate=False), machine) as node:
+        async with Node(
+            cluster, NodeConfig(node_id="n1", data_dir=tmp_path, preallocate=False, insecure=True), machine
+        ) as node:
             await until(lambda: node.status().leader is not None)  # its first sync may be slow
             await node.read_barrier()
             async with grpc.aio.insecure_channel(node.bound_address, [("grpc.enable_http_proxy", 0)]) as channel:

@@ -49,7 +49,9 @@ def script(tmp_path, monkeypatch):
 
     async def back_up():
         cluster = replog.ClusterConfig(initial_members={"node1": address})
-        config = replog.NodeConfig(node_id="node1", data_dir=str(tmp_path / "data"), bind_address=address)
+        config = replog.NodeConfig(
+            node_id="node1", data_dir=str(tmp_path / "data"), bind_address=address, insecure=True
+        )
         async with replog.Node(cluster, config, stock := module.Stock()) as node:
             await node.call(stock.take, 1)
             await node.take_snapshot()
@@ -222,7 +224,11 @@ def back_up_one_command(directory, source, name):
     async def back_up():
         cluster = replog.ClusterConfig(initial_members={"node1": "127.0.0.1:1"})
         config = replog.NodeConfig(
-            node_id="node1", data_dir=str(directory / "one"), bind_address="127.0.0.1:0", code_version="1"
+            node_id="node1",
+            data_dir=str(directory / "one"),
+            bind_address="127.0.0.1:0",
+            code_version="1",
+            insecure=True,
         )
         async with replog.Node(cluster, config, module[name]()) as node:
             await node.propose(b"first")

@@ -56,7 +56,9 @@ async def restored(directory, source, *, backup_to="", **point):
     """The items of a new cluster that was restored from `source`."""
     address = f"127.0.0.1:{free_ports(1)[0]}"
     cluster = ClusterConfig(cluster_id="local", initial_members={"new": address})
-    config = NodeConfig(node_id="new", data_dir=directory, bind_address=address, preallocate=False, backup_to=backup_to)
+    config = NodeConfig(
+        node_id="new", data_dir=directory, bind_address=address, preallocate=False, backup_to=backup_to, insecure=True
+    )
     await asyncio.to_thread(lambda: restore_node(plan_restore(source, **point), cluster, config, force=True))
     async with Node(cluster, config, KeyValueStore()) as node:
         await node.read_barrier()
@@ -145,7 +147,7 @@ async def test_every_point_matches_the_acknowledged_history(s3, make_cluster, tm
 
 async def test_a_backup_of_several_parts_appears_whole_or_not_at_all(s3, tmp_path):
     address = f"127.0.0.1:{free_ports(1)[0]}"
-    config = NodeConfig(node_id="n1", data_dir=tmp_path / "n1", bind_address=address)
+    config = NodeConfig(node_id="n1", data_dir=tmp_path / "n1", bind_address=address, insecure=True)
     values = {b"k%d" % number: Random(number).randbytes(MIB) for number in range(20)}
 
     def interrupt(_done, size_bytes):

@@ -16,7 +16,7 @@ from replog import ClusterConfig, NodeConfig, blocking
 from tests.unit.objects.samples import Flags
 
 cluster = ClusterConfig(initial_members={"n1": "127.0.0.1:0"})
-node = blocking.Node(cluster, NodeConfig(node_id="n1", data_dir=sys.argv[1]), Flags())
+node = blocking.Node(cluster, NodeConfig(node_id="n1", data_dir=sys.argv[1], insecure=True), Flags())
 node.start()
 client = blocking.ReplogClient([node.bound_address])
 client.call(Flags().put, "dark", True)
@@ -50,7 +50,7 @@ from tests.integration.cluster_of_nodes import free_ports
 members = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(free_ports(3), 1)}
 nodes = {}
 for name, address in members.items():
-    config = NodeConfig(node_id=name, data_dir=f"{sys.argv[1]}/{name}", bind_address=address)
+    config = NodeConfig(node_id=name, data_dir=f"{sys.argv[1]}/{name}", bind_address=address, insecure=True)
     nodes[name] = blocking.Node(ClusterConfig(initial_members=members), config, Flags())
     nodes[name].start()
 nodes["n1"].call(Flags().put, "dark", True)

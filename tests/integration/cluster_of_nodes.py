@@ -57,7 +57,7 @@ class NodeCluster:
         settings = {"node_id": name, "data_dir": f"memory/{name}", "bind_address": address, **self.settings}
         if self.authority is not None:
             settings["certificates"] = os.path.dirname(self.authority.node(name).certificate)
-        return NodeConfig(**settings)
+        return NodeConfig(insecure=True, **settings)
 
     async def start(self, name: str) -> Node:
         def open_storage(cluster: ClusterConfig, config: NodeConfig) -> Storage:

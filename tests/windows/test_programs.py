@@ -108,7 +108,7 @@ async def test_up_serves_until_ctrl_c(tmp_path, capsys):
 async def test_a_port_that_is_in_use_is_refused(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as other:
         address = f"127.0.0.1:{other.getsockname()[1]}"
-        config = replog.NodeConfig(node_id="n1", data_dir=str(tmp_path), bind_address=address)
+        config = replog.NodeConfig(node_id="n1", data_dir=str(tmp_path), bind_address=address, insecure=True)
         with pytest.raises(PortTaken):
             async with replog.Node(replog.ClusterConfig(initial_members={"n1": address}), config, KeyValueStore()):
                 pass

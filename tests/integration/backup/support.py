@@ -98,7 +98,9 @@ def pass_time(node, seconds):
 def real_node(directory, machine=Register, **settings):
     """A single node with a data directory."""
     cluster = ClusterConfig(initial_members={"n1": "127.0.0.1:0"})
-    return Node(cluster, NodeConfig(node_id="n1", data_dir=directory, preallocate=False, **settings), machine())
+    return Node(
+        cluster, NodeConfig(node_id="n1", data_dir=directory, preallocate=False, insecure=True, **settings), machine()
+    )
 
 
 def corrupt_snapshot(directory):

@@ -21,7 +21,9 @@ async def cluster_of(directory, size, machine, plan=None):
     members = {f"n{at}": f"127.0.0.1:{port}" for at, port in enumerate(free_ports(size))}
     cluster, nodes = ClusterConfig(initial_members=members), []
     for name, address in members.items():
-        config = NodeConfig(node_id=name, data_dir=directory / name, bind_address=address, preallocate=False)
+        config = NodeConfig(
+            node_id=name, data_dir=directory / name, bind_address=address, preallocate=False, insecure=True
+        )
         if plan is not None:
             restore_node(plan, cluster, config)
         nodes.append(Node(cluster, config, machine()))

@@ -57,6 +57,7 @@ def node_in(path, key=(), *, backs_up=True):
         bind_address=address_of(path),
         preallocate=False,
         disk_reserve_bytes=0,
+        insecure=True,
         **backup,
     )
     return Node(ClusterConfig(initial_members={"n1": address_of(path)}, tick_ms=10), config, EventLogService())

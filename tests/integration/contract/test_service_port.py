@@ -238,7 +238,7 @@ async def test_the_port_follows_a_renewal_and_a_revocation(tmp_path, monkeypatch
 
 
 def test_without_certificates_the_port_stays_on_the_loopback(tmp_path):
-    config = NodeConfig(node_id="n1", data_dir=tmp_path, service_bind_address="0.0.0.0:22001")
+    config = NodeConfig(node_id="n1", data_dir=tmp_path, service_bind_address="0.0.0.0:22001", insecure=True)
     with pytest.raises(ConfigError, match=r"service_bind_address.*insecure_anywhere"):
         Node(ClusterConfig(), config, Lines(Talk))
     Node(ClusterConfig(), replace(config, insecure_anywhere=True), Lines(Talk))
@@ -375,7 +375,7 @@ async def test_a_taken_port_fails_the_start():
 )
 def test_a_wrong_declaration_is_refused(services, text, tmp_path):
     with pytest.raises(TypeError, match=text):
-        Node(ClusterConfig(), NodeConfig(node_id="n1", data_dir=tmp_path), Several(services))
+        Node(ClusterConfig(), NodeConfig(node_id="n1", data_dir=tmp_path, insecure=True), Several(services))
 
 
 @virtual_time
@@ -411,13 +411,19 @@ async def test_calls_time_out_together_without_a_quorum_and_the_connection_recov
 
 def test_the_port_of_the_node_is_refused_for_the_service(tmp_path):
     with pytest.raises(ConfigError, match="another port"):
-        NodeConfig(node_id="n1", data_dir=tmp_path, bind_address="127.0.0.1:1", service_bind_address="127.0.0.1:1")
+        NodeConfig(
+            node_id="n1",
+            data_dir=tmp_path,
+            bind_address="127.0.0.1:1",
+            service_bind_address="127.0.0.1:1",
+            insecure=True,
+        )
 
 
 async def test_the_trial_of_a_restore_leaves_the_resources_to_the_real_node(tmp_path):
     events = []
     with socket.create_server(("127.0.0.1", port := free_ports(1)[0])):
-        config = NodeConfig(node_id="n1", data_dir=tmp_path, service_bind_address=f"127.0.0.1:{port}")
+        config = NodeConfig(node_id="n1", data_dir=tmp_path, service_bind_address=f"127.0.0.1:{port}", insecure=True)
         node = Node(
             ClusterConfig(initial_members={"n1": "127.0.0.1:1"}), config, Several([Talk, recording(events, "a")])
         )
@@ -435,7 +441,7 @@ def test_another_name_for_the_address_of_the_node_fails_the_start(loop, tmp_path
 
     async def start():
         cluster = ClusterConfig(initial_members={"n1": addresses["bind_address"]})
-        async with Node(cluster, NodeConfig(node_id="n1", data_dir=tmp_path, **addresses), Lines(Talk)):
+        async with Node(cluster, NodeConfig(node_id="n1", data_dir=tmp_path, insecure=True, **addresses), Lines(Talk)):
             pass
 
     with pytest.raises(PortTaken, match=f"localhost:{port}"):

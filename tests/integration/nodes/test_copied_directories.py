@@ -96,7 +96,9 @@ async def test_a_new_cluster_stays_out_of_the_backups_of_its_original(tmp_path):
 async def test_a_new_cluster_keeps_a_state_that_is_on_disk(tmp_path):
     def node_in(name, address, **settings):
         members = {} if settings else {name: address}
-        config = NodeConfig(node_id=name[:2], data_dir=tmp_path / name, bind_address=address, **COMPACTING, **settings)
+        config = NodeConfig(
+            node_id=name[:2], data_dir=tmp_path / name, bind_address=address, insecure=True, **COMPACTING, **settings
+        )
         return Node(ClusterConfig(initial_members={key[:2]: each for key, each in members.items()}), config, Notes())
 
     async with node_in("n1", free_address()) as original:

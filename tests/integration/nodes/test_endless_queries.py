@@ -90,7 +90,9 @@ async def serving(directory, make, count=1):
     async with AsyncExitStack() as stack:
         nodes = []
         for name, address in members.items():
-            config = NodeConfig(node_id=name, data_dir=str(directory / name), bind_address=address, preallocate=False)
+            config = NodeConfig(
+                node_id=name, data_dir=str(directory / name), bind_address=address, preallocate=False, insecure=True
+            )
             nodes.append(await stack.enter_async_context(Node(cluster, config, make())))
         stack.callback(released.set)
         yield nodes, await stack.enter_async_context(ReplogClient([*members.values()], tls=""))

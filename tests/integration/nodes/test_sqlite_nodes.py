@@ -25,7 +25,9 @@ DEPOSIT = b'[null, "ann", 1]' + b" " * 200
 def configs(directory, count, **options):
     members = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(free_ports(count), 1)}
     nodes = [
-        NodeConfig(node_id=name, data_dir=str(directory / name), bind_address=address, **{**SMALL, **options})
+        NodeConfig(
+            node_id=name, data_dir=str(directory / name), bind_address=address, insecure=True, **{**SMALL, **options}
+        )
         for name, address in members.items()
     ]
     return ClusterConfig(initial_members=members), nodes
@@ -165,7 +167,7 @@ class Reporting(Bank):
         super().restore(source)
 
 async def main(name, directory, members, options):
-    config = NodeConfig(node_id=name, data_dir=directory, bind_address=members[name], **options)
+    config = NodeConfig(node_id=name, data_dir=directory, bind_address=members[name], insecure=True, **options)
     async with Node(ClusterConfig(initial_members=members), config, Reporting()):
         await asyncio.to_thread(sys.stdin.read)
 

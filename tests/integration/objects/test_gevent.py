@@ -52,7 +52,7 @@ print("done")
 
 def node(directory, address):
     cluster = replog.ClusterConfig(initial_members={"n1": address})
-    config = replog.NodeConfig(node_id="n1", data_dir=directory, bind_address=address, preallocate=False)
+    config = replog.NodeConfig(node_id="n1", data_dir=directory, bind_address=address, preallocate=False, insecure=True)
     return replog.Node(cluster, config, {"Counter": Counter(), "idle": Counter()})
 
 

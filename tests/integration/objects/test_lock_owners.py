@@ -160,7 +160,7 @@ async def test_a_foreign_exit_ends_the_block_of_a_finished_task_and_none_of_seve
 @pytest.fixture
 def node(tmp_path):
     address = f"127.0.0.1:{free_ports(1)[0]}"
-    config = replog.NodeConfig(node_id="n1", data_dir=tmp_path, bind_address=address, preallocate=False)
+    config = replog.NodeConfig(node_id="n1", data_dir=tmp_path, bind_address=address, preallocate=False, insecure=True)
     with replog.blocking.Node(replog.ClusterConfig(initial_members={"n1": address}), config, Flags()) as node:
         yield node
 

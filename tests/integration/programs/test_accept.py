@@ -43,6 +43,7 @@ def node_of(cluster, directory, step):
         bind_address=cluster.initial_members[directory.name],
         preallocate=False,
         snapshot_replay_seconds=0,
+        insecure=True,
     )
     return replog.Node(cluster, config, Adder(step))
 

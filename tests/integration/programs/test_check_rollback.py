@@ -85,7 +85,9 @@ class Nodes(AsyncExitStack):
             await self.running[name].stop()
         cluster = replog.ClusterConfig(initial_members=self.addresses)
         address = self.addresses[name]
-        config = replog.NodeConfig(node_id=name, data_dir=self.directory / name, bind_address=address, **TEST_MIN)
+        config = replog.NodeConfig(
+            node_id=name, data_dir=self.directory / name, bind_address=address, insecure=True, **TEST_MIN
+        )
         self.running[name] = await self.enter_async_context(replog.Node(cluster, config, {"Shop": cls()}))
 
     def client(self):

@@ -15,7 +15,7 @@ FAST = {"tick_ms": 5, "heartbeat_ticks": 2, "election_timeout_ticks_min": 10, "e
 
 def lone_node(directory: Path) -> Node:
     cluster = ClusterConfig(cluster_id="alone", initial_members={"n1": "127.0.0.1:7000"}, **FAST)  # type: ignore[arg-type]  # integers only
-    return Node(cluster, NodeConfig(node_id="n1", data_dir=str(directory / "data")), CommandCounter())
+    return Node(cluster, NodeConfig(node_id="n1", data_dir=str(directory / "data"), insecure=True), CommandCounter())
 
 
 async def test_a_lone_node_takes_proposals_and_reads_from_its_start(tmp_path: Path) -> None:
@@ -32,6 +32,8 @@ async def test_a_lone_node_takes_proposals_and_reads_from_its_start(tmp_path: Pa
 async def test_a_node_without_a_majority_says_so_when_two_election_timeouts_have_passed(tmp_path: Path) -> None:
     members = {"n1": "127.0.0.1:7000", "n2": "127.0.0.1:1", "n3": "127.0.0.1:2"}
     cluster = ClusterConfig(cluster_id="alone", initial_members=members, **FAST)  # type: ignore[arg-type]  # integers only
-    async with Node(cluster, NodeConfig(node_id="n1", data_dir=str(tmp_path / "data")), CommandCounter()) as node:
+    async with Node(
+        cluster, NodeConfig(node_id="n1", data_dir=str(tmp_path / "data"), insecure=True), CommandCounter()
+    ) as node:
         with pytest.raises(Unavailable, match=r"no leader was known within 0\.200 s"):
             await node.read_barrier()

@@ -24,7 +24,7 @@ def ample_time_limits(monkeypatch):
 def sql_node(directory, machine=SQLService, members=None, tick_ms=10, services=None, **options):
     cluster = ClusterConfig(cluster_id="sql", initial_members=members or {"n1": "127.0.0.1:1"}, tick_ms=tick_ms)
     options = {"bind_address": "127.0.0.1:0", "segment_bytes_max": 16 << 20, "preallocate": False, **options}
-    config = NodeConfig(node_id=directory.name, data_dir=str(directory), **options)
+    config = NodeConfig(node_id=directory.name, data_dir=str(directory), insecure=True, **options)
     return Node(cluster, config, machine(), services=services)
 
 

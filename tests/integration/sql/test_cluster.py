@@ -84,7 +84,9 @@ def test_a_partitioned_leader_serves_no_stale_read_and_loses_no_update(conflicts
 @pytest.mark.long
 def test_files_that_a_restore_has_outdated_are_discarded_without_a_report_of_corruption(tmp_path):
     cluster = ClusterConfig(initial_members={"n1": "127.0.0.1:1"}, tick_ms=10)
-    config = NodeConfig(node_id="n1", data_dir=str(tmp_path / "n1"), bind_address="127.0.0.1:0", preallocate=False)
+    config = NodeConfig(
+        node_id="n1", data_dir=str(tmp_path / "n1"), bind_address="127.0.0.1:0", preallocate=False, insecure=True
+    )
     with Node(cluster, config, SQLService()) as node, closing(dbapi.connect(node)) as db:
         db.executescript("CREATE TABLE t (v); INSERT INTO t VALUES ('kept')")
         node.create_backup(tmp_path / "sql.rbk")
@@ -105,7 +107,9 @@ def test_files_that_a_restore_has_outdated_are_discarded_without_a_report_of_cor
 def test_a_transaction_cannot_commit_on_rows_that_a_restore_has_undone(tmp_path):
     address = f"127.0.0.1:{free_ports(1)[0]}"
     cluster = ClusterConfig(initial_members={"n1": address}, tick_ms=10)
-    config = NodeConfig(node_id="n1", data_dir=str(tmp_path / "n1"), bind_address=address, preallocate=False)
+    config = NodeConfig(
+        node_id="n1", data_dir=str(tmp_path / "n1"), bind_address=address, preallocate=False, insecure=True
+    )
     with ExitStack() as stack:
         with Node(cluster, config, SQLService()) as node:
             db = stack.enter_context(closing(dbapi.connect(address)))
@@ -144,7 +148,11 @@ def test_a_restore_to_a_point_has_whole_transactions_and_none_that_was_open(tmp_
     for index, values in ((commit - 1, before), (commit, after), (None, [])):
         cluster = ClusterConfig(cluster_id="new", initial_members={"n1": "127.0.0.1:1"}, tick_ms=10)
         config = NodeConfig(
-            node_id="n1", data_dir=str(tmp_path / f"at-{index}"), bind_address="127.0.0.1:0", preallocate=False
+            node_id="n1",
+            data_dir=str(tmp_path / f"at-{index}"),
+            bind_address="127.0.0.1:0",
+            preallocate=False,
+            insecure=True,
         )
         restore_node(plan_restore(backup, to_index=index), cluster, config)
         with Node(cluster, config, SQLService()) as node:

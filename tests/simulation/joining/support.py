@@ -41,7 +41,9 @@ class SeededCluster(VirtualCluster):
     def _make(self, name):
         with (
             mock.patch.object(self, "config", replace(self.config, **self.settings[name])),
-            mock.patch.object(shell, "NodeConfig", lambda **fields: NodeConfig(**fields | self.options[name])),
+            mock.patch.object(
+                shell, "NodeConfig", lambda **fields: NodeConfig(insecure=True, **fields | self.options[name])
+            ),
         ):
             return super()._make(name)
 

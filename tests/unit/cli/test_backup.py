@@ -14,7 +14,7 @@ from tests.unit.replica.harness import Register
 
 def test_create_uses_a_node_that_answers_and_never_overwrites(replog, tmp_path):
     address, down = (f"127.0.0.1:{port}" for port in free_ports(2))
-    config = NodeConfig(node_id="n1", data_dir=tmp_path / "n1", bind_address=address, preallocate=False)
+    config = NodeConfig(node_id="n1", data_dir=tmp_path / "n1", bind_address=address, preallocate=False, insecure=True)
     create = ("backup", "create", tmp_path / "b.rbk", "--endpoints", f"{down},{address}")
     with blocking.Node(ClusterConfig(initial_members={"n1": address}), config, Register()) as node:
         node.propose(b"command")

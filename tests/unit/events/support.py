@@ -82,5 +82,7 @@ def holders_of(text, *directories):
 
 def embedded_node(directory, machine=EventLogService, node=blocking.Node, **options):
     address = f"127.0.0.1:{free_ports(1)[0]}"
-    config = NodeConfig(node_id="n1", data_dir=str(directory), bind_address=address, preallocate=False, **options)
+    config = NodeConfig(
+        node_id="n1", data_dir=str(directory), bind_address=address, preallocate=False, insecure=True, **options
+    )
     return node(ClusterConfig(initial_members={"n1": address}), config, machine())
