@@ -23,7 +23,7 @@ from replog.cli.clusters import (
 )
 from replog.cli.exit_codes import NegativeAnswer
 from replog.cli.output import AsJson, print_warning
-from replog.config import CertificateFiles
+from replog.config import CertificateFiles, is_loopback
 from replog.deploy.hosts import inventory
 from replog.deploy.hosts.environment import DEFAULT, Environment
 from replog.errors import ConfigError
@@ -164,7 +164,10 @@ class ClusterOptions:
             # A directory from `replog cert ca` names no nodes. It only supplies a certificate.
             is_useless = "directory" in self.typed and not Path(self.directory, "certificates").is_dir()
             if is_useless and endpoints is not None:
-                print_warning(f"--dir {self.directory} holds no cluster; using REPLOG_ENDPOINTS={endpoints}")
+                allowed = f"a directory that holds a cluster; or omit it to use REPLOG_ENDPOINTS={endpoints}"
+                raise ConfigError("--dir", self.directory, allowed)
+            if endpoints is not None and "REPLOG_DIR" in os.environ and "directory" not in self.typed:
+                _check_variables_agree(self.directory, endpoints)
             return find_cluster(endpoints, self.directory, certificates)
         if "directory" in self.typed:
             addresses, certified = _nodes_of(found[0])
@@ -208,6 +211,16 @@ def find_cluster(endpoints: str | None, directory: str, certificates: str | None
         raise NegativeAnswer(f"the cluster in {directory} is not running; start it with `replog up{nodes}{where}`")
     found = named if certificates is not None else local.certificate_files
     return Where(local.addresses, local.cluster_id, _warned(found, directory))
+
+
+def _check_variables_agree(directory: str, endpoints: str) -> None:
+    """Raise `ConfigError` if `REPLOG_DIR` and `REPLOG_ENDPOINTS` name different clusters."""
+    local = {address for each in started_by_up(directory) for address in _nodes_of(each)[0]}
+    ports = {address.rpartition(":")[2] for address in local}  # the host may be written as localhost
+    named = parsing.endpoints("--endpoints", endpoints)
+    if local and not all(is_loopback(each) and each.rpartition(":")[2] in ports for each in named):
+        allowed = f"nodes of the cluster in REPLOG_DIR={directory}; unset one of them, or pass --dir or --endpoints"
+        raise ConfigError("REPLOG_ENDPOINTS", endpoints, allowed)
 
 
 def _where_deployed(home: str, environment: Environment, endpoints: str | None, certificates: str | None) -> Where:

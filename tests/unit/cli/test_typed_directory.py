@@ -56,12 +56,23 @@ def test_a_plaintext_cluster_is_reached_without_the_certificate(rehearsal, targe
     assert target("status", "--dir", "plain") == (plain.addresses, "local", "")
 
 
-def test_a_directory_without_a_cluster_or_certificates_gets_a_warning(rehearsal, target, monkeypatch):
+@pytest.mark.parametrize("directory", ["missing", "empty"])
+def test_a_directory_without_a_cluster_or_certificates_is_an_error(rehearsal, replog, directory):
     Path("empty").mkdir()
-    monkeypatch.setattr(options, "print_warning", (warnings := []).append)
-    for directory in ("missing", "empty"):
-        assert target("status", "--dir", directory)[0] == [PRODUCTION]
-        assert warnings.pop() == f"--dir {directory} holds no cluster; using REPLOG_ENDPOINTS={PRODUCTION}"
+
+    refused = replog("sql", "DELETE FROM orders", "--dir", directory)
+
+    assert (refused.code, "a directory that holds a cluster" in refused.err) == (2, True)
+
+
+def test_variables_that_name_two_clusters_are_an_error(rehearsal, replog, target, monkeypatch):
+    monkeypatch.setenv("REPLOG_DIR", "rehearsal")
+
+    refused = replog("sql", "DELETE FROM orders")
+
+    assert (refused.code, "unset one of them" in refused.err) == (2, True)
+    monkeypatch.setenv("REPLOG_ENDPOINTS", rehearsal.addresses[0])
+    assert target("status")[0] == rehearsal.addresses[:1]
 
 
 def test_variables_and_options_that_do_not_conflict_with_it_apply(rehearsal, target, replog, monkeypatch):
@@ -69,7 +80,7 @@ def test_variables_and_options_that_do_not_conflict_with_it_apply(rehearsal, tar
     assert target("status", "--dir", "rehearsal", "-e", PRODUCTION) == production
     assert target("status", "--dir", "missing", "-e", PRODUCTION) == production
     assert target("status", "--dir", "rehearsal", "--certificates", production[2])[2] == production[2]
-    monkeypatch.setenv("REPLOG_DIR", "rehearsal")
+    monkeypatch.setenv("REPLOG_DIR", "production")
     assert target("status") == production
     monkeypatch.delenv("REPLOG_CERTIFICATES")
     assert target("status", "--dir", "production") == production
