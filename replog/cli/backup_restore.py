@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Annotated, Final
+from typing import Annotated, Final, TypeVar
 
 import typer
 
@@ -32,6 +32,8 @@ from replog.text.escaping import quote
 
 QUIET_SECONDS: Final = 1.0
 """A faster pass over the backup shows no progress."""
+
+_T = TypeVar("_T")
 
 app = Commands()
 
@@ -270,7 +272,7 @@ def log(
     grep: Annotated[str, typer.Option("--grep", metavar="TEXT", help="Show only commands that contain this.")] = "",
     since: Annotated[str | None, typer.Option("--since", metavar="TIME", help="Begin at this time.")] = None,
     until: Annotated[str | None, typer.Option("--until", metavar="TIME", help="End at this time.")] = None,
-    limit: Annotated[int, typer.Option("--limit", min=0, help="Show only the last so many; 0 for all.")] = 50,
+    limit: Annotated[int, typer.Option("--limit", min=0, help="Show only the last so many; 0 for all.")] = 0,
     backup: BackupName = "",
     keys: KeyOptions = KeyOptions(),
     as_json: bool = JSON_OPTION,
@@ -288,7 +290,7 @@ def log(
         names = ", ".join(["...", *others[-5:]] if len(others) > 5 else others)
         print_warning(f"searched only {searched.name}; select an earlier backup with --backup: {names}")
     matching = logged_commands(catalog, backup=backup, since=start, until=end, containing=grep)
-    shown = deque(matching, maxlen=limit) if limit else matching
+    shown = _last(limit, matching) if limit else matching
     if as_json:
         rows = (
             {"index": each.index, "time": format_time(each.time), "command": each.text, "summary": each.summary}
@@ -298,3 +300,11 @@ def log(
         return
     for each in shown:
         say(f"{each.index:>10}  {format_time(each.time)}  {each.summary}")
+
+
+def _last(limit: int, matching: Iterable[_T]) -> list[_T]:
+    """Return the last `limit` matches, and say how many earlier ones there are."""
+    kept = deque(enumerate(matching), maxlen=limit)
+    if kept and (omitted := kept[0][0]):
+        say(f"{omitted} earlier matches are not shown; omit --limit to see all", stderr=True)
+    return [each for _, each in kept]

@@ -100,3 +100,20 @@ def test_hidden_copies_that_other_tools_leave_are_not_backups(replog, tmp_path):
 
     assert replog("backup", "verify", tmp_path).code == 0
     assert "good.rbk" in replog("backup", "restore", tmp_path, "--dry-run").out
+
+
+def test_the_log_shows_every_match_or_says_how_many_it_omits(replog, tmp_path):
+    config = NodeConfig(node_id="n1", data_dir=tmp_path / "n1", bind_address="127.0.0.1:0", preallocate=False)
+    with blocking.Node(ClusterConfig(initial_members={"n1": "127.0.0.1:0"}), config, Register()) as node:
+        node.propose(b"first")
+        node.take_snapshot()
+        node.propose_many([b"wrong-%d" % number for number in range(80)])
+        node.create_backup(tmp_path / "b.rbk")
+    search = ("backup", "log", tmp_path / "b.rbk", "--grep", "wrong-")
+
+    everything, some, enough = replog(*search), replog(*search, "--limit", "5"), replog(*search, "--limit", "80")
+
+    assert (len(everything.out.splitlines()), everything.err) == (80, "")
+    assert some.out.splitlines() == everything.out.splitlines()[-5:]
+    assert "75 earlier matches are not shown" in some.err
+    assert (enough.out, enough.err) == (everything.out, "")
