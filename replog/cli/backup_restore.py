@@ -17,7 +17,7 @@ from replog.cli import values
 from replog.cli.exit_codes import NegativeAnswer
 from replog.cli.groups import Commands
 from replog.cli.output import JSON_OPTION, Form, ProgressLine, emit, print_result, print_warning, say
-from replog.cli.restore_trial import TrialInconclusive, expected_refusal, try_replay
+from replog.cli.restore_trial import TrialInconclusive, runs_other_code, try_replay
 from replog.errors import ApplicationOutdated, ConfigError
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.kv.store import KeyValueStore
@@ -135,8 +135,7 @@ def restore(
         typer.Option(
             "--check/--no-check",
             help="First replay the backup on a temporary node, and change nothing if the code in `app` cannot. "
-            "With --dry-run, the old node may be running. By default, other code than the backup's is tried after the "
-            "restore, and a refusal is only a warning.",
+            "With --dry-run, the old node may be running. By default, this is done if that code is not the backup's.",
             show_default=False,
         ),
     ] = None,
@@ -189,7 +188,7 @@ def restore(
             )
         is_new = not os.path.exists(node.directory)
         replaces = check_target(cluster, node, OS_FILE_SYSTEM, force=True)
-        if check:
+        if check or (check is None and runs_other_code(plan, target, config, environment)):
             try:
                 if try_replay(plan, target, config, environment):
                     lines.append(f"check: {target.process.app} replays the backup")
@@ -201,7 +200,7 @@ def restore(
                 if replaces and (force or not dry_run):  # a dry run must predict the real one
                     raise NegativeAnswer(
                         f"the replay was not checked: {reason}; nothing was changed. Set the old data aside with "
-                        "`replog reset DATA_DIR --yes`, or omit --check to delete it anyway"
+                        "`replog reset DATA_DIR --yes`, or pass --no-check to delete it anyway"
                     ) from reason
                 print_warning(f"the replay was not checked: {reason}")
         with keeping_owner(node.directory), ProgressLine("restored", quiet_seconds=QUIET_SECONDS) as line:
@@ -222,17 +221,6 @@ def restore(
             )
         if is_new and not dry_run and platform.is_root() and "SUDO_UID" in os.environ:
             print_warning(f"the directory belongs to root; for another user: chown -R USER {quote(node.directory)}")
-        if check is None and not dry_run:
-            with keeping_owner(node.directory):
-                problem = expected_refusal(plan, target, config, environment)
-            if problem:
-                print_warning(
-                    "the data was restored, but the installed code will refuse to serve it. Start the node with code "
-                    f"version {plan.code_version}, or run `replog accept {quote(node.directory)}` on one node to take "
-                    f"the new outcomes. A temporary node has reported: {problem}"
-                )
-                print_result(as_json, {**plan.as_dict(), "executed": True}, *lines)
-                return
     lines.append("dry run: nothing was changed" if dry_run else "restored; start the node with the same settings")
     print_result(as_json, {**plan.as_dict(), "executed": not dry_run}, *lines)
 

@@ -91,28 +91,19 @@ def try_replay(plan: RestorePlan, target: Configuration, config: str | None, env
         shutil.rmtree(directory, ignore_errors=True)
     raise ApplicationOutdated(
         "this code cannot serve that point of the backup; nothing was changed. Install the code of that time, and "
-        f"repeat the command. A temporary node has reported: {problem}"
-    ) from ApplicationOutdated(problem)
+        "repeat the command. To take this code's outcomes instead, pass --no-check, and then run `replog accept "
+        f"DATA_DIR` on one node. A temporary node has reported: {problem}"
+    )
 
 
-def expected_refusal(
+def runs_other_code(
     plan: RestorePlan, target: Configuration, config: str | None, environment: Mapping[str, str]
-) -> str:
-    """Why the installed code will refuse the restored data; empty if nothing shows that it will.
-
-    Only code that differs from the backup's is tried, so most restores need no second replay.
-    """
+) -> bool:
+    """Whether `target` names code that may not be the backup's. Most restores need no trial."""
     app = target.process.app
     if not plan._code_versions or plan.state_machine not in ("", _SERVICE_CLASSES.get(app, plan.state_machine)):
-        return ""  # the program that embeds or serves the node names its state machine
-    try:
-        if app in _SERVICE_CLASSES or has_other_code(plan._code_versions, config, environment):
-            try_replay(plan, target, config, environment)
-    except ApplicationOutdated as refusal:
-        return str(refusal.__cause__)  # the temporary node's own words
-    except TrialInconclusive as reason:
-        print_warning(f"other code has written the backup, and the replay was not checked: {reason}")
-    return ""
+        return False  # the program that embeds or serves the node names its state machine
+    return app in _SERVICE_CLASSES or has_other_code(plan._code_versions, config, environment)
 
 
 def _has_code_of(plan: RestorePlan, target: Configuration) -> bool:

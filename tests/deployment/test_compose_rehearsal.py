@@ -162,7 +162,7 @@ def test_a_checked_restore_deletes_data_only_after_a_replay(script, tmp_path):
     (tmp_path / "stock.py").write_text(STOCK.format("count"))
     limit_space(tmp_path, 200 << 20)
     for refused in (restore("--dry-run"), restore()):
-        assert (refused.returncode, "omit --check" in refused.stderr) == (1, True)
+        assert (refused.returncode, "--no-check" in refused.stderr) == (1, True)
     assert (tmp_path / "data/hard_state").read_bytes() == before
 
     (tmp_path / "sitecustomize.py").unlink()

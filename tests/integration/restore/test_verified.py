@@ -98,7 +98,7 @@ def rounding_till():
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("app", "version", "options", "warns"),
+    ("app", "version", "options", "is_refused"),
     [
         ("rounding_till", "round", [], True),
         ("rounding_till", "round", ["--no-check"], False),
@@ -107,8 +107,8 @@ def rounding_till():
         ("NotInstalled", "round", [], False),
     ],
 )
-async def test_a_restore_warns_if_the_installed_code_will_refuse_it(
-    app, version, options, warns, tmp_path, monkeypatch
+async def test_a_restore_changes_nothing_if_the_installed_code_will_refuse_it(
+    app, version, options, is_refused, tmp_path, monkeypatch
 ):
     await back_up(tmp_path)
     new = configure(tmp_path / "new", "a", code_version=version)
@@ -116,8 +116,10 @@ async def test_a_restore_warns_if_the_installed_code_will_refuse_it(
 
     done = await asyncio.to_thread(replog, "backup", "restore", tmp_path / "single", "--config", *new, *options)
 
-    assert (done.code, "replog accept" in done.err) == (0, warns), done.err
-    assert await totals(new, int) == {6}
+    assert (bool(done.code), "--no-check" in done.err) == (is_refused, is_refused), done.err
+    assert any((tmp_path / "new").rglob("*.snap")) != is_refused
+    if not is_refused:
+        assert await totals(new, int) == {6}
 
 
 async def test_a_point_between_two_records_names_its_code_and_a_point_for_other_code(tmp_path):
