@@ -79,6 +79,8 @@ class Backup:
     size_bytes: int
     _snapshots: Sequence[BackupPart] = field(repr=False)
     _log: Sequence[BackupPart] = field(repr=False)
+    recipients: str = field(default="", compare=False)
+    """Only from `create_backup`: the fingerprint of the file's keys, or empty for plaintext."""
 
     @classmethod
     def of_file(cls, store: BackupStore, name: str, size_bytes: int, manifest: Manifest | Outline) -> Backup:

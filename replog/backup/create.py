@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
@@ -79,6 +80,8 @@ class BackupCopy(NamedTuple):
     manifest: Outline
     blocks: AsyncIterator[ExportBlock]
     encoded_manifest: bytes
+    recipients: Sequence[str] = ()
+    """The public keys to which that node encrypts its backups."""
 
 
 class _OpenContents(Protocol):
@@ -107,8 +110,13 @@ async def create_backup(
     async def attempt(*, fresh: bool) -> Backup:
         async with open_export(fresh=fresh) as export:
             name = new_name(export.manifest.source.cluster_id) + SUFFIX if is_folder else ""
-            size_bytes = await write_archive(store, name, export, progress, recipients=keys, is_part=False)
-        return Backup.of_file(store, name, size_bytes, export.manifest)
+            used = keys
+            if isinstance(export, BackupCopy) and not keys.keys:
+                used = parse_recipients("backup_recipients", export.recipients)
+            size_bytes = await write_archive(store, name, export, progress, recipients=used, is_part=False)
+        return dataclasses.replace(
+            Backup.of_file(store, name, size_bytes, export.manifest), recipients=used.fingerprint
+        )
 
     try:
         return await attempt(fresh=False)

@@ -31,6 +31,7 @@ from replog.cli.output import (
     say,
 )
 from replog.client.admin import AdminClient
+from replog.client.backup import encrypts_backups
 from replog.errors import (
     BackupCorrupt,
     BackupKeyMismatch,
@@ -59,7 +60,11 @@ def create(
     ],
     recipient: Annotated[
         list[str] | None,
-        typer.Option("--recipient", metavar="KEY", help="Encrypt to this public age key. May be repeated."),
+        typer.Option(
+            "--recipient",
+            metavar="KEY",
+            help="Encrypt to this public age key. May be repeated. Default: the cluster's backup_recipients.",
+        ),
     ] = None,
     request: Request = Request(timeout=300.0),
 ) -> None:
@@ -76,7 +81,7 @@ def create(
         request.as_json,
         _as_json(created),
         f"created {created.path}: cluster {created.source.cluster_id} at index {created.ranges[-1].last_index}, "
-        f"{format_size(created.size_bytes)}{', encrypted' if recipient else ''}",
+        f"{format_size(created.size_bytes)}{', encrypted' if created.recipients else ''}",
     )
 
 
@@ -84,9 +89,11 @@ async def _create(where: Where, destination: str, timeout: float, recipients: li
     """Try each node in turn. Followers come first, which spares the leader the work."""
     async with ClusterCalls(where.addresses, timeout, tls=where.tls) as calls:
         statuses = await calls.statuses()
-    continuous = [each.get("backup") or {} for each in statuses.values() if not isinstance(each, str)]
-    if not recipients and any(each.get("recipients") for each in continuous):
-        print_warning("the continuous backup is encrypted, but this file will not be; pass --recipient")
+    encrypting = {
+        address: each for address, each in statuses.items() if not isinstance(each, str) and encrypts_backups(each)
+    }
+    if encrypting and not recipients:  # during a rolling restart, only some nodes have the keys
+        statuses = {**encrypting}
     ranks = {address: 2 if isinstance(each, str) else each["role"] == "leader" for address, each in statuses.items()}
     addresses = sorted(ranks, key=ranks.__getitem__)
     errors: list[ReplogError] = []

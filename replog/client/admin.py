@@ -212,15 +212,15 @@ class AdminClient:
         """Download a backup from the node, as `Node.create_backup` writes it. Any member will do.
 
         `destination` is on this machine, or is accessed with its credentials. `timeout` limits each
-        request; the first one may have to wait for a snapshot. Only `recipients` encrypts the file;
-        the node's `backup_recipients` does not.
+        request; the first one may have to wait for a snapshot. The file is encrypted to the public
+        age keys in `recipients`, or else to those in the node's `backup_recipients`, if any.
         """
         from replog.backup.create import create_backup  # other clients need no storage code
-        from replog.client.backup import download
+        from replog.client.backup import download, encrypts_backups
 
-        return await create_backup(
-            partial(download, partial(self._ask, harmless=True)), destination, progress, recipients
-        )
+        needs_recipients = not recipients and encrypts_backups(await self.status())
+        contents = partial(download, partial(self._ask, harmless=True), needs_recipients=needs_recipients)
+        return await create_backup(contents, destination, progress, recipients)
 
     async def close(self) -> None:
         """Close the connection, failing any calls in flight. Closing twice is harmless."""

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 from google.protobuf.message import Message
 
 from replog.backup.create import BackupCopy, ExportBlock
 from replog.backup.manifest import Outline
-from replog.errors import MalformedMessage, ReplogError
+from replog.errors import ConfigError, MalformedMessage, ReplogError
 from replog.rpc import admin_pb2 as pb
 from replog.rpc import methods
 
@@ -22,14 +22,22 @@ Call = Callable[[str, Message, Message], Awaitable[None]]
 """Sends a request to a method, and fills the reply or raises its failure."""
 
 
+def encrypts_backups(status: Mapping[str, Any]) -> bool:
+    """Whether the node with this status encrypts its continuous backup."""
+    return bool((status.get("backup") or {}).get("recipients"))
+
+
 @asynccontextmanager
-async def download(call: Call, *, fresh: bool) -> AsyncIterator[BackupCopy]:
-    """See `replog.backup.create.OpenExport`."""
+async def download(call: Call, *, needs_recipients: bool, fresh: bool) -> AsyncIterator[BackupCopy]:
+    """See `replog.backup.create.OpenExport`. With `needs_recipients`, the node must name keys."""
     begun = pb.BackupBeginReply()
     await call(methods.BACKUP_BEGIN, pb.BackupBeginRequest(fresh=fresh, copies_manifest=True), begun)
     end = pb.BackupEndRequest(id=begun.id)
     try:
-        yield BackupCopy(_outline(begun.manifest), _blocks(call, begun.id), begun.manifest)
+        if needs_recipients and not begun.recipients:
+            allowed = "public keys, because the cluster encrypts, and a node before 0.19.0 does not name its keys"
+            raise ConfigError("recipients (--recipient)", None, allowed)
+        yield BackupCopy(_outline(begun.manifest), _blocks(call, begun.id), begun.manifest, tuple(begun.recipients))
         end.is_complete = True
     finally:
         with suppress(ReplogError, TimeoutError):  # the node also closes it after a while

@@ -132,16 +132,18 @@ class BackupBeginRequest(_message.Message):
     def __init__(self, fresh: bool = ..., copies_manifest: bool = ...) -> None: ...
 
 class BackupBeginReply(_message.Message):
-    __slots__ = ("failure", "message", "id", "manifest")
+    __slots__ = ("failure", "message", "id", "manifest", "recipients")
     FAILURE_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     MANIFEST_FIELD_NUMBER: _ClassVar[int]
+    RECIPIENTS_FIELD_NUMBER: _ClassVar[int]
     failure: _client_pb2.Failure
     message: str
     id: int
     manifest: bytes
-    def __init__(self, failure: _Optional[_Union[_client_pb2.Failure, _Mapping]] = ..., message: _Optional[str] = ..., id: _Optional[int] = ..., manifest: _Optional[bytes] = ...) -> None: ...
+    recipients: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, failure: _Optional[_Union[_client_pb2.Failure, _Mapping]] = ..., message: _Optional[str] = ..., id: _Optional[int] = ..., manifest: _Optional[bytes] = ..., recipients: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class BackupReadRequest(_message.Message):
     __slots__ = ("id",)

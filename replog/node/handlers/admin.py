@@ -68,7 +68,7 @@ class AdminService:
         self._others = others
         self._erase = erase
         self._audit = audit if audit is not None else AuditLog(node.config.node_id)
-        self._backups = BackupDownloads(export)
+        self._backups = BackupDownloads(export, node.config.backup_recipients)
         self.calls = UnaryCalls(node.config.node_id)
 
     @property

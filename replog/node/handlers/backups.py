@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager
 from typing import Final
 
@@ -42,7 +42,9 @@ class _Download:
 class BackupDownloads:
     """The backups that clients are reading from this node."""
 
-    def __init__(self, open_export: OpenExport) -> None:
+    def __init__(self, open_export: OpenExport, recipients: Sequence[str]) -> None:
+        """`recipients` are the public keys to which a client encrypts by default."""
+        self._recipients = recipients
         self._open_export = open_export
         self._downloads: dict[int, _Download] = {}
         self._opening = 0
@@ -67,7 +69,8 @@ class BackupDownloads:
         if self._expiry is None or self._expiry.done():
             self._expiry = asyncio.get_running_loop().create_task(self._expire(), name="replog-backup-expiry")
         message = f"backup of index {export.manifest.last_index} started"
-        return pb.BackupBeginReply(message=message, id=number, manifest=msgspec.json.encode(export.manifest))
+        manifest = msgspec.json.encode(export.manifest)
+        return pb.BackupBeginReply(message=message, id=number, manifest=manifest, recipients=self._recipients)
 
     async def _for_old_client(self, export: BackupExport, resources: AsyncExitStack) -> BackupExport:
         """Clients before 0.11.0 refuse a cluster version above 8, and drop the manifest's outcomes.

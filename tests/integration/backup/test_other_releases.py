@@ -43,7 +43,9 @@ async def test_a_client_copies_the_backup_of_a_newer_cluster_unchanged(tmp_path)
         await Writer().write(node, 3)
         written = node.applied_index  # the node's own entries may follow
 
-        made = await create_backup(lambda fresh: download(call_newer_node, fresh=fresh), tmp_path / "b.rbk", None)
+        made = await create_backup(
+            lambda fresh: download(call_newer_node, needs_recipients=False, fresh=fresh), tmp_path / "b.rbk", None
+        )
 
         assert made.source.cluster_version == 99
         assert written <= made.ranges[-1].last_index <= node.applied_index

@@ -4,12 +4,13 @@ import json
 import shutil
 import sys
 from datetime import datetime
+from types import SimpleNamespace
 
 import pyrage
 import pytest
 from msgspec.structs import replace
 
-from replog import ClusterConfig, Node, NodeConfig
+from replog import ClusterConfig, Node, NodeConfig, blocking
 from replog.backup import Catalog, layout
 from replog.backup.folder import FolderStore
 from replog.backup.manifest import EntryMark
@@ -17,7 +18,9 @@ from replog.backup.verify import verify_without_key
 from replog.errors import BackupCorrupt, ConfigError
 from replog.kv.store import KeyValueStore
 from replog.restore import plan_restore, restore_node
+from replog.rpc import admin_pb2
 from replog.server.config_file import load, unknown_variables
+from replog.server.local_files import free_ports
 from tests.compat.test_backup_format import FIXTURE as PLAIN
 from tests.compat.test_backup_format import rewrite
 from tests.integration.backup.support import KEY_FILE, PRIVATE, PUBLIC
@@ -177,3 +180,40 @@ def test_the_variable_may_be_spelled_like_the_option(plural, used, tmp_path):
     node |= {"REPLOG_BACKUP_RECIPIENT": PUBLIC, "REPLOG_BACKUP_RECIPIENTS": plural}
     assert load(None, node).node.backup_recipients == (used,)
     assert unknown_variables(node) == (["REPLOG_BACKUP_RECIPIENT"] if plural else [])
+
+
+@pytest.fixture
+def encrypting_node(tmp_path):
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    settings = {"backup_to": tmp_path / "continuous", "backup_recipients": [PUBLIC], "insecure": True}
+    config = NodeConfig(node_id="n1", data_dir=tmp_path / "n1", bind_address=address, preallocate=False, **settings)
+    with blocking.Node(ClusterConfig(initial_members={"n1": address}), config, KeyValueStore()) as node:
+        node.read_barrier()
+        yield address
+
+
+@pytest.mark.parametrize(
+    ("options", "key", "other_key"),
+    [((), PRIVATE, OTHER_PRIVATE), (("--recipient", OTHER_PUBLIC), OTHER_PRIVATE, PRIVATE)],
+    ids=["the cluster's keys", "named keys"],
+)
+def test_create_encrypts_if_the_cluster_does(replog, encrypting_node, tmp_path, options, key, other_key):
+    created = replog("backup", "create", tmp_path / "b.rbk", "--endpoints", encrypting_node, *options)
+
+    assert (created.code, "encrypted" in created.out) == (0, True)
+    assert replog("backup", "verify", tmp_path / "b.rbk", "--identity", key).code == 0
+    assert replog("backup", "verify", tmp_path / "b.rbk", "--identity", other_key).code != 0
+    assert replog("backup", "verify", tmp_path / "b.rbk").code != 0
+
+
+def test_create_needs_the_keys_if_an_older_node_does_not_name_them(replog, encrypting_node, tmp_path, monkeypatch):
+    reply = admin_pb2.BackupBeginReply
+    older = SimpleNamespace(**vars(admin_pb2) | {"BackupBeginReply": lambda recipients, **rest: reply(**rest)})
+    monkeypatch.setattr("replog.node.handlers.backups.pb", older)
+    create = ("backup", "create", tmp_path / "b.rbk", "--endpoints", encrypting_node)
+
+    refused = replog(*create)
+
+    assert (refused.code, "--recipient" in refused.err) == (2, True)
+    assert not (tmp_path / "b.rbk").exists()
+    assert replog(*create, "--recipient", PUBLIC).code == 0
