@@ -63,7 +63,7 @@ def create(
         typer.Option(
             "--recipient",
             metavar="KEY",
-            help="Encrypt to this public age key. May be repeated. Default: the cluster's backup_recipients.",
+            help="Encrypt to this public age key, instead of the cluster's. May be repeated.",
         ),
     ] = None,
     request: Request = Request(timeout=300.0),

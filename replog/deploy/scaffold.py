@@ -142,6 +142,9 @@ def write_deployment(host: Host, deployment: Deployment, choices: Choices) -> di
         str(path): _add_rules(host, path, _render(name, deployment), f"{home}/" if is_new and home != Path() else None)
         for path, name in rules.items()
     }
+    for path in rules:
+        if _add_data_rules(host, path, _render("dataignore", deployment)) and outcomes[str(path)] == "kept":
+            outcomes[str(path)] = "extended"
     for path, text in _files(host, deployment, choices):
         outcomes[str(path)] = "kept" if os.path.lexists(path) else "created"
         if outcomes[str(path)] == "created":
@@ -240,6 +243,13 @@ def _add_rules(host: Host, path: Path, rules: str, new_home: str | None) -> str:
         return "kept"
     host.append(str(path), f"\n{rules}" if present else rules)
     return "created" if present is None else "extended"
+
+
+def _add_data_rules(host: Host, path: Path, rules: str) -> bool:
+    """Append `rules` unless the file has their heading, and return whether they were missing."""
+    if is_missing := rules.partition("\n")[0] not in (host.read(str(path)) or ""):
+        host.append(str(path), f"\n{rules}")
+    return is_missing
 
 
 def _write_local_files(host: Host, home: Path) -> dict[str, str]:

@@ -117,6 +117,7 @@ def write_node(
         "node": {"node_id": local.node_id, "data_dir": local.data_dir, "bind_address": local.address, **node},
         "process": {"ready_file": local.ready_path, "stop_with_stdin": True, **process},
     }
+    write_atomically(str(Path(local.directory, ".gitignore")), "*\n")  # a rehearsal holds production's data
     write_atomically(local.config_path, render(sections))
     load(local.config_path, {})
 

@@ -16,6 +16,7 @@ from replog import __version__
 from replog.deploy import env_file, layout, repack
 from replog.deploy.host import Host, Result
 from replog.server.config_file import load
+from replog.server.local import LocalCluster
 from tests import ROOT
 
 COMMITTED = {".dockerignore", ".gitignore", "Dockerfile", "compose.yaml", "replog.env"}
@@ -423,3 +424,42 @@ def test_the_build_gets_the_settings_of_a_mirror(init):
 
     assert {"PIP_INDEX_URL", "PIP_TRUSTED_HOST"} <= set(arguments)
     assert [name for name in arguments if f"\nARG {name}" not in Path("Dockerfile").read_text()] == []
+
+
+DATA = [
+    "backups/shop-20270108T120000Z-9f41c2.rbk",
+    "a/b/before upgrade.rbk",
+    "copies/shop-20270108T120000Z-9f41c2/files/0123abcd",
+    "rehearsal/n1/data/wal/00000000000000000001.wal",
+    "rehearsal/n1/data/state_machine/database.sqlite",
+    "embedded/snapshots/00000000000000000095-2.snap",
+    "embedded/replaced/diverged.snap",
+]
+CODE = ["state_machine/app.py", "wal/reader.py", "tests/snapshots/page.snap", "backups/restore.py"]
+
+
+@pytest.mark.parametrize("has_older_rules", [False, True])
+def test_backups_and_data_stay_out_of_git_and_the_image_wherever_they_are(init, has_older_rules):
+    git("init", "-q")
+    for name in (".gitignore", ".dockerignore") if has_older_rules else ():
+        Path(name).write_text("# replog: keys\nbackup.key\n")
+    for name in DATA + CODE:
+        Path(name).parent.mkdir(parents=True, exist_ok=True)
+        Path(name).touch()
+
+    init()
+    init()
+
+    for rules in (".gitignore", ".dockerignore"):  # these patterns mean the same to both
+        listed = git("ls-files", "--others", f"--exclude-from={rules}").splitlines()
+        assert {*listed} & {*DATA, *CODE} == {*CODE}
+        assert Path(rules).read_text().count("**/*.rbk\n") == 1
+
+
+def test_a_local_cluster_hides_its_nodes_from_git_in_any_project(tmp_path):
+    git("init", "-q", tmp_path)
+    (node,) = LocalCluster.create(str(tmp_path / "rehearsal"), 1).nodes.values()
+    Path(node.data_dir).mkdir(exist_ok=True)
+    Path(node.data_dir, "hard_state").touch()
+
+    assert git("-C", tmp_path, "ls-files", "--others", "--exclude-standard").split() == ["rehearsal/cluster.json"]
