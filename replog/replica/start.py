@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from shutil import copyfileobj
 from typing import BinaryIO, NamedTuple
 
 from replog.config import ClusterConfig, NodeConfig
-from replog.errors import CommittedEntriesLost, StorageError
+from replog.errors import ApplicationOutdated, CommittedEntriesLost, StorageError
 from replog.raft.config import CoreConfig
 from replog.raft.core import RaftCore
 from replog.replica.application import Application
+from replog.replica.application.loader import SnapshotMismatch
 from replog.replica.application.start_progress import PreviousRun
 from replog.replica.apply import NO_AUDIT, Applier
 from replog.replica.disk_state import StoredLog, load_disk_state
@@ -47,11 +49,10 @@ def restore_state(storage: Storage, application: Application, node: NodeId = "")
     Raises `StorageError`, `StateMachineFailed`, `ApplicationOutdated`, `OSError` or
     `CommittedEntriesLost`.
     """
-    application.start.become_loading(previous_run := _previous_run(storage))
-    _load_state(storage, application, node)
+    application.start.become_loading(_previous_run(storage))
+    with keeping_mismatched_snapshot(storage):
+        _load_state(storage, application, node)
     application.start.finish()
-    if application.loader.mismatch and not previous_run.backup_index:
-        application.loader.add_to_mismatch(_keep_snapshot(storage))
 
 
 def _previous_run(storage: Storage) -> PreviousRun:
@@ -62,6 +63,7 @@ def _previous_run(storage: Storage) -> PreviousRun:
     return PreviousRun(
         in_flight=in_flight,
         backup_index=_unserved_backup_index(storage),
+        has_mismatched=directory is not None and directory._replog_replaced.has(Reason.MISMATCHED),
         acceptance=directory._replog_acceptance if directory is not None else None,
     )
 
@@ -80,8 +82,17 @@ def _unserved_backup_index(storage: Storage) -> Index:
     return meta.index if all(mark.index < own_from for mark in directory._replog_outcomes.load()) else 0
 
 
+@contextmanager
+def keeping_mismatched_snapshot(storage: Storage) -> Iterator[None]:
+    """Keep a copy of the newest snapshot if the block finds that it does not match its digest."""
+    try:
+        yield
+    except SnapshotMismatch as error:
+        raise ApplicationOutdated(f"{error}.{_keep_snapshot(storage)}") from None
+
+
 def _keep_snapshot(storage: Storage) -> str:
-    """Copy the snapshot before later ones supersede it. Returns a sentence for the report."""
+    """Returns a sentence for the operator."""
     directory = data_directory_of(storage)
     if directory is None or not (full := [each for each in directory.snapshots() if _is_whole(each)]):
         return ""

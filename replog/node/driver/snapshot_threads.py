@@ -10,6 +10,7 @@ from replog.net.scheduling import Tasks
 from replog.node.driver.inbox import Inbox
 from replog.replica.effects import AfterRead, Compute, Flush, KeepState, ReadAndSend, TakeSnapshot
 from replog.replica.replica import Replica
+from replog.replica.start import keeping_mismatched_snapshot
 from replog.storage.corruption.scrub import CorruptSnapshot
 from replog.storage.data_directory import data_directory_of
 from replog.text.loggers import named_logger
@@ -143,7 +144,7 @@ class SnapshotThreads:
         for step in repairer.check_snapshot(meta) if repairer is not None else ():
             if isinstance(step, CorruptSnapshot):
                 raise SnapshotCorrupt(step.reason)
-        with self._replica.storage.open_snapshot(meta) as body:
+        with keeping_mismatched_snapshot(self._replica.storage), self._replica.storage.open_snapshot(meta) as body:
             self._replica.application.loader.restore(meta.index, body, cluster_version=meta.cluster_version)
         self._replica.application.checkpoints.checkpoint_now(meta.index, meta.term)
 

@@ -9,6 +9,7 @@ from typing import Any, BinaryIO, Final, NamedTuple, cast
 
 from replog.cluster_version import VERSION_2, VERSION_14
 from replog.errors import (
+    ApplicationOutdated,
     IncompatibleSchema,
     MalformedMessage,
 )
@@ -18,8 +19,8 @@ from replog.replica.application.context import ApplicationContext
 from replog.replica.application.file_list import read_file_list
 from replog.replica.application.restore_progress import RestoreProgress
 from replog.replica.application.snapshot_digest import (
-    CONTINUING,
-    REFUSING,
+    OTHER_CODE,
+    SAME_CODE,
     SnapshotDigest,
     describe_difference,
     describe_mismatch,
@@ -44,6 +45,14 @@ class View(NamedTuple):
     is_readable: bool
 
 
+class SnapshotMismatch(ApplicationOutdated):
+    """The code that has saved a state restores another one."""
+
+
+def _loads_differently(finding: str, writer: str) -> IncompatibleSchema:
+    return IncompatibleSchema([finding + OTHER_CODE.format(writer)])
+
+
 class StateLoader:
     """`restore` runs in another thread. The fields describe the snapshot that it restored last."""
 
@@ -58,7 +67,7 @@ class StateLoader:
         self.view: View | None = None
         """Set for as long as the state is only a view of a snapshot that this code cannot hold."""
         self.mismatch = ""
-        """How the restored state differs from its snapshot's digest, if it does."""
+        """How the state restored from a backup differs from its digest, if it does."""
         self.has_accepted_mismatch = False
         """An operator has accepted such a difference, so a restart needs a newer snapshot."""
         self._application = application
@@ -67,10 +76,6 @@ class StateLoader:
         self._progress = progress
         self._checkpoints = checkpoints
         self._guard = application.guard
-
-    def add_to_mismatch(self, sentence: str) -> None:
-        assert self.mismatch
-        self.mismatch += sentence
 
     def end_accepted_mismatch(self) -> None:
         """A snapshot of the accepted state has been scheduled."""
@@ -127,14 +132,14 @@ class StateLoader:
         elif objects is not None and code.has_other_code and self.view is None:  # a large state has no digest
             state.seek(0)
             if part := objects._replog_changed_by_loading(state):
-                self._refuse_mismatch(index, describe_difference(index, part), sessions.code.version)
+                self._refuse(index, _loads_differently(describe_difference(index, part), sessions.code.version))
 
-    def _refuse_mismatch(self, index: Index, finding: str, writer: str) -> None:
+    def _refuse(self, index: Index, error: ApplicationOutdated) -> None:
         """A backup and a provisional state pass, since they are not served without a comparison."""
         if index == self._start.previous_run.backup_index or self._application.sessions.code.provisional_from:
             return
         if not self._start.previous_run.is_accepted():
-            raise IncompatibleSchema([finding + REFUSING.format(writer)])
+            raise error
         self.has_accepted_mismatch = True
 
     def _restore_hook(self, index: Index, source: BinaryIO) -> Callable[[BinaryIO], None]:
@@ -151,7 +156,9 @@ class StateLoader:
         """A backup that differs becomes a contradicted state, which only an operator can accept."""
         is_backup = index == self._start.previous_run.backup_index
         # Any code must reproduce a backup's digest, or an unrelated edit would let lost data pass.
-        parts = stored.parts if is_backup else stored.comparable(self._code.version)
+        # For the same reason, a mismatch is not forgotten when the operator edits the code.
+        is_strict = is_backup or self._start.previous_run.has_mismatched
+        parts = stored.parts if is_strict else stored.comparable(self._code.version)
         if not parts or not (
             finding := describe_mismatch(index, parts, finish(self._application.digest(index, index)).parts)
         ):
@@ -165,12 +172,14 @@ class StateLoader:
             and stored.code_version
             and self._code.identity.version
         )
-        if is_deployment:
-            self._refuse_mismatch(index, finding, stored.code_version)
-        self.mismatch = finding if is_backup else finding + CONTINUING
         if is_backup:
+            self.mismatch = finding
             self._application.sessions.code.set_provisional_from(index)
             self._application.sessions.code.note_difference(index)
+        elif is_deployment:
+            self._refuse(index, _loads_differently(finding, stored.code_version))
+        else:
+            self._refuse(index, SnapshotMismatch(finding + SAME_CODE))
 
     def backup_problem(self) -> str:
         """Why the state from a backup must not be served; empty if it may be."""

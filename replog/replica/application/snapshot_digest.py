@@ -3,11 +3,8 @@
 If `snapshot` or `restore` omits a field, all nodes lose it at a restart, and still agree with each
 other. Only the digest from before the snapshot shows that.
 
-A mismatch in a backup keeps the new cluster from serving, and new code that loads the objects of
-other code differently is refused. With unchanged code it does not stop the node, since there is no
-release to go back to, and a working program can cause one: its `state_digest` may depend on the
-order of a dict. The node reports the mismatch, and keeps the snapshot and the log, from which
-corrected code can rebuild the state.
+A node never serves a state that does not match, unless an operator accepts it. It refuses before it
+writes anything, so corrected code can still rebuild the state from the snapshot or the log.
 """
 
 from __future__ import annotations
@@ -23,16 +20,17 @@ from replog.types import Index
 
 OWN_PART: Final = "the state digest"
 """The name of the part that the application's `state_digest` provides."""
-CONTINUING: Final = (
-    " The node continues, and keeps its log. If data is missing, stop writing, fix the code, and follow"
-    ' "A snapshot that does not match its digest" in docs/reference/backups.md.'
+SAME_CODE: Final = (
+    " Nothing was changed. Copy the data directories, and leave the nodes that still serve running. Then fix the code,"
+    ' and follow "A snapshot that does not match its digest" in docs/reference/backups.md'
 )
-"""The advice for a mismatch that does not keep the node from serving."""
-REFUSING: Final = (
+"""The advice for a snapshot that its own code cannot restore."""
+OTHER_CODE: Final = (
     " Nothing was changed. Start code version {}, which wrote the snapshot. To change how a type is stored, register"
     " a new class beside the old one, and convert the values in a migration with `previous`. To keep the values as"
     " this code loads them, stop all nodes, and run `replog accept DATA_DIR` for each node"
 )
+"""The advice for objects that new code loads differently."""
 _ALWAYS_SECONDS: Final = 0.05
 _NEVER_SECONDS: Final = 0.5
 _BLOCKING_SECONDS_MAX: Final = 1.0

@@ -23,6 +23,8 @@ class PreviousRun:
     """The entries that the node had stored, but not applied, when it stopped cleanly."""
     backup_index: Index = 0
     """The index of a backup's snapshot, if the node has not served that state yet."""
+    has_mismatched: bool = False
+    """A snapshot has not matched its digest, and the operator has not deleted the kept copy."""
     acceptance: Acceptance | None = None
     """None if the storage has no data directory."""
 

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterator
 from functools import partial
-from typing import Final
 
-from replog.config import MIB, NodeConfig
+from replog.config import NodeConfig
 from replog.replica.apply import Applier
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import AwaitAppends, Effect, on_disk
@@ -15,8 +14,6 @@ from replog.replica.snapshots.transfer import SnapshotStreams
 from replog.replica.stored_snapshots import StoredSnapshots
 from replog.storage.data_directory import data_directory_of
 from replog.types import INDEX_MAX, Index, SnapshotMeta
-
-_MISMATCH_TRAILING_BYTES: Final = 1024 * MIB
 
 
 class Compaction:
@@ -49,8 +46,6 @@ class Compaction:
             intervals = max(1, config.snapshots_retained - 1)  # since the oldest snapshot
             entries = max(entries, intervals * config.snapshot_entries or INDEX_MAX)
             size_bytes = max(size_bytes, intervals * config.snapshot_bytes or INDEX_MAX)
-        if self._application.loader.mismatch:  # corrected code may have to rebuild the state from the log
-            entries, size_bytes = INDEX_MAX, max(size_bytes, _MISMATCH_TRAILING_BYTES)
         return max(self._applier.applied_index - entries, self._storage.trailing_index(size_bytes))
 
     def _spare_absent(self, meta: SnapshotMeta, upto: Index) -> Generator[Effect, None, Index]:

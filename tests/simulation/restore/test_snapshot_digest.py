@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import logging
 import re
 from contextlib import suppress
 from types import SimpleNamespace
@@ -11,13 +10,12 @@ import pytest
 
 import replog
 from replog import BytesSnapshot, StateMachine
-from replog.errors import IncompatibleSchema, ReplayDiverged
+from replog.errors import ApplicationOutdated, IncompatibleSchema, ReplayDiverged
 from replog.replica.application import Application
 from replog.replica.application.code_change import OwnCode
 from replog.replica.application.failures import Failures
 from replog.replica.application.snapshot_digest import DigestBudget
 from replog.replica.audit.digester import Digester
-from replog.restore import plan_restore
 from replog.statemachine.digests import Digest, finish
 from replog.storage.acceptance import AcceptanceFile
 from replog.testing import virtual_time
@@ -70,44 +68,73 @@ def mismatches(node):
     return repairs(node).get("snapshot_mismatch", 0)
 
 
-@pytest.mark.parametrize("writes_meanwhile", [False, True])
-@pytest.mark.parametrize("count", [1, 3])
-@virtual_time
-async def test_an_omitted_field_is_reported_and_rebuilt_from_the_log(count, writes_meanwhile, caplog):
+async def is_refused(cluster, version):
+    await cluster.stop()
+    for name in cluster.names:
+        cluster.versions[name] = version
+        with pytest.raises(ApplicationOutdated, match=r"'the state digest' differs.*mismatched\.snap"):
+            await cluster.start(name)
+
+
+async def an_omitted_field(count):
     async with stores("snapshot", count, **COMPACTING) as cluster:
         await cluster.nodes["n1"].propose_many([b"k" * 200] * 49)
         await cluster.advance(1)
-        await restart(cluster)
 
-        assert all(mismatches(node) == 1 for node in cluster.nodes.values())
-        assert any(each.levelno == logging.ERROR and "'the state digest'" in each.message for each in caplog.records)
-        if writes_meanwhile:
-            await cluster.nodes["n1"].propose(b"k")
-        for node in cluster.nodes.values():
-            await node.take_snapshot()  # it must not compact the log
+        await is_refused(cluster, "old")
+        await is_refused(cluster, "fixed")  # no code can read what the snapshot lacks
 
-        await cluster.stop()
         for disk in cluster.disks.values():
             for name in disk.list("data/snapshots"):
                 disk.remove(f"data/snapshots/{name}")
         cluster.accept("n1")
         await restart(cluster, "fixed")
         await restart(cluster, "fixed")
-        assert int(await cluster.nodes["n1"].propose(b"k")) == 51 + writes_meanwhile
-        assert not any(map(mismatches, cluster.nodes.values()))
+        assert int(await cluster.nodes["n1"].propose(b"k")) == 51
+
+
+@pytest.mark.parametrize("count", [1, 3])
+@virtual_time
+async def test_an_omitted_field_is_refused_and_rebuilt_from_the_log(count):
+    await an_omitted_field(count)
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [
+        Edit(_LOADER, "StateLoader._refuse", "not self._start.previous_run.is_accepted()", "False"),
+        Edit(_LOADER, "StateLoader._compare_restored", " or self._start.previous_run.has_mismatched", ""),
+    ],
+    ids=["a mismatch is served", "an edit forgets the mismatch"],
+)
+def test_the_omitted_field_finds_a_mutant(edit):
+    with edited(edit), pytest.raises(pytest.fail.Exception):
+        run(an_omitted_field(1), seed=1)
+
+
+@pytest.mark.parametrize("count", [1, 3])
+@virtual_time
+async def test_an_incomplete_state_is_served_once_each_node_has_accepted_it(count):
+    async with stores("snapshot", count) as cluster:
+        await cluster.advance(1)
+        await is_refused(cluster, "old")
+
+        for name in cluster.names:
+            cluster.accept(name)
+        await restart(cluster, "fixed")
+        await cluster.advance(5)
+        await restart(cluster, "fixed")
+
+        assert await cluster.nodes["n1"].propose(b"k") == b"1"
 
 
 @virtual_time
-async def test_a_snapshot_that_was_read_wrongly_is_kept_and_restores_with_fixed_code(tmp_path):
+async def test_a_snapshot_that_was_read_wrongly_is_whole_for_fixed_code():
     async with stores("restore", **COMPACTING) as cluster:
         await cluster.nodes["n1"].propose_many([b"k"] * 49)
-        for _ in range(2):
-            await restart(cluster)
-            await cluster.nodes["n1"].propose(b"k")
-        file = cluster.disks["n1"].open(KEPT)
-        (tmp_path / "kept").write_bytes(file.pread(file.size(), 0))
+        await is_refused(cluster, "old")
 
-        await restore_all(cluster, plan_restore(tmp_path / "kept"), "fixed")
+        await restart(cluster, "fixed")
 
         assert await cluster.nodes["n1"].propose(b"k") == b"51"
 
@@ -158,6 +185,8 @@ async def a_backup_that_lacks_data(path, count=3, version="old", **options):
         await cluster.ready()
         for revision in (1, 2):  # the acceptance lasts, with or without a newer snapshot
             assert int(await cluster.nodes["n1"].propose(b"k")) == revision
+            if version == "old":  # its next snapshot lacks the data again
+                break
             for name in cluster.names:
                 cluster.kill(name)
             await cluster.start()
@@ -176,7 +205,7 @@ async def test_a_backup_that_lacks_data_is_served_only_once_it_is_accepted(count
     "edit",
     [
         Edit(_LOADER, "StateLoader._compare_restored", "index == self._start.previous_run.backup_index", "False"),
-        Edit(_LOADER, "StateLoader._compare_restored", "stored.parts if is_backup", "stored.parts if False"),
+        Edit(_LOADER, "StateLoader._compare_restored", "stored.parts if is_strict", "stored.parts if False"),
     ],
     ids=["a mismatch is served", "other code is not compared"],
 )
@@ -209,15 +238,19 @@ async def test_the_snapshot_of_a_peer_is_compared():
 
         await cluster.start(behind)
 
-        await until(lambda: mismatches(cluster.nodes[behind]))
+        await until(lambda: "'the state digest' differs" in cluster.nodes[behind].not_ready_reason())
+        assert cluster.disks[behind].exists(KEPT)
+        assert await cluster.nodes[leader].propose(b"k") == b"52"
 
 
 @virtual_time
-async def test_a_program_whose_digest_depends_on_the_order_of_a_dict_keeps_starting():
+async def test_a_program_whose_digest_depends_on_the_order_of_a_dict_starts_once_the_copy_is_deleted():
     async with stores("order") as cluster:
         await cluster.nodes["n1"].propose_many([b"b", b"a"])
+        await is_refused(cluster, "old")
 
-        await restart(cluster)
+        cluster.disks["n1"].remove(KEPT)
+        await restart(cluster, "fixed")
 
         assert await cluster.nodes["n1"].propose(b"c") == b"4"
 
