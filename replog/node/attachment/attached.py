@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
-from inspect import ismethod, unwrap
 from threading import get_ident
-from types import FunctionType, MethodType
 from typing import Any, TypeVar, cast
 
 from prometheus_client.metrics_core import Metric
@@ -143,9 +141,8 @@ def _service_with_port(services: Sequence[Service]) -> HasPort | None:
 def _services_of(machine: StateMachine, context: ServiceContext) -> Sequence[Service]:
     """Raises `TypeError` for the mistakes that would leave admin commands unprotected."""
     name = f"{type(machine).__name__}.node_services"
-    if not isinstance(machine, HasServices):
-        return _services_without_mixin(machine, context)
-    found: object = machine.node_services(context)
+    create = getattr(machine, "node_services", None)  # a wrapper may forward it with `__getattr__`
+    found: object = create(context) if create is not None else ()
     services: list[Any] = [*found] if isinstance(found, list | tuple) else [found]
     if not all(isinstance(each, Service) for each in services):
         raise TypeError(f"{name} returned {found!r:.80}, not a list of instances of replog.service.Service")
@@ -154,34 +151,3 @@ def _services_of(machine: StateMachine, context: ServiceContext) -> Sequence[Ser
     if extends_built_in and not any(isinstance(each, BuiltInService) for each in services):
         raise TypeError(f"{name} must include the services of super().node_services(context)")
     return services
-
-
-def _services_without_mixin(machine: StateMachine, context: ServiceContext) -> Sequence[Service]:
-    """A wrapper may forward the method with `__getattr__`, and any class may have a namesake."""
-    method = None
-    with suppress(Exception):  # a wrapper may have nothing to forward to until it is opened
-        method = getattr(machine, "node_services", None)
-    # The roles of a built-in machine would refuse the commands that a released wrapper has added.
-    if not ismethod(method) or method.__module__.startswith("replog."):
-        return ()
-    if isinstance(method.__self__, HasServices):
-        return _services_of(cast("StateMachine", method.__self__), context)
-    name = f"{type(machine).__name__}.node_services"
-    if _is_defined_beside_a_service(method):
-        raise TypeError(f"{name} needs the base class replog.service.HasServices")
-    logger.warning("%s is not called. If it creates services, add the base class replog.service.HasServices", name)
-    return ()
-
-
-def _is_defined_beside_a_service(method: MethodType) -> bool:
-    """Whether the module of `method` defines or imports one of the application's `Service` classes.
-
-    The author has then forgotten the mixin, and the service's roles would protect nothing. Any
-    other method may be a namesake in a program that predates services, so it must not be called.
-    """
-    function = unwrap(method.__func__)
-    values = list(function.__globals__.values()) if isinstance(function, FunctionType) else []
-    classes = (each for each in values if issubclass(type(each), type))  # `isinstance` would evaluate a lazy proxy
-    return any(
-        each is not Service and issubclass(each, Service) and not issubclass(each, BuiltInService) for each in classes
-    )

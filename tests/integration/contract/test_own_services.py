@@ -3,13 +3,12 @@
 import asyncio
 import json
 from contextlib import AsyncExitStack, asynccontextmanager
-from types import FunctionType
 
 import pytest
 
 from replog import AppliesInSteps, BytesSnapshot, ClusterConfig, Node, NodeConfig, ScreensCommands, StateMachine
 from replog.errors import CommandFailed, NodeStopped, PermissionDenied
-from replog.kv import EtcdApi, KeyValueStore
+from replog.kv import EtcdApi, KeyValueStore, commands
 from replog.service import ClientRole, HasServices, Route, Service
 from replog.testing import StateMachineFault, virtual_time
 from replog.testing import cluster as simulated
@@ -180,13 +179,14 @@ async def test_background_work_is_restarted_and_a_drain_can_still_propose():
         assert {each.hook for each in leader.status().application_failures} == {"run", "conditions", "drain"}
 
 
-@pytest.mark.parametrize(("base", "remedy"), [(KeyValueStore, "super"), (StateMachine, "HasServices")])
-def test_a_mistake_that_would_drop_the_roles_is_refused(base, remedy, tmp_path):
+def test_a_mistake_that_would_drop_the_roles_is_refused(tmp_path):
     methods = dict.fromkeys(["apply", "snapshot", "restore"]) | {"node_services": lambda _, it: [Service(it)]}
-    config = NodeConfig(node_id="n1", data_dir=str(tmp_path), bind_address="127.0.0.1:0")
+    config = NodeConfig(node_id="n1", data_dir=str(tmp_path), bind_address="127.0.0.1:0", insecure=True)
 
-    with pytest.raises(TypeError, match=remedy):
-        Node(ClusterConfig(cluster_id="test"), config, type("Own", (base,), {**methods, "__module__": "app"})())
+    with pytest.raises(TypeError, match="super"):
+        Node(
+            ClusterConfig(cluster_id="test"), config, type("Own", (KeyValueStore,), {**methods, "__module__": "app"})()
+        )
 
 
 @virtual_time
@@ -242,17 +242,16 @@ async def test_a_subclass_of_the_store_keeps_its_roles_in_the_api_of_etcd(tmp_pa
                 assert (await caller.http("POST", path, b'{"key": "aw=="}'))[0] == status
 
 
-def test_a_forwarding_wrapper_has_the_services_and_a_namesake_is_left_alone(tmp_path, caplog):
+def test_the_roles_apply_without_the_mixin_and_through_a_forwarding_wrapper(tmp_path):
     def services(**methods):
         machine = type("Own", (StateMachine,), dict.fromkeys(["apply", "snapshot", "restore"]) | methods)()
-        config = NodeConfig(node_id="n1", data_dir=str(tmp_path), bind_address="127.0.0.1:0")
+        config = NodeConfig(node_id="n1", data_dir=str(tmp_path), bind_address="127.0.0.1:0", insecure=True)
         return Node(ClusterConfig(cluster_id="test"), config, machine)._group.services
 
     assert services(__getattr__=lambda _, name: getattr(Lines(Careless), name)).roles.for_admins([b"wipe"])
-    # This process has services, but the module of a program that predates them has none.
-    namesake = FunctionType((lambda _, host: [host]).__code__, {"__name__": "app"})
-    assert not services(node_services=namesake).resources
-    assert "Own.node_services is not called" in caplog.text
+    assert services(node_services=lambda _, context: [Careless(context)]).roles.for_admins([b"wipe"])
+    store = KeyValueStore()
+    assert services(__getattr__=lambda _, name: getattr(store, name)).roles.for_admins([commands.encode_compact(1)])
 
 
 @virtual_time
