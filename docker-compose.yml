@@ -149,8 +149,8 @@ services:
         for node in node1 node2 node3 node4 node5; do
           issue node $$node --host $$node
         done
-        for reader in prometheus status-page; do
-          issue client $$reader --role reader
+        for monitor in prometheus status-page; do
+          issue client $$monitor --role monitor
         done
         # Another compose file can name the clients of its services, as NAME:ROLE:UID.
         for client in $${CLIENTS:-}; do

@@ -124,8 +124,8 @@ def client(
         typer.Option(
             "--role",
             parser=values.member_of(ClientRole),
-            help="reader: queries and watches; writer: also commands; admin: also membership changes, snapshots and "
-            "leadership transfer.",
+            help="monitor: status and metrics; reader: also queries and watches; writer: also commands and the change "
+            "feed; admin: also membership changes, snapshots and leadership transfer.",
         ),
     ] = ClientRole.READER,
     host: Annotated[

@@ -1,6 +1,6 @@
 """Shows the status page of a Compose cluster to a browser that has no client certificate.
 
-The service `status-page` runs this file with a reader's certificate. Other containers can connect
+The service `status-page` runs this file with a monitor's certificate. Other containers can connect
 to its port, so every URL begins with a random token, which only the service's output reveals.
 """
 
@@ -20,7 +20,7 @@ from typing import Final
 from replog.config import CertificateFiles
 
 PAGES: Final = ("", "events", "status", "metrics", "livez", "readyz")
-"""The status page and what it links to. A reader's certificate would also allow reading data."""
+"""The status page and what it links to."""
 _HOP_HEADERS: Final = ("connection", "transfer-encoding", "date", "server")
 _SILENCE_SECONDS_MAX: Final = 5.0
 """An open page gets a sample every second."""

@@ -25,7 +25,7 @@ Kind = Literal["node", "client"]
 
 _URI = re.compile(
     r"replog:(?:node/(?P<node>[A-Za-z0-9._-]{1,64})"
-    r"|client/(?P<user>[A-Za-z0-9._@-]{1,64})/(?P<role>reader|writer|admin))"
+    r"|client/(?P<user>[A-Za-z0-9._@-]{1,64})/(?P<role>monitor|reader|writer|admin))"
 )
 _SCHEME: Final = "replog:"
 _NODE_SUFFIX: Final = ".node.replog"
@@ -37,10 +37,12 @@ CERTIFIED_NAME: Final = "replog"
 class ClientRole(Enum):
     """A client's permissions. Each role includes the preceding ones."""
 
+    MONITOR = "monitor"
+    """The status and the metrics, and none of the application's data."""
     READER = "reader"
-    """Queries and watches."""
+    """Also queries and watches."""
     WRITER = "writer"
-    """Also commands."""
+    """Also commands, and the change feed, which has the arguments of all commands."""
     ADMIN = "admin"
     """Also membership, snapshots and the transfer of leadership."""
 

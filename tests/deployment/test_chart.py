@@ -357,7 +357,7 @@ def test_a_chart_version_with_build_metadata_gives_valid_labels(tmp_path):
 
 
 def test_each_generated_certificate_has_one_identity(tmp_path):
-    manifests = render("--set=replicas=1,tls.clients.prometheus=reader")
+    manifests = render("--set=replicas=1,tls.clients.prometheus=monitor")
 
     for secret, expected in (("tls-0", ("node", "db-replog-0")), ("client-prometheus", ("client", "prometheus"))):
         for name, content in manifests["Secret", f"db-replog-{secret}"]["data"].items():
@@ -396,7 +396,7 @@ def test_an_empty_map_or_list_may_be_null():
 
 def test_the_pod_monitor_selects_the_nodes_and_has_the_certificate_and_job_that_it_needs():
     manifests = render(
-        "--set=fullnameOverride=db,tls.clients.prometheus=reader,podMonitor.enabled=true,podMonitor.labels.release=kps"
+        "--set=fullnameOverride=db,tls.clients.prometheus=monitor,podMonitor.enabled=true,podMonitor.labels.release=kps"
     )
 
     monitor, pod = manifests["PodMonitor", "db"], manifests["StatefulSet", "db"]["spec"]["template"]
@@ -424,7 +424,7 @@ def test_the_pod_monitor_selects_the_nodes_and_has_the_certificate_and_job_that_
         ("tls.clients.app=owner", "/tls/clients/app"),
         ("tls.clients.app=writer,tls.existingSecretPrefix=nodes", "use your own CA"),
         ("tls.caRotation=trust,tls.existingSecretPrefix=nodes", "rotate your own CA"),
-        ("podMonitor.enabled=true", "set tls.clients.prometheus=reader"),
+        ("podMonitor.enabled=true", "set tls.clients.prometheus=monitor"),
         ("backup.to=/backups", "/backup/to"),
         ("config.node.Data-Dir=/data", "config.node.Data-Dir is set by the chart"),
         ("fullnameOverride=" + "a" * 53, "at most 52 characters"),

@@ -93,7 +93,7 @@ def test_the_chart_has_the_same_alerts():
 @needs_prometheus
 def test_the_rules_of_a_release_know_its_size_and_ignore_other_releases(tmp_path):
     manifests = render(
-        "--set=replicas=5,podMonitor.enabled=true,prometheusRule.enabled=true,tls.clients.prometheus=reader"
+        "--set=replicas=5,podMonitor.enabled=true,prometheusRule.enabled=true,tls.clients.prometheus=monitor"
     )
     (tmp_path / "rules.yml").write_text(yaml.safe_dump(manifests["PrometheusRule", "db-replog"]["spec"]))
     (endpoint,) = manifests["PodMonitor", "db-replog"]["spec"]["podMetricsEndpoints"]

@@ -20,7 +20,7 @@ async def proxy(tmp_path):
     """Its first node is down."""
     authority = Authority.create(str(tmp_path / "authority"))
     authority.certify_node(str(tmp_path / "n1"), "n1", ["127.0.0.1"], days=90)
-    authority.certify_client(str(tmp_path / "reader"), "reader", ClientRole.READER, days=90)
+    authority.certify_client(str(tmp_path / "reader"), "reader", ClientRole.MONITOR, days=90)
     config = NodeConfig(node_id="n1", data_dir=tmp_path / "data", certificates=tmp_path / "n1")
     async with Node(ClusterConfig(initial_members={"n1": "127.0.0.1:0"}), config, Counter()) as node:
         nodes = [f"127.0.0.1:{free_ports(1)[0]}", node.bound_address]

@@ -74,7 +74,7 @@ podMonitor:
   enabled: false
   # The labels that your Prometheus selects PodMonitors by.
   labels: {}
-  # A Secret with a reader's tls.crt, tls.key and ca.crt. Default: that of tls.clients.prometheus.
+  # A Secret with a monitor's tls.crt, tls.key and ca.crt. Default: that of tls.clients.prometheus.
   existingSecret: ""
 
 # hard: at most one pod per topology domain. soft: preferably. Ignored if `affinity` is set.

@@ -66,7 +66,7 @@ class JsonPages:
         pages |= {f"kv/{page}": pages[page] for page in _ALIASES}
         self._methods = {prefix + page: method for page, method in pages.items() for prefix in _PREFIXES}
         self.needs = {path: method.role for path, method in self._methods.items()}
-        self.needs |= {"/version": ClientRole.READER, "/health": ClientRole.READER}
+        self.needs |= {"/version": ClientRole.MONITOR, "/health": ClientRole.MONITOR}
 
     async def answer(self, request: HttpRequest) -> Response | None:
         """Serve a request, or return None if it is not for this API."""

@@ -36,13 +36,13 @@ def in_session(request: str) -> str:
 
 
 Need = ClientRole | Literal["nothing", "to be here", "to be a node"]
-"""What a caller needs. "to be here" means a connection from this machine, or the reader role."""
+"""What a caller needs. "to be here" means a connection from this machine, or any role."""
 
 NEEDS: Final[Mapping[str, Need]] = {
     # HTTP pages, all read-only. An unlisted one needs the same as the status page.
     "/livez": "nothing",
     "/readyz": "nothing",
-    "/metrics": ClientRole.READER,
+    "/metrics": ClientRole.MONITOR,
     STATUS_PAGE: "to be here",
     # Protocol upgrades
     PEER_PROTOCOL: "to be a node",
@@ -54,13 +54,13 @@ NEEDS: Final[Mapping[str, Need]] = {
     in_session("hello"): ClientRole.READER,
     in_session("query"): ClientRole.READER,
     in_session("barrier"): ClientRole.READER,
-    in_session("follow"): ClientRole.READER,
+    in_session("follow"): ClientRole.WRITER,  # a command can have arguments that no query reveals
     in_session("propose"): ClientRole.WRITER,
-    CHECK: ClientRole.READER,
-    WATCH: ClientRole.READER,
-    **dict.fromkeys(REFLECTION, ClientRole.READER),
-    admin_method(methods.STATUS): ClientRole.READER,
-    admin_method(methods.HEALTH): ClientRole.READER,
+    CHECK: ClientRole.MONITOR,
+    WATCH: ClientRole.MONITOR,
+    **dict.fromkeys(REFLECTION, ClientRole.MONITOR),
+    admin_method(methods.STATUS): ClientRole.MONITOR,
+    admin_method(methods.HEALTH): ClientRole.MONITOR,
     admin_method(methods.CHANGE_MEMBERSHIP): ClientRole.ADMIN,
     admin_method(methods.REPLACE_MEMBER): ClientRole.ADMIN,
     admin_method(methods.TRANSFER_LEADERSHIP): ClientRole.ADMIN,
@@ -244,7 +244,7 @@ class Roles:
                 return "the certificate of a member or of a client is required"
             self._served.add(identity.name)
             return ""
-        return missing_role(identity.role, need if isinstance(need, ClientRole) else ClientRole.READER)
+        return missing_role(identity.role, need if isinstance(need, ClientRole) else ClientRole.MONITOR)
 
 
 def missing_role(role: ClientRole, needed: ClientRole) -> str:

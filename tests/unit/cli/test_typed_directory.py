@@ -82,6 +82,7 @@ def test_variables_and_options_that_do_not_conflict_with_it_apply(rehearsal, tar
     assert target("status", "--dir", "rehearsal", "--certificates", production[2])[2] == production[2]
     monkeypatch.setenv("REPLOG_DIR", "production")
     assert target("status") == production
+    monkeypatch.setenv("REPLOG_DIR", "rehearsal")
     monkeypatch.delenv("REPLOG_CERTIFICATES")
     assert target("status", "--dir", "production") == production
 

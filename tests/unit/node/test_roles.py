@@ -28,38 +28,38 @@ CALLERS = {
     "node": Principal(Subject("node", "n9", None, "03")),
 }
 ALLOWED = """
-/livez                                      trusted stranger reader writer admin member node
-/readyz                                     trusted stranger reader writer admin member node
-/                                           trusted          reader writer admin member
-/metrics                                    trusted          reader writer admin member
-replog-peer                                 trusted                              member node
-replog-client                               trusted          reader writer admin member
-replog-clock                                trusted          reader writer admin member
-/replog.client.v1.Client/Session            trusted          reader writer admin member
-/replog.client.v1.Client/Session: hello     trusted          reader writer admin member
-/replog.client.v1.Client/Session: query     trusted          reader writer admin member
-/replog.client.v1.Client/Session: barrier   trusted          reader writer admin member
-/replog.client.v1.Client/Session: follow    trusted          reader writer admin member
-/replog.client.v1.Client/Session: propose   trusted                 writer admin member
-/replog.client.v1.Client/Session: a new one trusted                        admin member
-/grpc.health.v1.Health/Check                trusted          reader writer admin member
-/grpc.health.v1.Health/Watch                trusted          reader writer admin member
-/replog.admin.v1.Admin/Status               trusted          reader writer admin member
-/replog.admin.v1.Admin/Health               trusted          reader writer admin member
-/replog.admin.v1.Admin/ChangeMembership     trusted                        admin member
-/replog.admin.v1.Admin/ReplaceMember        trusted                        admin member
-/replog.admin.v1.Admin/TransferLeadership   trusted                        admin member
-/replog.admin.v1.Admin/SnapshotTake         trusted                        admin member
-/replog.admin.v1.Admin/Scrub                trusted                        admin member
-/replog.admin.v1.Admin/Erase                trusted                        admin member
-/replog.admin.v1.Admin/BackupBegin          trusted                        admin member
-/replog.admin.v1.Admin/BackupRead           trusted                        admin member
-/replog.admin.v1.Admin/BackupEnd            trusted                        admin member
-/replog.admin.v1.Admin/Discover             trusted                              member node
-/replog.admin.v1.Admin/Pledge               trusted                              member node
-/replog.admin.v1.Admin/Join                 trusted                              member node
-connect to the service's port               trusted          reader writer admin member
-/a.new.Service/Method                       trusted                        admin member
+/livez                                      trusted stranger monitor reader writer admin member node
+/readyz                                     trusted stranger monitor reader writer admin member node
+/                                           trusted          monitor reader writer admin member
+/metrics                                    trusted          monitor reader writer admin member
+replog-peer                                 trusted                                      member node
+replog-client                               trusted                  reader writer admin member
+replog-clock                                trusted                  reader writer admin member
+/replog.client.v1.Client/Session            trusted                  reader writer admin member
+/replog.client.v1.Client/Session: hello     trusted                  reader writer admin member
+/replog.client.v1.Client/Session: query     trusted                  reader writer admin member
+/replog.client.v1.Client/Session: barrier   trusted                  reader writer admin member
+/replog.client.v1.Client/Session: follow    trusted                         writer admin member
+/replog.client.v1.Client/Session: propose   trusted                         writer admin member
+/replog.client.v1.Client/Session: a new one trusted                                admin member
+/grpc.health.v1.Health/Check                trusted          monitor reader writer admin member
+/grpc.health.v1.Health/Watch                trusted          monitor reader writer admin member
+/replog.admin.v1.Admin/Status               trusted          monitor reader writer admin member
+/replog.admin.v1.Admin/Health               trusted          monitor reader writer admin member
+/replog.admin.v1.Admin/ChangeMembership     trusted                                admin member
+/replog.admin.v1.Admin/ReplaceMember        trusted                                admin member
+/replog.admin.v1.Admin/TransferLeadership   trusted                                admin member
+/replog.admin.v1.Admin/SnapshotTake         trusted                                admin member
+/replog.admin.v1.Admin/Scrub                trusted                                admin member
+/replog.admin.v1.Admin/Erase                trusted                                admin member
+/replog.admin.v1.Admin/BackupBegin          trusted                                admin member
+/replog.admin.v1.Admin/BackupRead           trusted                                admin member
+/replog.admin.v1.Admin/BackupEnd            trusted                                admin member
+/replog.admin.v1.Admin/Discover             trusted                                      member node
+/replog.admin.v1.Admin/Pledge               trusted                                      member node
+/replog.admin.v1.Admin/Join                 trusted                                      member node
+connect to the service's port               trusted                  reader writer admin member
+/a.new.Service/Method                       trusted                                admin member
 """
 
 

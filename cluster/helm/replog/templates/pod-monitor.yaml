@@ -3,7 +3,7 @@
 {{- $secret := .Values.podMonitor.existingSecret }}
 {{- if not $secret }}
 {{- if not (hasKey (.Values.tls.clients | default dict) "prometheus") }}
-{{- fail "podMonitor needs a client certificate: set tls.clients.prometheus=reader, or podMonitor.existingSecret" }}
+{{- fail "podMonitor needs a client certificate: set tls.clients.prometheus=monitor, or podMonitor.existingSecret" }}
 {{- end }}
 {{- $secret = printf "%s-client-prometheus" $name }}
 {{- end }}
