@@ -27,7 +27,6 @@ from replog.node.driver.owner import Observer, Owner
 from replog.node.driver.persist_listener import PersistListener
 from replog.node.driver.persist_thread import Persister
 from replog.node.driver.ticker import Ticker
-from replog.node.evicted_keys import EvictedKeys
 from replog.node.forwarded_reads import ForwardedReads
 from replog.node.gate import Gate
 from replog.node.local_state import LocalState, OpenStorage
@@ -79,7 +78,6 @@ class Group:
         self._task: asyncio.Task[None] | None = None
         self.loop_affinity = LoopAffinity(config.node_id)
         self.bursts = BurstGuard()
-        self.evicted_keys = EvictedKeys(config.node_id, clock)
         self.local_state = LocalState(self, self._failures, self._check_snapshots)
         self.peers = PeerView(self)
         self.forwarded_reads = ForwardedReads(lambda address: self.peers.new_client([address], follow_leader=False))
@@ -95,7 +93,7 @@ class Group:
 
     def conditions(self) -> dict[str, str]:
         """Return the warnings in the form of `Service.conditions`. Any thread may call this."""
-        return self.evicted_keys.conditions() | self.services.conditions()
+        return self.services.conditions()
 
     # -- lifecycle --------------------------------------------------------------------------------
 

@@ -25,6 +25,7 @@ from replog.replica.inputs import CommandGroup
 from replog.replica.log.clock_records import ClockRecords
 from replog.replica.sessions.format import VERSIONS, SessionChange, SessionOperation, encode_changes
 from replog.replica.sessions.order import LoggedNumbers
+from replog.replica.sessions.table import KEYED_NUMBER_MIN
 from replog.replica.state import ReplicatedState
 from replog.statemachine import ScreensCommands
 from replog.storage.codec import encode_membership
@@ -196,8 +197,10 @@ class Proposals:
             now = self._clock.now(self._core.term)
             change = SessionChange(SessionOperation.OPEN, session, numbers.drawn)
             is_restored = bool(self._applier.membership.origin)
-            refusal = sessions.refusal(session, numbers.drawn, now, is_restored=is_restored) or self._append(
-                EntryKind.SYSTEM, [encode_changes([change])]
+            refusal = (
+                sessions.refusal(session, numbers.drawn, now, is_restored=is_restored)
+                or (sessions.key_refusal(now) if numbers.first >= KEYED_NUMBER_MIN else None)
+                or self._append(EntryKind.SYSTEM, [encode_changes([change])])
             )
             if refusal is not None:
                 return refusal

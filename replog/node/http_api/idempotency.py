@@ -53,7 +53,9 @@ async def propose_once(group: Group, command: bytes, numbers: Numbers) -> bytes:
     await _until_supported(group)
     drawn = group.cluster_time()
     sessions = group.running().replica.application.sessions
-    needs_room = len(sessions) >= sessions.limits.sessions and numbers.session not in sessions
+    # A follower would otherwise repeat the leader's refusal until the request's timeout.
+    if numbers.session not in sessions and (no_room := sessions.key_refusal(drawn)) is not None:
+        raise no_room
     while True:
         try:
             (result,) = await group.writes.propose_numbered([command], numbers._replace(drawn=drawn))
@@ -65,9 +67,6 @@ async def propose_once(group: Group, command: bytes, numbers: Numbers) -> bytes:
             # the timeout of a request, so no attempt of this request was applied.
             drawn = max(expired.time, group.cluster_time())
             await asyncio.sleep(group.cluster.tick_ms / 1000)
-    # An idle cluster keeps its expired sessions until the next command, which then finds room.
-    if needs_room and len(sessions) >= sessions.limits.sessions:
-        group.evicted_keys.note(sessions.limits.idle_ms / 1000)
     if isinstance(result, bytes):
         return result
     if result.kind == KEY_REUSED:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Generator, Sequence
 from typing import Any, cast
 from zlib import crc32
 
-from replog.cluster_version import VERSION_2, VERSION_6
+from replog.cluster_version import VERSION_2, VERSION_6, VERSION_17
 from replog.replica.application.checkpoints import Checkpoints
 from replog.replica.application.code_change import CodeChange, OwnCode
 from replog.replica.application.commands import Commands
@@ -99,12 +99,14 @@ class Application:
 
     def set_cluster_version(self, version: int, index: Index) -> None:
         """The entries after `index` are applied under `version`."""
-        self.cluster_version = version
+        self.assume_cluster_version(version)
         self.guard.attempt("set_cluster_version", index, lambda: self.state_machine.set_cluster_version(version))
 
     def assume_cluster_version(self, version: int) -> None:
         """As `set_cluster_version`, without telling a state machine that is not at that index."""
         self.cluster_version = version
+        if version >= VERSION_17:
+            self.sessions.begin_keeping_keys()
 
     # -- time -------------------------------------------------------------------------------------
 

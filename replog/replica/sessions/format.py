@@ -6,7 +6,9 @@
                                   or another `replog.storage.codec.SystemEntry`
     before the state's bytes      | "RSES" | version u16 | zero u16 | time u64 | term u64 |
                                   | ended term u64 | drawn u64 | count u32 | sessions ... |
+    then, only in version 2       | count u32 | each: session u64 | length u32 | record |
 
+Version 2 is written if there are `replog.replica.sessions.keys`, which needs cluster version 17.
 All numbers are little-endian. One session may be a placeholder; see `Sessions.freeze`.
 """
 
@@ -15,6 +17,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable
 from enum import IntEnum
+from itertools import islice
 from typing import BinaryIO, Final, NamedTuple
 
 from replog.errors import FormatUnknown, MalformedMessage
@@ -64,8 +67,10 @@ def decode_changes(payload: bytes) -> list[SessionChange]:
 
 
 _MAGIC: Final = b"RSES"
-_VERSION: Final = 1
+_WITHOUT_KEYS: Final = 1
+_WITH_KEYS: Final = 2
 _READ_BYTES: Final = 1 << 20
+_KEYS_PER_WRITE: Final = 1_000
 _HEAD: Final = struct.Struct("<4sHHQQQQI")
 """Magic, version, zero, the scalar fields of `Table`, and the number of sessions."""
 _SESSION: Final = struct.Struct("<QQQQQII")
@@ -74,6 +79,9 @@ _PAIR: Final = struct.Struct("<QQ")
 """A gap as (first, last), or a run of results as (first, count)."""
 _RESULT: Final = struct.Struct("<BI")
 """Tag and length. Tag 0 is a result's bytes, and 1 an error as kind, NUL, message."""
+_COUNT: Final = struct.Struct("<I")
+_KEY: Final = struct.Struct("<QI")
+"""The session of an idempotency key, and the length of its record."""
 
 
 class Table(NamedTuple):
@@ -84,9 +92,11 @@ class Table(NamedTuple):
     ended_leader: Term
     drawn_min: Time
     sessions: dict[int, Session]
+    keys: dict[int, bytes]
+    """See `replog.replica.sessions.keys.UsedKeys.records`."""
 
     def write(self, sink: BinaryIO) -> None:
-        sink.write(_HEAD.pack(_MAGIC, _VERSION, 0, *self[:4], len(self.sessions)))
+        sink.write(_HEAD.pack(_MAGIC, _WITH_KEYS if self.keys else _WITHOUT_KEYS, 0, *self[:4], len(self.sessions)))
         for name, held in self.sessions.items():
             missing, runs = held.missing, held.results
             parts = [
@@ -95,11 +105,16 @@ class Table(NamedTuple):
             parts += [_PAIR.pack(first, last) for first, last in missing]
             for first, results in runs:
                 parts.append(_PAIR.pack(first, len(results)))
-                parts += [_pack_result(result) for result in results]
+                parts += [pack_result(result) for result in results]
             sink.write(b"".join(parts))
+        if self.keys:
+            sink.write(_COUNT.pack(len(self.keys)))
+            records = (_KEY.pack(name, len(record)) + record for name, record in self.keys.items())
+            while piece := b"".join(islice(records, _KEYS_PER_WRITE)):
+                sink.write(piece)
 
 
-def _pack_result(result: Result) -> bytes:
+def pack_result(result: Result) -> bytes:
     if isinstance(result, bytes):
         return _RESULT.pack(0, len(result)) + result
     text = f"{result.kind}\0{result.message}".encode()
@@ -109,11 +124,20 @@ def _pack_result(result: Result) -> bytes:
 def read_table(source: BinaryIO) -> Table:
     """Read the output of `Table.write`. Raises `MalformedMessage` or `FormatUnknown`."""
     magic, version, zero, time, leader, ended_leader, drawn_min, count = _HEAD.unpack(_read(source, _HEAD.size))
-    if magic == _MAGIC and version > _VERSION and not zero:
-        raise FormatUnknown("snapshot", version, _VERSION, "session table format")
-    if magic != _MAGIC or version != _VERSION:
-        raise MalformedMessage(f"snapshot session table starts with {magic!r} {version}, not {_MAGIC!r} {_VERSION}")
-    return Table(time, leader, ended_leader, drawn_min, dict([_read_session(source) for _ in range(count)]))
+    if magic == _MAGIC and version > _WITH_KEYS and not zero:
+        raise FormatUnknown("snapshot", version, _WITH_KEYS, "session table format")
+    if magic != _MAGIC or version not in (_WITHOUT_KEYS, _WITH_KEYS):
+        raise MalformedMessage(f"snapshot session table starts with {magic!r} {version}, not {_MAGIC!r} 1 or 2")
+    sessions = dict([_read_session(source) for _ in range(count)])
+    return Table(time, leader, ended_leader, drawn_min, sessions, _read_keys(source) if version == _WITH_KEYS else {})
+
+
+def _read_keys(source: BinaryIO) -> dict[int, bytes]:
+    keys = {}
+    for _ in range(*_COUNT.unpack(_read(source, _COUNT.size))):
+        name, size = _KEY.unpack(_read(source, _KEY.size))
+        keys[name] = _read(source, size)
+    return keys
 
 
 def _read_session(source: BinaryIO) -> tuple[int, Session]:
@@ -131,7 +155,15 @@ def _read_session(source: BinaryIO) -> tuple[int, Session]:
 
 def _read_result(source: BinaryIO) -> Result:
     is_error, size = _RESULT.unpack(_read(source, _RESULT.size))
-    data = _read(source, size)
+    return _result(_read(source, size), is_error=is_error)
+
+
+def unpack_result(packed: bytes) -> Result:
+    """The inverse of `pack_result`."""
+    return _result(packed[_RESULT.size :], is_error=bool(packed[0]))
+
+
+def _result(data: bytes, *, is_error: bool) -> Result:
     if not is_error:
         return data
     kind, _, message = data.decode(errors="replace").partition("\0")

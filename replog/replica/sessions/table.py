@@ -24,6 +24,8 @@ as the session id, which is unique because a term has one leader.
 
 From cluster version 14 on, a session may stand for an idempotency key. It has a single command,
 whose number is a fingerprint of the call, from `KEYED_NUMBER_MIN` up. Any other number is refused.
+From version 17 on, such a session moves to `Sessions.keys` once its command has run, where it is
+never evicted.
 """
 
 from __future__ import annotations
@@ -37,6 +39,7 @@ from zlib import crc32
 from replog.errors import Busy, OutcomeUnknown, ReplogError, SessionExpired, Unavailable
 from replog.replica.sessions.code import CodeRecord
 from replog.replica.sessions.format import SessionChange, SessionOperation, Table, read_table
+from replog.replica.sessions.keys import UsedKey, UsedKeys
 from replog.replica.sessions.ranges import Ranges
 from replog.replica.sessions.session import Result, Session, size_of
 from replog.replica.sessions.tally import Tally
@@ -63,6 +66,8 @@ class Limits(NamedTuple):
     """Above this many sessions, the least recently used one is evicted."""
     idle_ms_min: int = 60_000
     """The minimum idle time for eviction. Otherwise new sessions must wait."""
+    keys: int = 1_000_000
+    """Above this many idempotency keys, new ones must wait until the oldest have expired."""
     results: int = 65_536
     """Cached results per session. The oldest are dropped, and their retries get
     `OutcomeUnknown`.
@@ -71,6 +76,7 @@ class Limits(NamedTuple):
     all_results: int = 262_144
     """Cached results in total. Above it, the least recently used sessions lose theirs."""
     all_result_bytes: int = 64 * 1024 * 1024
+    """The results of idempotency keys may take as much again."""
     gaps: int = 1_024
     """Ranges of missing numbers per session. Above it, the lowest count as applied."""
     unrecorded_results: int = 32_768
@@ -101,6 +107,8 @@ class Sessions:
         self.snapshot_digest = b""
         """The packed digest in the snapshot that was restored last; empty if it had none."""
         self.limits = limits
+        self.keys = UsedKeys()
+        self._keeps_keys = False
         self._result_bytes = 0
         self._leader: Term = 0
         """The latest term that has begun. Its session does not expire."""
@@ -119,7 +127,15 @@ class Sessions:
         return len(self._sessions)
 
     def __contains__(self, session: int) -> bool:
-        return session in self._sessions
+        return session in self._sessions or session in self.keys.records
+
+    def begin_keeping_keys(self) -> None:
+        """Follow the rule of cluster version 17, also for the keys that are already in use."""
+        self._keeps_keys = True
+        for session in [name for name, held in self._sessions.items() if held.highest >= KEYED_NUMBER_MIN]:
+            held = self._remove(session)
+            result = next((each for _, run in held.results for each in run), None)
+            self.keys.add(session, UsedKey(held.used, held.drawn, held.highest, result), self.limits.all_result_bytes)
 
     def highest(self, session: int) -> int:
         """The highest number of `session` that was applied or abandoned; 0 if it is not open."""
@@ -209,6 +225,10 @@ class Sessions:
         """
         held = self._sessions.get(session)
         if held is None:
+            if (key := self.keys.get(session)) is not None:
+                if key.number != number:
+                    return _reused_key()
+                return key.result if key.result is not None else _lost_result()
             # A term's session is opened by its first command, which may arrive through a later
             # leader if that term committed nothing.
             if self._ended_leader < session <= self._leader:
@@ -224,19 +244,23 @@ class Sessions:
             first, results = held.results[run]
             if number < first + len(results):
                 return results[number - first]
-        return Refusal(OutcomeUnknown("the command was applied before, and its result is not kept any more"))
+        return _lost_result()
 
     def key_conflict(self, session: int, number: int) -> Result | None:
         """The refusal for the keyed command `number` if its key was used for another one."""
         held = self._sessions.get(session)
         if held is None or held.highest in (0, number):
             return None
-        return Declined(KEY_REUSED, "this Idempotency-Key was used for another call, so this one was not run")
+        return _reused_key()
 
     def late(self, session: int, number: int, result: Result) -> None:
         """Record the result of a single command that `first_result` has cleared."""
         if session not in self._sessions:
             self._sessions[session] = Session(self.time, self._freezes)
+        if self._keeps_keys and number >= KEYED_NUMBER_MIN:
+            key = UsedKey(self.time, self._remove(session).drawn, number, result)
+            self.keys.add(session, key, self.limits.all_result_bytes)
+            return
         held, size_bytes = self._use(session), size_of((result,))
         if number > held.highest:
             self._add(held, number, (result,), size_bytes)
@@ -262,6 +286,8 @@ class Sessions:
         self.time = time
         if time >= self._expires:
             self._expire()
+        if self.keys.records:
+            self._expire_keys(time - self.limits.idle_ms, _ENDED_PER_STEP_MAX)
         if self.result_count > self.limits.all_results or self._result_bytes > self.limits.all_result_bytes:
             self._forget_oldest_results()
 
@@ -282,6 +308,12 @@ class Sessions:
         for session in expired:
             self._end(session)
 
+    def _expire_keys(self, used_max: Time, count_max: int) -> None:
+        for _ in range(count_max):
+            if (used := self.keys.first_used) is None or used > used_max:
+                return
+            self._drawn_min = max(self._drawn_min, used + 1, self.keys.pop_oldest().drawn + 1)
+
     def _forget_oldest_results(self) -> None:
         """Drop results down to half of the limits, so that this rarely runs."""
         for session, held in self._sessions.items():
@@ -299,7 +331,7 @@ class Sessions:
         """Apply the session operations of a SYSTEM entry."""
         for operation, session, value in changes:
             if operation is SessionOperation.OPEN:
-                if session not in self._sessions:
+                if session not in self:
                     self._open(session, value)
             elif session not in self._sessions:
                 continue
@@ -312,6 +344,7 @@ class Sessions:
         """Expire every session: their clients may hold results that a restore has undone."""
         for session in list(self._sessions):
             self._end(session)
+        self._expire_keys(self.time, len(self.keys))
 
     def _open(self, session: int, drawn: Time) -> None:
         """Open the session, unless it may have expired before."""
@@ -341,7 +374,7 @@ class Sessions:
 
         `is_restored`: the cluster was restored from a backup, which has set its time back.
         """
-        if session in self._sessions:
+        if session in self:
             return None
         if drawn < self._drawn_min or (is_restored and drawn > now + self.limits.idle_ms_min):
             return self._expired(now)
@@ -354,10 +387,23 @@ class Sessions:
             return Busy("client sessions", len(self._sessions), self.limits.sessions)
         return None
 
-    def _end(self, session: int) -> None:
+    def key_refusal(self, now: Time) -> Busy | None:
+        """Why a leader should not log the command of a new idempotency key at `now`.
+
+        An idle cluster holds expired keys until its next entry, so those leave room.
+        """
+        if len(self.keys) < self.limits.keys or (self.keys.first_used or 0) + self.limits.idle_ms <= now:
+            return None
+        return Busy("idempotency keys of the last ten minutes", len(self.keys), self.limits.keys)
+
+    def _remove(self, session: int) -> Session:
         held = self._sessions.pop(session)
         self.result_count -= held.result_count
         self._result_bytes -= held.result_bytes
+        return held
+
+    def _end(self, session: int) -> None:
+        held = self._remove(session)
         if session < CLIENT_SESSION_MIN:
             self._ended_leader = max(self._ended_leader, session)
         else:
@@ -381,7 +427,7 @@ class Sessions:
         for session in sorted(self._sessions):
             for _, results in self._sessions[session].results:
                 total = crc32(b"".join([each if isinstance(each, bytes) else b"!" for each in results]), total)
-        return total
+        return crc32(b"".join([each if isinstance(each, bytes) else b"!" for each in self.keys.results()]), total)
 
     def forget_effects(self, upto: Index) -> None:
         """No entry up to this index may be given to a subscriber of the log."""
@@ -397,6 +443,7 @@ class Sessions:
             held = self._sessions[session] = frozen.copy(self._freezes)  # a snapshot may be writing it
             held.results = []
             self._count(held, -held.result_count, -held.result_bytes)
+        self.keys.drop_results()
 
     # -- snapshots --------------------------------------------------------------------------------
 
@@ -413,12 +460,14 @@ class Sessions:
         noted.missing = self.without_effect.pairs()
         code = [self.code.pack()] if self.code.since else []
         noted.results = [(0, [self.tally.pack(), *code])] if with_tally else []
-        return Table(self.time, self._leader, self._ended_leader, self._drawn_min, {**self._sessions, _NOTED: noted})
+        sessions = {**self._sessions, _NOTED: noted}
+        return Table(self.time, self._leader, self._ended_leader, self._drawn_min, sessions, self.keys.records.copy())
 
     def restore(self, source: BinaryIO, index: Index = 0) -> None:
         """Load the table of the snapshot at `index`. Raises `MalformedMessage`."""
         found = read_table(source)
-        self.time, self._leader, self._ended_leader, self._drawn_min, self._sessions = found
+        self.time, self._leader, self._ended_leader, self._drawn_min, self._sessions, keys = found
+        self.keys, self._keeps_keys = UsedKeys(keys), False  # the snapshot's cluster version decides
         noted = self._sessions.pop(_NOTED, None)
         self.snapshot_digest = b""
         if noted is not None and noted.highest == index:
@@ -432,6 +481,14 @@ class Sessions:
         self._expires = self._freezes = 0
         self.result_count = sum([held.result_count for held in self._sessions.values()])
         self._result_bytes = sum([held.result_bytes for held in self._sessions.values()])
+
+
+def _lost_result() -> Refusal:
+    return Refusal(OutcomeUnknown("the command was applied before, and its result is not kept any more"))
+
+
+def _reused_key() -> Declined:
+    return Declined(KEY_REUSED, "this Idempotency-Key was used for another call, so this one was not run")
 
 
 def uses_up_key(result: Result) -> bool:

@@ -89,14 +89,18 @@ def unsettled(simulator: Simulator) -> str:
 
 def _sessions_of(replica: Replica) -> object:
     """All that a snapshot would have of them, however the results were cut into batches."""
-    *counts, sessions = replica.application.sessions.freeze()
-    return counts, [
-        (
-            (name, held.used, held.drawn, held.highest, held.acknowledged, held.missing, held.result_bytes),
-            [(first + offset, repr(result)) for first, run in held.results for offset, result in enumerate(run)],
-        )
-        for name, held in sessions.items()
-    ]
+    *counts, sessions, keys = replica.application.sessions.freeze()
+    return (
+        counts,
+        list(keys),
+        [
+            (
+                (name, held.used, held.drawn, held.highest, held.acknowledged, held.missing, held.result_bytes),
+                [(first + offset, repr(result)) for first, run in held.results for offset, result in enumerate(run)],
+            )
+            for name, held in sessions.items()
+        ],
+    )
 
 
 def _roles(simulator: Simulator) -> str:
