@@ -108,8 +108,8 @@ class Node(EmbeddedAccess):
         - `clock`: monotonic seconds, for an event loop with virtual time.
 
         Raises `ConfigError` if the two configurations conflict, or if a node without certificates
-        has peers (unless `insecure` is set) or would be reachable from other machines (unless
-        `insecure_anywhere` is set). Raises `WrongClass` for objects that cannot be encoded.
+        would be reachable from other machines (unless `insecure_anywhere` is set). Raises
+        `WrongClass` for objects that cannot be encoded.
         """
         check_type("cluster", cluster, ClusterConfig)
         check_type("config", config, NodeConfig)
@@ -117,7 +117,7 @@ class Node(EmbeddedAccess):
         config.check_seeds(cluster)
         config.check_plain_text()
         if open_storage is None and not hard_state.exists(OS_FILE_SYSTEM, config.directory):
-            _check_first_start(cluster, config)  # before the directory is created
+            _check_is_initial_member(cluster, config)  # before the directory is created
         self.cluster = cluster
         self.config = config
         self.state_machine = state_machine
@@ -154,8 +154,9 @@ class Node(EmbeddedAccess):
 
         Raises a `StorageError` for a problem with the directory, `ApplicationOutdated` if this code
         cannot replay the log as it was first applied, `PortTaken` if an address cannot be bound,
-        and `StateMachineFailed` if a service fails to start. Everything that was opened is then
-        closed again.
+        `ConfigError` if the node has peers but neither certificates nor `insecure`, and
+        `StateMachineFailed` if a service fails to start. Everything that was opened is then closed
+        again.
         """
         if self._start_is_over is not None:
             raise RuntimeError(f"{self.config.node_id}: a node can be started only once; create a new Node")
@@ -192,8 +193,9 @@ class Node(EmbeddedAccess):
                 raise DirectoryLocked(error.path, error.pid, _ONE_NODE_PER_DIRECTORY) from None
             raise
         if not replica.core.last_index:
-            _check_first_start(self.cluster, self.config)
-        elif replica.core.membership.members.keys() != {config.node_id}:
+            _check_is_initial_member(self.cluster, self.config)
+        members = replica.core.membership.members if replica.core.last_index else self.cluster.initial_members
+        if members.keys() != {config.node_id}:
             config.check_serves_peers()
         await self._group.services.lifecycles.start()
         services = self._services(self) if self._services is not None else None
@@ -687,11 +689,9 @@ class Node(EmbeddedAccess):
         return self._endpoints.bound_address
 
 
-def _check_first_start(cluster: ClusterConfig, config: NodeConfig) -> None:
+def _check_is_initial_member(cluster: ClusterConfig, config: NodeConfig) -> None:
     """Only for a node without a log; otherwise the membership comes from the log."""
     if cluster.initial_members and config.node_id not in cluster.initial_members:
         known = ", ".join(sorted(cluster.initial_members))
         allowed = f"one of initial_members: {known}; or no initial_members to join a running cluster"
         raise ConfigError("node_id", config.node_id, allowed)
-    if len(cluster.initial_members) != 1:
-        config.check_serves_peers()

@@ -115,7 +115,7 @@ async def test_http_address_serves_monitoring_and_nothing_else(tmp_path):
         assert await asyncio.to_thread(status_of, f"http://{address}/v3/kv/put", put) == 405
 
         with deprecated("bind_address"):
-            second = NodeConfig(node_id="n2", data_dir=tmp_path / "n2", http_address=address)
+            second = NodeConfig(node_id="n2", data_dir=tmp_path / "n2", http_address=address, insecure=True)
         with pytest.raises(PortTaken, match=address):
             await Node(ClusterConfig(), second, make_machine("kv")).start()
 

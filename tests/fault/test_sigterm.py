@@ -23,7 +23,7 @@ from tests.unit.replica.harness import Register
 logging.basicConfig(level="INFO", format="%(message)s")
 members = dict(member.split("=") for member in sys.argv[3:])
 cluster = ClusterConfig(initial_members=members, tick_ms=10, heartbeat_ticks=3, election_timeout_ticks_min=200, election_timeout_ticks_max=400)
-config = NodeConfig(node_id="n1", data_dir=sys.argv[1], bind_address=members["n1"])
+config = NodeConfig(node_id="n1", data_dir=sys.argv[1], bind_address=members["n1"], insecure=True)
 
 async def main(kind):
     async with kind(cluster, config, Register()) as node:

@@ -173,7 +173,7 @@ async def lead(cluster: LocalCluster, name: str) -> None:
 
 def new_node(tmp_path: Path) -> Node:
     (address,) = [local.address for local in plan_nodes(str(tmp_path), 1, 0)]
-    config = NodeConfig(node_id="n1", data_dir=tmp_path / "n1", bind_address=address)
+    config = NodeConfig(node_id="n1", data_dir=tmp_path / "n1", bind_address=address, insecure=True)
     return Node(ClusterConfig(initial_members={"n1": address}), config, KeyValueStore())
 
 

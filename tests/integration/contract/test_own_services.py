@@ -181,7 +181,7 @@ async def test_background_work_is_restarted_and_a_drain_can_still_propose():
 
 def test_a_mistake_that_would_drop_the_roles_is_refused(tmp_path):
     methods = dict.fromkeys(["apply", "snapshot", "restore"]) | {"node_services": lambda _, it: [Service(it)]}
-    config = NodeConfig(node_id="n1", data_dir=str(tmp_path), bind_address="127.0.0.1:0", insecure=True)
+    config = NodeConfig(node_id="n1", data_dir=str(tmp_path), bind_address="127.0.0.1:0")
 
     with pytest.raises(TypeError, match="super"):
         Node(
@@ -245,7 +245,7 @@ async def test_a_subclass_of_the_store_keeps_its_roles_in_the_api_of_etcd(tmp_pa
 def test_the_roles_apply_without_the_mixin_and_through_a_forwarding_wrapper(tmp_path):
     def services(**methods):
         machine = type("Own", (StateMachine,), dict.fromkeys(["apply", "snapshot", "restore"]) | methods)()
-        config = NodeConfig(node_id="n1", data_dir=str(tmp_path), bind_address="127.0.0.1:0", insecure=True)
+        config = NodeConfig(node_id="n1", data_dir=str(tmp_path), bind_address="127.0.0.1:0")
         return Node(ClusterConfig(cluster_id="test"), config, machine)._group.services
 
     assert services(__getattr__=lambda _, name: getattr(Lines(Careless), name)).roles.for_admins([b"wipe"])

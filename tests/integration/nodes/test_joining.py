@@ -35,7 +35,7 @@ async def start(tmp_path):
 
     async def start(name, files=None, **options):
         directory = os.path.dirname(files.certificate) if files is not None else ""
-        config = NodeConfig(node_id=name, data_dir=tmp_path / name, certificates=directory, **options)
+        config = NodeConfig(node_id=name, data_dir=tmp_path / name, certificates=directory, insecure=True, **options)
         nodes.append(Node(FAST, config, Register()))
         await nodes[-1].start()
         return nodes[-1]

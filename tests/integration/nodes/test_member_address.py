@@ -16,7 +16,7 @@ async def test_a_node_on_a_free_port_works_and_its_advice_ends_the_warning(tmp_p
 
     async def run(members, **settings):
         caplog.clear()
-        config = NodeConfig(node_id="n1", data_dir=tmp_path, preallocate=False, **settings)
+        config = NodeConfig(node_id="n1", data_dir=tmp_path, preallocate=False, insecure=True, **settings)
         async with Node(ClusterConfig(initial_members=members), config, KeyValueStore()) as node:
             await node.read_barrier()
             return node.bound_address
@@ -93,6 +93,7 @@ async def test_a_host_name_is_resolved_without_delaying_the_node(tmp_path, caplo
         preallocate=False,
         bind_address=f"127.0.0.1:{port}",
         advertise_address=advertised and f"{advertised}:{port}",
+        insecure=True,
     )
     async with Node(ClusterConfig(initial_members={"n1": f"{member}:{port}"}), config, KeyValueStore()) as node:
         await node.read_barrier()

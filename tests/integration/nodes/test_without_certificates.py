@@ -67,11 +67,9 @@ async def test_an_explicit_choice_lets_clients_in(tmp_path, choice):
 
 
 @pytest.mark.parametrize("members", [("n1", "n2", "n3"), ()])
-def test_a_node_that_needs_peers_is_refused_before_it_creates_a_file(tmp_path, members):
+async def test_a_node_that_needs_peers_does_not_start(tmp_path, members):
     with pytest.raises(ConfigError, match="insecure=True"):
-        node_of(tmp_path, Counter(), members)
-
-    assert not any(tmp_path.iterdir())
+        await node_of(tmp_path, Counter(), members).start()
 
 
 async def test_it_takes_no_second_member(tmp_path):

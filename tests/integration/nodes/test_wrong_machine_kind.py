@@ -73,7 +73,9 @@ NAMES = {
 
 
 def node_of(machine, directory, **settings):
-    config = NodeConfig(node_id="n1", data_dir=directory, preallocate=False, disk_reserve_bytes=0, **settings)
+    config = NodeConfig(
+        node_id="n1", data_dir=directory, preallocate=False, disk_reserve_bytes=0, insecure=True, **settings
+    )
     return Node(ClusterConfig(initial_members={"n1": "127.0.0.1:0"}), config, machine())
 
 

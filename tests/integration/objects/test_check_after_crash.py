@@ -31,7 +31,7 @@ import replog, replog.blocking
 from shop import objects, shop
 
 cluster = replog.ClusterConfig(initial_members={"n1": sys.argv[1]})
-config = replog.NodeConfig(node_id="n1", data_dir="data", bind_address=sys.argv[1], cluster_version_max=14)
+config = replog.NodeConfig(node_id="n1", data_dir="data", bind_address=sys.argv[1], cluster_version_max=14, insecure=True)
 with replog.blocking.Node(cluster, config, objects) as node:
     for name in ("tea", "milk", "sugar"):
         node.call(shop.sell, name)

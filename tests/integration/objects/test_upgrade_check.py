@@ -26,7 +26,9 @@ MODULE = "tests.unit.objects.releases"
 async def node(tmp_path):
     address = f"127.0.0.1:{free_ports(1)[0]}"
     cluster = replog.ClusterConfig(initial_members={"n1": address})
-    config = replog.NodeConfig(node_id="n1", data_dir=tmp_path / "n1", bind_address=address, preallocate=False)
+    config = replog.NodeConfig(
+        node_id="n1", data_dir=tmp_path / "n1", bind_address=address, preallocate=False, insecure=True
+    )
     async with replog.Node(cluster, config, release_1()) as node:
         await settled(node)
         await node.call(Store().put, "free", 0.0)

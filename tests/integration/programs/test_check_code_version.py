@@ -24,7 +24,7 @@ async def test_only_another_code_version_is_noted(app, tmp_path, capsys):
 
     def node_with(label):
         config = replog.NodeConfig(
-            node_id="n1", data_dir=tmp_path, bind_address=address, code_version=label, **TEST_MIN
+            node_id="n1", data_dir=tmp_path, bind_address=address, code_version=label, insecure=True, **TEST_MIN
         )
         return replog.Node(replog.ClusterConfig(initial_members={"n1": address}), config, load_application(app))
 
@@ -66,7 +66,7 @@ async def test_the_module_in_machine_counts(machine, tmp_path, monkeypatch, caps
     monkeypatch.delitem(sys.modules, "wired_service", raising=False)
     address = f"127.0.0.1:{free_ports(1)[0]}"
     cluster = replog.ClusterConfig(initial_members={"n1": address})
-    config = replog.NodeConfig(node_id="n1", data_dir=data, bind_address=address, **TEST_MIN)
+    config = replog.NodeConfig(node_id="n1", data_dir=data, bind_address=address, insecure=True, **TEST_MIN)
 
     async def notes():
         capsys.readouterr()
@@ -86,7 +86,7 @@ async def test_the_module_in_machine_counts(machine, tmp_path, monkeypatch, caps
 
 async def test_equal_versions_of_a_state_machine_are_reported(tmp_path, capsys):
     app, address = "examples.counter:Counter", f"127.0.0.1:{free_ports(1)[0]}"
-    config = replog.NodeConfig(node_id="n1", data_dir=tmp_path, bind_address=address, **TEST_MIN)
+    config = replog.NodeConfig(node_id="n1", data_dir=tmp_path, bind_address=address, insecure=True, **TEST_MIN)
     async with replog.Node(
         replog.ClusterConfig(initial_members={"n1": address}), config, load_application(app)
     ) as node:
@@ -98,7 +98,7 @@ async def test_equal_versions_of_a_state_machine_are_reported(tmp_path, capsys):
 
 async def test_the_values_that_a_release_discards_are_listed(tmp_path, capsys):
     address = f"127.0.0.1:{free_ports(1)[0]}"
-    config = replog.NodeConfig(node_id="n1", data_dir=tmp_path, bind_address=address, **TEST_MIN)
+    config = replog.NodeConfig(node_id="n1", data_dir=tmp_path, bind_address=address, insecure=True, **TEST_MIN)
     async with replog.Node(replog.ClusterConfig(initial_members={"n1": address}), config, Store()) as node:
         await node.call(Store().put, "tea", 1.0)
         for target in (["--data-dir", str(tmp_path)], ["--endpoints", address]):
@@ -121,7 +121,7 @@ class Forgetful(replog.Replicated):
 
 async def test_the_values_that_a_migration_leaves_behind_are_listed(tmp_path, capsys):
     address = f"127.0.0.1:{free_ports(1)[0]}"
-    config = replog.NodeConfig(node_id="n1", data_dir=tmp_path, bind_address=address, **TEST_MIN)
+    config = replog.NodeConfig(node_id="n1", data_dir=tmp_path, bind_address=address, insecure=True, **TEST_MIN)
     async with replog.Node(replog.ClusterConfig(initial_members={"n1": address}), config, Store()) as node:
         await node.call(Store().put, "tea", 1.0)
     assert await asyncio.to_thread(run, ["check", f"Store={__name__}:Forgetful", "--data-dir", str(tmp_path)]) == 0

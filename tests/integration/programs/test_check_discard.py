@@ -28,7 +28,7 @@ class Later(Former):
 @pytest.mark.parametrize("has_snapshot", [False, True])
 async def test_the_advice_of_a_failed_check_makes_it_pass(tmp_path, capsys, monkeypatch, has_snapshot):
     address = f"127.0.0.1:{free_ports(1)[0]}"
-    config = replog.NodeConfig(node_id="n1", data_dir=tmp_path, bind_address=address, **TEST_MIN)
+    config = replog.NodeConfig(node_id="n1", data_dir=tmp_path, bind_address=address, insecure=True, **TEST_MIN)
 
     async def check(*target):
         capsys.readouterr()
