@@ -439,8 +439,8 @@ def _divergence_notes(by_node: _ByNode) -> list[str]:
         if max(status["cluster_version"] for status in by_node.values()) < VERSION_9:
             remedy = "reset the others (`replog reset DATA_DIR --yes`)"
         notes.append(
-            f"the nodes' states differ since index {min(disputed)}, and none has a majority, so reads depend on the"
-            f" node: their logs name what differs. Choose one to keep, and {remedy}"
+            f"the nodes' states differ since index {min(disputed)}, and none has a majority, so only the node that has"
+            f" returned the results serves: their logs name what differs. Choose one to keep, and {remedy}"
         )
     return notes
 

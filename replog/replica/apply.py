@@ -64,6 +64,9 @@ class Audit:
         """As `may_apply`, before the entry `index` runs the application's timers."""
         return True
 
+    def before_commands(self, term: Term) -> None:
+        """The next entry is the first command of `term` that this process applies."""
+
     def before_period(self, before: Time, after: Time) -> None:
         """The next entry advances the cluster time into another period."""
 
@@ -105,6 +108,7 @@ class Applier:
         """The time of that entry. The state's is later while the next command is paused."""
         self.last_command: Index = 0
         """The last entry for which this process has run the application's code."""
+        self._command_term: Term = 0
         self.restored_at: Index = 0
         """The last applied entry that marks the end of a restored backup."""
         self.audit = NO_AUDIT
@@ -250,6 +254,9 @@ class Applier:
             if last > audit.barrier and not audit.may_apply(first, last):
                 self.is_stalled = True
                 return
+            if term != self._command_term:
+                self._command_term = term
+                audit.before_commands(term)
             at, count = first - frames.first_index, sessions.new_upto(origins, first, last) - self.applied_index
             if not count:
                 results, are_bytes = self._apply_once(first, term, origins, frames.payloads[at]), False

@@ -106,6 +106,8 @@ class Point(Struct, frozen=True, omit_defaults=True):
     doubt: Doubt = Doubt.NONE
     has_served: bool = False
     """The node may have acknowledged commands after `late_from`."""
+    is_decider: bool = False
+    """The node has returned the results of the newest commands. From cluster version 17 on."""
 
 
 class CodeReport(Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -61,7 +61,7 @@ class ReplicatedState:
         self.trust = StateTrust(context, records, applier, self.repair, stored)
         self.auditor = Auditor(context, records, applier, self.trust)
         log.timeline.commit(core.committed_index)
-        self.quarantine = Quarantine(node_id, core, self.repair, self.reads, application.restoring)
+        self.quarantine = Quarantine(node_id, core, self.repair, self.trust.yielding, self.reads, application.restoring)
         if (held := application.durable_index()) > found.last_index:
             self.quarantine.await_log(held)
         if application.start.phase is StartPhase.MISSING:

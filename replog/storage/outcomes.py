@@ -64,6 +64,10 @@ class Standing(NamedTuple):
     """The last term in which the node may have returned results."""
     provisional_from: Index = 0
     """As in `CodeRecord`, for a state machine that stores each command itself."""
+    decided_term: Term = 0
+    """From version 17 on, this and the next two fields serve `replog.replica.audit.yielding`."""
+    yielded_index: Index = 0
+    yielded_part: int = 0
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -121,8 +125,9 @@ class OutcomesFile:
         self._write(data, offset + slot * size)
 
     def store_standing(self, standing: Standing, *, syncs: bool) -> None:
-        late_from, is_copy, led_term, provisional_from = standing
-        self._write(_encode(Mark(late_from, int(is_copy), led_term, b"", provisional_from)), 0)
+        late_from, is_copy, led_term, provisional_from, *more = standing
+        parts = dict(enumerate(more)) if any(more) else {}
+        self._write(_encode(Mark(late_from, int(is_copy), led_term, b"", provisional_from, parts)), 0)
         if syncs and self._file is not None:
             with suppress(OSError):
                 self._file.sync()
@@ -143,7 +148,10 @@ class OutcomesFile:
         return [found[index] for index in sorted(found)]
 
     def standing(self) -> Standing:
-        found = (Standing(mark.index, bool(mark.term), mark.time, mark.sweep) for mark in self._read([0]))
+        found = (
+            Standing(mark.index, bool(mark.term), mark.time, mark.sweep, *mark.parts.values())
+            for mark in self._read([0])
+        )
         return next(found, Standing())
 
     def _read(self, starts: Sequence[int]) -> Iterator[Mark]:

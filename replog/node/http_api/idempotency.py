@@ -52,10 +52,6 @@ async def propose_once(group: Group, command: bytes, numbers: Numbers) -> bytes:
     """Like `Node.propose`, but return the first result if `numbers` were used before."""
     await _until_supported(group)
     drawn = group.cluster_time()
-    sessions = group.running().replica.application.sessions
-    # A follower would otherwise repeat the leader's refusal until the request's timeout.
-    if numbers.session not in sessions and (no_room := sessions.key_refusal(drawn)) is not None:
-        raise no_room
     while True:
         try:
             (result,) = await group.writes.propose_numbered([command], numbers._replace(drawn=drawn))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from replog.cluster_version import VERSION_14
+from replog.cluster_version import VERSION_14, VERSION_17
 from replog.errors import ApplicationOutdated, IncompatibleSchema, ReplayDiverged
 from replog.replica.apply import Applier, Audit
 from replog.replica.audit.digester import boundary
@@ -132,6 +132,10 @@ class Auditor(Audit):
     def after_conversion(self, index: Index) -> None:
         if not self._trust.decides:
             self._provisional.runs_other_code(index, index)
+
+    def before_commands(self, term: Term) -> None:
+        if self._application.cluster_version >= VERSION_17:
+            self._trust.yielding.commands_begin(term, is_leader=self._core.is_leader and self._core.term == term)
 
     def before_period(self, before: Time, after: Time) -> None:
         level, sweep = boundary(before, after)

@@ -36,7 +36,7 @@ _PARTS_KEPT: Final = 65_536
 
 An idle node sweeps over a large state, and adds parts with each report.
 """
-_SETTLING_MS: Final = 2_000
+SETTLING_MS: Final = 2_000
 """How long a disagreement waits for the other voters, which may yet form a majority."""
 _EXPIRY_MS: Final = 3_600_000
 """A part that is never compared again, such as a dropped table, is forgotten after this time."""
@@ -56,6 +56,11 @@ class PartVerdict:
     wrong: tuple[NodeId, ...]
     has_majority: bool
     """Whether `right` includes a majority of the voters."""
+
+
+def dispute_name(part: str) -> str:
+    """Name the subject of a dispute about `part`. Each window of results continues the last."""
+    return part.partition(" after ")[0]
 
 
 def _rank(point: Point) -> int:
@@ -175,10 +180,10 @@ class Disputes:
         """Open, update or close the dispute about the part that `verdict` concerns.
 
         A part is disputed if nodes differ on it and no majority decides. `is_complete` means that
-        all voters have reported the part. Otherwise the dispute waits for `_SETTLING_MS` before it
+        all voters have reported the part. Otherwise the dispute waits for `SETTLING_MS` before it
         is reported, since the missing voters may yet form a majority.
         """
-        name = verdict.part.partition(" after ")[0]  # each window of results continues the last
+        name = dispute_name(verdict.part)
         known = self._open.get(name)
         if known is not None and verdict.index < known.verdict.index:
             return
@@ -186,7 +191,7 @@ class Disputes:
         if verdict.has_majority or (not verdict.wrong and parties.issubset(verdict.right)):
             self._open.pop(name, None)
         elif verdict.wrong and (known is not None or len(self._open) < _PARTS_MAX):
-            due = now_ticks + (0 if is_complete else _SETTLING_MS // self._tick_ms)
+            due = now_ticks + (0 if is_complete else SETTLING_MS // self._tick_ms)
             since = known.since_index if known is not None else verdict.index
             self._open[name] = _Dispute(verdict, since, min(due, known.due_tick if known else due), now_ticks)
 

@@ -168,6 +168,7 @@ class OwnPoints:
         results = {f"results after {tally.window_since}": tally.window}
         all_results = {f"all results after {tally.since}": tally.total}
         late_from, has_served = self._verification.reported_late_from, self._verification.phase.has_served
+        is_decider = self._trust.yielding.is_decider
         mark = self._new_mark() if self._may_record() else None
 
         def publish(digest: Digest | None) -> None:
@@ -182,7 +183,7 @@ class OwnPoints:
             if mark is not None and self._may_record():
                 self._mark(mark, digest, sweep=sweep)
             own = {**results, **({} if self._trust.has_digest else all_results), **parts}
-            point = Point(index, own, late_from, digest is not None, self._verification.doubt, has_served)
+            point = Point(index, own, late_from, digest is not None, self._verification.doubt, has_served, is_decider)
             if not decides:
                 self._provisional.compare(self._node_id, point, needs_digest=self._trust.has_digest)
                 return

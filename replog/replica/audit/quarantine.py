@@ -1,7 +1,10 @@
 """Takes a node's state out of service while it is diverged or failed to restore.
 
 A quarantined node serves no reads, accepts no commands, gives up leadership and takes no snapshots.
-It still votes and stores the log. A diverged state is repaired as follows:
+It still votes and stores the log. A node that yields in a dispute is treated alike, but its state
+may be the right one, so it still takes snapshots.
+
+A diverged state is repaired as follows:
 
 1. A node that is found to be wrong stops serving.
 2. It repeatedly requests a snapshot from a healthy node. The snapshot must cover the difference,
@@ -19,6 +22,7 @@ from replog.errors import ReplogError, Unavailable
 from replog.raft.core import RaftCore
 from replog.replica.application.restore_progress import RestoreProgress
 from replog.replica.audit.records import AuditRecords
+from replog.replica.audit.yielding import Yielding
 from replog.replica.effects import Effect, Fail, Observe, StateDiverged, StateRepaired
 from replog.replica.pending import PendingReads
 from replog.types import Index, NodeId
@@ -122,6 +126,7 @@ class Quarantine:
         node_id: NodeId,
         core: RaftCore,
         state_repair: StateRepair,
+        yielding: Yielding,
         reads: PendingReads,
         restoring: RestoreProgress,
     ) -> None:
@@ -132,6 +137,7 @@ class Quarantine:
         self._node_id = node_id
         self._core = core
         self._state_repair = state_repair
+        self._yielding = yielding
         self._reads = reads
         self._restoring = restoring
         self._hand_overs = 0
@@ -140,10 +146,21 @@ class Quarantine:
 
     @property
     def has_usable_state(self) -> bool:
-        return self._restoring.error is None and not self.state_ahead and self._state_repair.diverged_since is None
+        is_missing = self._restoring.error is not None or self.state_ahead
+        return not (is_missing or self._yielding.since) and self._state_repair.diverged_since is None
 
     def reason(self) -> Unavailable | None:
         """Return the error for callers while this node's state must not be used, or else None."""
+        if self._yielding.since and self._state_repair.diverged_since is None:
+            return Unavailable(
+                f"the state of {self._node_id} differs from another node's at or before index {self._yielding.since},"
+                " and no majority decides, so only the node that has returned those results serves. Use that node, and"
+                " start it if it is down. To end the dispute, run `replog accept DATA_DIR` on the node that you choose"
+            )
+        return self.reason_not_to_store()
+
+    def reason_not_to_store(self) -> Unavailable | None:
+        """Return why no snapshot may be taken of this node's state, or else None."""
         if self._restoring.error is not None:
             return Unavailable(
                 f"{self._node_id}: {self._restoring.error}; the restore will be retried, use another node"
@@ -206,6 +223,8 @@ class Quarantine:
         """
         core, repair = self._core, self._state_repair
         donors = repair.donors if repair.diverged_since is not None else ()
+        if self._yielding.since and not donors:
+            donors = self._yielding.serving_voters
         if self._restoring.error is None and not donors:
             self._hand_overs = self._hand_over_tick = 0
             return

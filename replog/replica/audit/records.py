@@ -67,6 +67,22 @@ class AuditRecords:
         if index != self._standing.provisional_from:
             self._store(self._standing._replace(provisional_from=index), syncs=True)
 
+    @property
+    def decided_term(self) -> Term:
+        return self._standing.decided_term
+
+    def store_decided_term(self, term: Term) -> None:
+        if term != self._standing.decided_term:
+            self._store(self._standing._replace(decided_term=term), syncs=False)
+
+    @property
+    def yielded(self) -> tuple[Index, int]:
+        return self._standing.yielded_index, self._standing.yielded_part
+
+    def store_yielded(self, index: Index, part: int) -> None:
+        if (index, part) != self.yielded:
+            self._store(self._standing._replace(yielded_index=index, yielded_part=part), syncs=bool(index))
+
     def _store(self, standing: Standing, *, syncs: bool) -> None:
         self._standing = standing
         if self._outcomes is not None:

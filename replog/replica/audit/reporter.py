@@ -66,7 +66,7 @@ class Reporter:
             replaying_index=applied_index + 1 if self._trust.is_replaying else 0,
             refuted_index=self._verification.refuted_index,
             wanted_index=self._repair.wanted_index(snapshot_index),
-            is_disputed=self._verdicts.disputes.since is not None,
+            is_disputed=self._verdicts.disputes.since is not None or bool(self._trust.yielding.since),
             code=code,
             is_witnessed=self._verification.is_witnessed and self._applier.application.cluster_version >= VERSION_14,
         )

@@ -57,6 +57,7 @@ class SwitchAudit:
         self._digester.cancel()
         if (match := provisional.match(index, switch)) is None:
             return False
+        self._trust.yielding.settled(index)  # a state that differs is provisional from here on
         if switch.is_accepted and index > self._trust.accepted_at and self._trust.is_accepted:
             self._trust.end_acceptance()
         # The leader's state replaces all others, which settles all earlier differences.

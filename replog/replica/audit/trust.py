@@ -10,7 +10,7 @@ from collections.abc import Callable
 from enum import IntFlag, auto
 from typing import Final, NamedTuple
 
-from replog.errors import ApplicationOutdated, IncompatibleSchema, ReplayDiverged
+from replog.errors import ApplicationOutdated, ConfigError, IncompatibleSchema, ReplayDiverged
 from replog.replica.application import Application
 from replog.replica.application.code_change import DiscardPhase
 from replog.replica.apply import Applier
@@ -20,6 +20,7 @@ from replog.replica.audit.quarantine import StateRepair
 from replog.replica.audit.records import AuditRecords
 from replog.replica.audit.replay import Replay
 from replog.replica.audit.verification import PeerVerification
+from replog.replica.audit.yielding import Yielding
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import StateDiverged
 from replog.replica.stored_snapshots import StoredSnapshots
@@ -83,6 +84,8 @@ CONDITIONS: Final = (
     Condition("refuted", lambda it: it.verification.error, Use.STORE | Use.ANNOUNCE),
     # It has requested a peer's snapshot, and waits until that is restored.
     Condition("being replaced", lambda it: it.repair.wrong_since is not None, Use.READ | Use.STORE | Use.VOUCH),
+    # It has lost a dispute to the node that returned the results. `Quarantine` refuses the callers.
+    Condition("yielding", lambda it: it.yielding.since, _CLAIMS),
     #
     # The remaining conditions arise only when the application's code changes.
     #
@@ -128,6 +131,7 @@ class StateTrust:
     repair: StateRepair
     verification: PeerVerification
     provisional: ProvisionalState
+    yielding: Yielding
     has_restarted: bool
     suspension: str
     removal_ms: int
@@ -174,12 +178,14 @@ class StateTrust:
         self.accepted_at: Index = 0
         self.provisional = ProvisionalState(context, applier, records, stored)
         self.digester = Digester(application)
-        if not self.is_enabled:
-            if repair.outvoted_index:
-                text = "%s: serves a state that was outvoted, because state_digest_entries is 0"
-                logger.warning(text, context.node_id)
+        self.yielding = Yielding(records, context.cluster.tick_ms)
+        if not self.is_enabled and repair.outvoted_index and not records.is_accepted():
             # Without reports, the repair could wait forever for peers that are outvoted too.
-            repair.cancel()
+            allowed = (
+                f"more than 0 until the state of {context.node_id}, which a majority has outvoted, is repaired; or"
+                " discard that state with `replog reset DATA_DIR --yes`"
+            )
+            raise ConfigError("state_digest_entries", 0, allowed)
         self.replay = Replay(application, self._recall(), applier.applied_index)
         stored_index = max(applier.applied_index, self.replay.last_index)
         self.verification = PeerVerification(
@@ -316,6 +322,7 @@ class StateTrust:
         self.is_accepted, self.accepted_at = True, self._core.committed_index
         self._discard_marks(self._applier.applied_index)
         self.verification.confirmed()
+        self.yielding.settled(INDEX_MAX)
 
     def end_acceptance(self) -> None:
         self.is_accepted = False
@@ -360,6 +367,7 @@ class StateTrust:
         self.replay.skip_to(index)
         self.is_blocked, self.awaits_restart, self.suspension = False, False, ""
         self.provisional.restored()
+        self.yielding.replaced()
         self.verification.restored(index)
         if not self.is_enabled:
             self.verification.become_live()

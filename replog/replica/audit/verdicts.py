@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import chain
 
+from replog.cluster_version import VERSION_17
 from replog.replica.audit.comparison import Comparison, Disputes, PartVerdict
 from replog.replica.audit.digester import Digester
 from replog.replica.audit.records import AuditRecords
@@ -26,6 +28,7 @@ class Verdicts:
         self._verification = trust.verification
         self._provisional = trust.provisional
         self._repair = trust.repair
+        self._yielding = trust.yielding
         self._digester = digester
         self._outvoted: tuple[tuple[NodeId, ...], Index] = ((), 0)
         """The outvoted nodes and the index of the last divergence that was reported."""
@@ -36,6 +39,12 @@ class Verdicts:
     def tick(self, now_ticks: int) -> None:
         if self.disputes and (verdict := self.disputes.tick(now_ticks)) is not None:
             self.report(verdict)
+        if self._yielding or self._yielding.since:
+            self._yielding.tick(now_ticks)
+            reports, is_voter = self._verification.reports(), self._core.membership.is_voter
+            self._yielding.note_serving(
+                [node for node, each in reports.items() if is_voter(node) and each.code and each.code.has_state]
+            )
 
     def compare(self, node: NodeId, point: Point) -> None:
         comparison, verification, voters = self.comparison, self._verification, self._core.membership.all_voters
@@ -49,10 +58,14 @@ class Verdicts:
         checked = comparison.at(point.index).values() if verification.doubt or verification.late_from else (point,)
         if not all(comparison.agree(point.index, each.parts) for each in checked):
             verdicts = self._decide(comparison.differences(point.index, voters))
-        if self.disputes:
+        if self.disputes or self._yielding:
             for verdict in comparison.verdicts(point.index, point.parts, voters):
                 if not verdict.wrong:
                     self.disputes.note(verdict, verification.now_ticks, is_complete=True)
+                    self._take_side(verdict)
+            if self._yielding and node == self._node_id and point.is_digest:
+                more = verification.all_parts() if verification.all_parts is not None else ()
+                self._yielding.keep_only(chain(point.parts, more), point.index)
         if verification.late_from or verification.doubt:
             verification.compared(comparison.at(point.index), verdicts)
 
@@ -71,9 +84,12 @@ class Verdicts:
                     self.disputes.note(
                         replace(each, has_majority=False), verification.now_ticks, is_complete=is_complete
                     )
+                    self._take_side(each)
             return [replace(each, right=()) if each.has_majority else each for each in verdicts]
         for each in verdicts:
             self.disputes.note(each, verification.now_ticks, is_complete=True)
+            if self._node_id in majority.right:
+                self._yielding.agrees(each.part, each.index)
         index, wrong = majority.index, majority.wrong
         # A held node repeats its points, which must not report the same divergence again.
         if wrong != self._outvoted[0] or index > self._outvoted[1]:
@@ -86,6 +102,26 @@ class Verdicts:
             self._records.clear_marks()
             verification.outvoted(index, tuple(node for node in majority.right if node in voters))
         return []
+
+    def _take_side(self, verdict: PartVerdict) -> None:
+        """Yield, or stop yielding, for a part that is disputed or on which all nodes agree."""
+        part, nodes = verdict.part, {*verdict.right, *verdict.wrong}
+        if self._node_id not in nodes or self._trust.application.cluster_version < VERSION_17:
+            return
+        points, yielding = self.comparison.at(verdict.index), self._yielding
+        deciders = {node for node in nodes if points[node].is_decider}
+        allies = {node for node in deciders if points[node].parts[part] == points[self._node_id].parts[part]}
+        missing = self._core.membership.all_voters - nodes
+        is_complete = all(self._verification.takes_part(node) is None for node in missing)
+        if not verdict.wrong and verdict.has_majority and is_complete:
+            yielding.agrees(part, verdict.index)
+            yielding.undisputed(part)
+        elif allies - {self._node_id}:
+            yielding.agrees(part, verdict.index)
+            if verdict.wrong:
+                yielding.sides_with_decider(part)
+        elif verdict.wrong and not allies and (deciders or not yielding.is_backed(part)):
+            yielding.differs(part, verdict.index, self._verification.now_ticks, is_complete=is_complete)
 
     def report(self, verdict: PartVerdict) -> None:
         event = StateDiverged(index=verdict.index, right=verdict.right, wrong=verdict.wrong, part=verdict.part)

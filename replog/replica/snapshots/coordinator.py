@@ -151,7 +151,7 @@ class Snapshots:
         if (
             not term
             or self._flush_error
-            or self._quarantine.reason()
+            or self._quarantine.reason_not_to_store()
             or not self._application.checkpoints.needs_checkpoint()
         ):
             return
@@ -191,7 +191,7 @@ class Snapshots:
             self._is_postponed |= not is_early
             return
         index = self._applier.applied_index
-        if self._quarantine.reason() is not None:
+        if self._quarantine.reason_not_to_store() is not None:
             yield from self._answer_waiters(
                 Unavailable("cannot take a snapshot: the state is diverged or not restored; use another node")
             )
@@ -260,7 +260,11 @@ class Snapshots:
         The log is not compacted. Raises `StateMachineFailed`, and so does the write.
         """
         application, config, index = self._application, self._config, self._applier.applied_index
-        if self._quarantine.reason() or not self._trust.allows(Use.STORE) or not self._applier.membership.voters:
+        if (
+            self._quarantine.reason_not_to_store()
+            or not self._trust.allows(Use.STORE)
+            or not self._applier.membership.voters
+        ):
             return None
         if application.disk_machine is not None:
             term = self._core.term_at(index)
@@ -283,7 +287,7 @@ class Snapshots:
 
         The log is not compacted. Raises `Unavailable` or `StateMachineFailed`.
         """
-        if self._quarantine.reason() or not (self.can_freeze and self._trust.allows(Use.STORE)):
+        if self._quarantine.reason_not_to_store() or not (self.can_freeze and self._trust.allows(Use.STORE)):
             raise Unavailable("cannot take a snapshot: this node's state is incomplete or not verified")
         meta = with_needs_files(self.writers.describe(self._applier.applied_index), self._may_list_files())
         self._application.snapshot_digests.prepare(is_requested=True)
@@ -344,7 +348,7 @@ class Snapshots:
 
     @property
     def _is_cheap_now(self) -> bool:
-        return self.schedule.is_cheap_now(is_full=self._is_full_wanted()) and not self._quarantine.reason()
+        return self.schedule.is_cheap_now(is_full=self._is_full_wanted()) and not self._quarantine.reason_not_to_store()
 
     def tick(self) -> Iterator[Effect]:
         if self._application.disk_machine is not None:
@@ -357,7 +361,7 @@ class Snapshots:
                 yield from self.on_done(*self._finished)
             if self._is_postponed and not self.stored.is_flushing:
                 yield from self._take_postponed()
-            if self._quarantine.reason() is None:
+            if self._quarantine.reason_not_to_store() is None:
                 self._application.hooks.steps._run_background_step()
                 if self.schedule.is_due:
                     yield from self.take_due()

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from replog.errors import ConfigError
 from replog.replica.application import Application
 from replog.replica.audit.verification import _Sweep
 from replog.replica.messages import Doubt, Point
@@ -278,15 +279,14 @@ async def test_a_recovery_warns_of_an_outvoted_state():
 
 
 @virtual
-async def test_a_start_without_audits_does_not_make_an_outvoted_state_a_source():
+async def test_a_start_without_audits_is_refused_until_an_outvoted_state_is_repaired():
     async with Counters(as_sqlite) as cluster:
         name = await outvoted_and_killed(cluster)
         await asyncio.sleep(1)
         cluster.kill_all()
         config, cluster.config = cluster.config, Counters(as_sqlite, 3, {**FAST, "state_digest_entries": 0}).config
-        await cluster.start(name)
-        assert cluster.nodes[name].status().diverged_since is None
-        cluster.kill_all()
+        with pytest.raises(ConfigError, match="outvoted"):
+            await cluster.start(name)
         cluster.config = config
 
         await cluster.deploy(doubles_seven)

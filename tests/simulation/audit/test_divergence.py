@@ -171,9 +171,12 @@ async def test_without_a_majority_all_nodes_say_so_and_none_is_overwritten(kind,
         await until(lambda: all(disputed()), "all nodes report the dispute", seconds=10)
         await asyncio.sleep(30)
         assert all(disputed())
-        assert await cluster.totals() == {7, *range(1, running)}
+        assert {cluster.direct_total(name) for name in cluster.nodes} == {7, *range(1, running)}
+        assert await cluster.total(names[0]) == 7
         cluster.tamper(names[1], 7)
         await until(lambda: not any(disputed()), "a majority ends the dispute", seconds=10)
+        await asyncio.sleep(5)
+        assert await cluster.totals() == {7}
 
 
 class Three(replog.Replicated):
@@ -186,12 +189,12 @@ class Three(replog.Replicated):
 
 
 @virtual
-async def test_nodes_that_are_each_outvoted_in_another_attribute_keep_serving():
+async def test_nodes_that_are_each_outvoted_in_another_attribute_leave_the_leader_serving():
     async with VirtualCluster(Three) as cluster:
         leader, *_ = await whole(cluster)
         await cluster.nodes[leader].call(Three().flip)
         await asyncio.sleep(10)
-        assert (await whole(cluster))[0] == leader
+        assert [name for name, node in cluster.nodes.items() if not node.not_ready_reason()] == [leader]
         assert all(node.status().disputed_since for node in cluster.nodes.values())
 
 

@@ -64,8 +64,7 @@ def test_beyond_the_limit_a_new_key_waits_while_retries_and_clients_are_served(a
         name = next(each for each in cluster.nodes if (each == cluster.leader()) == at_leader)
 
         assert [add(cluster, key, name) for key in "abc"] == [1, 2, 3]
-        cluster.advance(1)
-        assert [add(cluster, key, name) for key in "da"] == ["429", 1]
+        assert [add(cluster, key, name) for key in "da"] == ["429" if at_leader else "504", 1]
         assert cluster.call(Counter().add, 1) == 4
 
         cluster.advance(61)

@@ -1,0 +1,112 @@
+"""Decides which nodes keep serving while their states are disputed, from cluster version 17 on.
+
+Suppose that a command stores a random id. Three nodes then have three ids, and no majority can
+repair any of them. The caller has got the leader's id, so only the leader may go on serving. If
+another node served after a failover, the id would change.
+
+The *decider* is the node that has applied the newest command as the leader of that command's term.
+A node *yields* if it differs from other nodes in a disputed part, and is not known to agree with
+the decider. It still votes, applies the log and takes snapshots, but serves nothing. It serves
+again once it agrees with the decider or a majority, or once its state is accepted or replaced.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import NamedTuple
+from zlib import crc32
+
+from replog.replica.audit.comparison import SETTLING_MS, dispute_name
+from replog.replica.audit.records import AuditRecords
+from replog.types import INDEX_MAX, Index, NodeId, Term
+
+
+class _Difference(NamedTuple):
+    index: Index
+    """Where it was first seen. Agreement at an earlier index says nothing about it."""
+    due_tick: int
+
+
+def _key(part: str) -> int:
+    return crc32(dispute_name(part).encode(errors="backslashreplace"))
+
+
+class Yielding:
+    def __init__(self, records: AuditRecords, tick_ms: int) -> None:
+        index, key = records.yielded
+        self.since: Index = index
+        """The index of the difference for which this node yields; 0 if it does not."""
+        self.serving_voters: tuple[NodeId, ...] = ()
+        """While this node yields, the voters that could lead instead."""
+        self._records = records
+        self._settling_ticks = SETTLING_MS // tick_ms
+        self._differences = {key: _Difference(index, 0)} if index else {}
+        self._backed: set[int] = set()
+        """The disputed parts in which this node has agreed with the decider when they last met."""
+
+    def __bool__(self) -> bool:
+        """Whether the node yields, or will unless a further report clears it."""
+        return bool(self._differences)
+
+    def is_backed(self, part: str) -> bool:
+        return _key(part) in self._backed
+
+    @property
+    def is_decider(self) -> bool:
+        return bool(self._records.decided_term) and not self._differences
+
+    def commands_begin(self, term: Term, *, is_leader: bool) -> None:
+        """The node applies the first command of `term`, or the first since its start."""
+        if is_leader or term > self._records.decided_term:
+            self._records.store_decided_term(term if is_leader else 0)
+
+    def differs(self, part: str, index: Index, now_ticks: int, *, is_complete: bool) -> None:
+        """Note a disputed part. Unless `is_complete`, a connected voter may yet settle it."""
+        found = _Difference(index, now_ticks + (0 if is_complete else self._settling_ticks))
+        known = self._differences.get(_key(part), found)
+        self._backed.discard(_key(part))
+        self._differences[_key(part)] = _Difference(known.index, min(known.due_tick, found.due_tick))
+        self.tick(now_ticks)
+
+    def agrees(self, part: str, index: Index) -> None:
+        """The decider or a majority has this node's value for `part` at `index`."""
+        if (known := self._differences.get(_key(part))) is not None and known.index <= index:
+            del self._differences[_key(part)]
+
+    def sides_with_decider(self, part: str) -> None:
+        """Let this node take over if the decider fails while `part` is still disputed."""
+        self._backed.add(_key(part))
+
+    def undisputed(self, part: str) -> None:
+        self._backed.discard(_key(part))
+
+    def keep_only(self, parts: Iterable[str], index: Index) -> None:
+        """The state at `index` has only `parts`. Any other, such as a dropped table, is settled."""
+        keys = set(map(_key, parts))
+        self._differences = {key: each for key, each in self._differences.items() if key in keys or each.index > index}
+
+    def settled(self, index: Index) -> None:
+        """The state at `index` was accepted, or compared as a whole with the leader's."""
+        self._differences = {key: each for key, each in self._differences.items() if each.index > index}
+        self._backed.clear()
+        if not self._differences:
+            self._store(0, 0)
+
+    def replaced(self) -> None:
+        """A peer's snapshot has replaced the state, so no result of this node describes it."""
+        self.settled(INDEX_MAX)
+        self._records.store_decided_term(0)
+
+    def tick(self, now_ticks: int) -> None:
+        due = [(each.index, key) for key, each in self._differences.items() if each.due_tick <= now_ticks]
+        self._store(*min(due, default=(0, 0)))
+
+    def note_serving(self, voters: Collection[NodeId]) -> None:
+        self.serving_voters = tuple(voters)
+
+    def _store(self, index: Index, key: int) -> None:
+        """A restart remembers one difference, and comparisons then find the others."""
+        self.since = index
+        self._records.store_yielded(index, key)
+        if index:
+            self._records.store_decided_term(0)
