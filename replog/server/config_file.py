@@ -31,12 +31,13 @@ empty variable clears a setting that may be empty, and otherwise counts as unset
 Both sources go through `replog.validation.parsing`. The name of a field says what it holds
 (`_PARSERS`).
 
-An unknown field in the file is refused. An unknown variable is not, because Kubernetes sets
-variables named after services; `unknown_variables` finds them for a warning.
+An unknown field in the file is refused. An unknown variable is refused only if it resembles a
+setting (`check_spelling`), because Kubernetes sets variables named after services.
 """
 
 from __future__ import annotations
 
+import difflib
 import math
 import re
 import tomllib
@@ -59,6 +60,8 @@ from replog.validation import app_settings, parsing
 
 PREFIX: Final = "REPLOG_"
 ONE_RECIPIENT: Final = PREFIX + "BACKUP_RECIPIENT"
+_RESEMBLANCE: Final = 0.85
+"""One wrong character in a name of seven reaches it."""
 _NOT_FIELDS = ("REPLOG_ENDPOINTS", "REPLOG_DIR", "REPLOG_USER", "REPLOG_ETCD_USER")
 """Variables of the commands that talk to a cluster."""
 
@@ -283,6 +286,15 @@ def unknown_variables(environment: Mapping[str, str]) -> list[str]:
     """Variables that begin with ``REPLOG_`` and name no field, except the application's."""
     mine = {name for name in environment if name.startswith(PREFIX)} & _respelled(environment).keys()
     return sorted(mine - {*known_variables(environment), *_NOT_FIELDS, *app_settings.variables_in(environment)})
+
+
+def check_spelling(environment: Mapping[str, str]) -> None:
+    """Raise `ConfigError` for a misspelt variable, which could leave backups unencrypted."""
+    settings = [name.removeprefix(PREFIX) for name in all_variables()]
+    for name in unknown_variables(environment):
+        if meant := difflib.get_close_matches(name.removeprefix(PREFIX), settings, n=1, cutoff=_RESEMBLANCE):
+            # The value is not shown, as it may be a secret.
+            raise ConfigError(name, "...", f"no such variable; rename it to {PREFIX}{meant[0]}, or unset it")
 
 
 def _respelled(environment: Mapping[str, str]) -> Mapping[str, str]:

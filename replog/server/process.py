@@ -47,7 +47,7 @@ from replog.node.node import Node
 from replog.server import event_loop
 from replog.server.audit_file import audit_to
 from replog.server.busy_poll import BusyPoller
-from replog.server.config_file import Configuration, ProcessConfig, unknown_variables
+from replog.server.config_file import Configuration, ProcessConfig, check_spelling, unknown_variables
 from replog.server.etcd_variables import etcd_warnings
 from replog.server.local_files import write_atomically
 from replog.server.logs import log_to_stderr, print_always
@@ -127,6 +127,7 @@ def make_node(configuration: Configuration) -> Node:
 
 def _prepare(configuration: Configuration, make: MakeNode, *, is_local: bool = True) -> Node:
     """The validation of both `run` and `check`. Returns the node, which has opened nothing yet."""
+    check_spelling(os.environ)
     node = make(configuration)
     config = configuration.node
     configuration.check_plain_text()

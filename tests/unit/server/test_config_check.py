@@ -28,13 +28,13 @@ def check(tmp_path, monkeypatch, capsys):
 
 def test_the_output_is_a_complete_file_with_the_environment_applied(check, monkeypatch, tmp_path):
     monkeypatch.setenv("REPLOG_CACHE_BYTES", "2MiB")
-    monkeypatch.setenv("REPLOG_CASH_BYTES", "2MiB")
+    monkeypatch.setenv("REPLOG_COLOUR", "2MiB")
 
     code, printed, warning = check('[cluster]\ninitial_members = "n1=127.0.0.1:7001"\n' + NODE + PLAIN)
 
     assert code == 0
     assert "cache_bytes = 2097152" in printed
-    assert "unknown environment variable REPLOG_CASH_BYTES" in warning
+    assert "unknown environment variable REPLOG_COLOUR" in warning
     assert not (tmp_path / "data").exists()
     expected = load("node.toml", {"REPLOG_CACHE_BYTES": "2MiB"})
     assert json.loads(check(printed, "--json")[1])["node"]["bind_address"] == "127.0.0.1:7001"

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from replog.errors import ConfigError
 from replog.server.config_file import load, render, unknown_variables
+from replog.server.process import check
 
 GOOD: dict[str, dict[str, object]] = {
     "cluster": {"cluster_id": "orders", "tick_ms": 10, "initial_members": {"n1": "10.0.0.1:7000", "n2": "node2:7000"}},
@@ -220,3 +221,17 @@ def test_the_former_name_of_tls_ca_still_works() -> None:
         node = load(None, {f"REPLOG_{name}": value for name, value in given.items()}).node
 
     assert node.tls_ca == node.certificate_files.authority == "ca.pem"
+
+
+@pytest.mark.parametrize("name", ["REPLOG_BACKUP_RECIPENTS", "REPLOG_BACKUPS_TO", "REPLOG_BACKUP_T0"])
+def test_a_misspelt_variable_keeps_the_node_from_starting(name, monkeypatch):
+    node = {"REPLOG_NODE_ID": "n1", "REPLOG_DATA_DIR": "data", "REPLOG_INSECURE": "true"}
+    for injected in ("REPLOG_SERVICE_HOST", "REPLOG_SERVICE_PORT", "REPLOG_PORT", "REPLOG_PORT_7000_TCP_ADDR"):
+        monkeypatch.setenv(injected, "set by Kubernetes")
+    check(load(None, node))
+    monkeypatch.setenv(name, "secret")
+
+    with pytest.raises(ConfigError, match="rename it to REPLOG_BACKUP_") as raised:
+        check(load(None, node))
+
+    assert "secret" not in str(raised.value)
