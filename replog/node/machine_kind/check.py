@@ -11,7 +11,8 @@ state here, and one of these holds:
 * The running class is built in, so it is known not to read the data of others.
 * Every command failed when the running class rebuilt its state from the log.
 
-Otherwise a difference gives a warning, or explains a start that has failed anyway.
+Otherwise a class that has ignored the data is refused until an operator accepts it, and any other
+difference only explains a start that has failed anyway.
 """
 
 from __future__ import annotations
@@ -33,10 +34,7 @@ from replog.statemachine.kinds import MachineKind, is_built_in_class, traits_of
 from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import Storage
 from replog.text.escaping import quote
-from replog.text.loggers import named_logger
 from replog.types import EntryKind, Index
-
-logger = named_logger("replog")
 
 _READ_BYTES: Final = 1 << 16
 _HOW_TO_START: Final = {
@@ -85,31 +83,32 @@ class KindCheck:
         """Finish the check, and record the running kind if the data is of that kind."""
         if self._is_unchanged:
             return
-        self._check_ignored_state()
+        is_taken_over = self._check_ignored_state()
         has_own_state = not self._found.snapshot or not self._writers or self._running in self._writers
-        is_own = has_own_state and all(kind is self._own_commands for _, kind in islice(self._scan(), 1))
+        has_own_commands = all(kind is self._own_commands for _, kind in islice(self._scan(), 1))
+        is_own = is_taken_over or (has_own_state and has_own_commands)
         # Otherwise this class may now add its data to that of another, so neither kind is certain.
         if self._directory is not None and (is_own or self._recorded):
             self._directory._replog_machine_kind.store(self._running.name if is_own else "")
 
-    def _check_ignored_state(self) -> None:
-        """Refuse or warn if the state machine has ignored the state of another kind."""
+    def _check_ignored_state(self) -> bool:
+        """Whether the state machine has ignored the state of another kind, as an operator wants.
+
+        Raises `ReplayDiverged` if no operator has accepted that.
+        """
         if not self._may_ignore_data() or (stored := self._foreign_kind()) is None:
-            return
+            return False
         is_in_memory = self._application.disk_machine is None  # so the rebuild has stored nothing
         if is_in_memory and 0 < self._commands.total() <= self._application.failures.by_hook.get("apply", (0, ""))[0]:
             raise ReplayDiverged(self._message(stored))
-        if self._commands or self._found.first_index > 1:
-            logger.warning(
-                "%s: %s seems to hold the data of %s, but the node runs %s. Unless that is intended, stop it now and"
-                " start it with %s. If that start is refused for other outcomes, run `replog accept %s`",
-                self._config.node_id,
-                self._config.directory,
-                stored.value,
-                self._running_name,
-                _HOW_TO_START.get(stored, _HOW_TO_START_A_CLASS),
-                quote(str(self._config.directory)),
+        if not self._commands and self._found.first_index == 1:
+            return False
+        if not self._application.start.previous_run.is_accepted():
+            raise ReplayDiverged(
+                f"{self._message(stored)}. To let {self._running_name} take this directory over without that data,"
+                f" run `replog accept {quote(str(self._config.directory))}`"
             )
+        return True
 
     def _may_ignore_data(self) -> bool:
         """False where a wrong class fails by itself, so that a wrapper's log is not scanned."""

@@ -6,7 +6,7 @@ import pytest
 
 import replog
 from replog.client.admin import AdminClient
-from replog.errors import ConfigError, PeerRefused
+from replog.errors import ConfigError, PeerRefused, PermissionDenied
 from replog.kv import EtcdApi, KeyValueStore
 from replog.objects import Counter
 from replog.server.local_files import plan_nodes
@@ -40,7 +40,7 @@ async def test_it_serves_its_own_program_and_tells_a_client_the_remedy(tmp_path)
             with pytest.raises(PeerRefused, match="insecure=True"):
                 await client.call(Counter().add, 1)
         async with AdminClient(node.bound_address, tls="") as admin:
-            with pytest.raises(PeerRefused, match="insecure=True"):
+            with pytest.raises(PermissionDenied, match="insecure=True"):
                 await admin.create_backup(str(tmp_path / "copy.rbk"))
         status, response = await http(node.bound_address, "POST /v1/objects/Counter/add")
 

@@ -149,21 +149,20 @@ def test_each_wrong_kind_is_named_and_the_right_one_then_has_all_data(is_recorde
 
 
 @pytest.mark.parametrize("right", [SQLService, DiskKeyValueStore])
-def test_a_class_that_may_be_meant_to_take_over_gets_a_warning(right, tmp_path, caplog):
+def test_a_class_that_ignores_the_data_takes_over_only_once_it_is_accepted(right, tmp_path):
     fill(right, tmp_path, "checkpoint")
     (tmp_path / "outcomes").unlink(missing_ok=True)  # a mark after the checkpoint would refuse the start
-    with node_of(Table, tmp_path) as node:
-        assert f"seems to hold the data of {NAMES[right]}, but the node runs the class Table" in caplog.text
-        outcomes, index = OutcomesFile(OS_FILE_SYSTEM, str(tmp_path)), node.read_barrier()
-        while all(mark.index < index for mark in outcomes.load()):
-            time.sleep(0.01)  # it records its outcomes at the next tick
-    assert f"`replog accept {tmp_path}`" in caplog.text
-    if right is DiskKeyValueStore:
-        with pytest.raises(ReplogError, match="replog accept"):
-            node_of(right, tmp_path).start()
-        assert run(["accept", str(tmp_path)]) == 0
+
+    with pytest.raises(ReplogError, match=f"holds the data of {NAMES[right]}.*replog accept"):
+        node_of(Table, tmp_path).start()
+
     with node_of(right, tmp_path) as node:
         assert write(node, right) == 2
+    (tmp_path / "outcomes").unlink(missing_ok=True)
+    assert run(["accept", str(tmp_path)]) == 0
+    for _ in range(2):
+        with node_of(Table, tmp_path) as node:
+            assert node.read_barrier()
 
 
 @pytest.mark.parametrize(
@@ -194,19 +193,14 @@ def test_a_switch_from_sqlite_to_memory_replays_the_log(tmp_path):
         assert write(node, Table) == 2
 
 
-def test_without_recorded_outcomes_a_class_gets_a_warning_and_there_is_a_way_back(tmp_path, caplog):
-    directory = tmp_path / "n1"
-    fill(KeyValueStore, directory, "stop")
-    (directory / "outcomes").unlink()  # the first releases did not write it
-    with node_of(Sum, directory) as node:
-        node.read_barrier()
-    assert "seems to hold the data of the key-value store" in caplog.text
+def test_without_recorded_outcomes_a_class_that_ignores_the_data_is_refused(tmp_path):
+    fill(KeyValueStore, tmp_path, "stop")
+    (tmp_path / "outcomes").unlink()  # the first releases did not write it
 
-    with pytest.raises(ReplogError) as raised:
-        node_of(KeyValueStore, directory).start()
-    for name in re.search(r"move `(\w+)` and `(\w+)` out", str(raised.value)).groups():
-        (directory / name).rename(tmp_path / name)
-    with node_of(KeyValueStore, directory) as node:
+    with pytest.raises(ReplogError, match="holds the data of the key-value store"):
+        node_of(Sum, tmp_path).start()
+
+    with node_of(KeyValueStore, tmp_path) as node:
         assert write(node, KeyValueStore) == 2
 
 
