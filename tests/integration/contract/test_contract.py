@@ -331,7 +331,8 @@ async def test_the_service_meets_the_contract(name, hosting, at, tmp_path, caplo
         nodes = [await stack.enter_async_context(new_node(each)) for each in members]
         await settled(*nodes)
         node = next(each for each in nodes if each.is_leader == (at == "leader"))
-        callers = [Caller(node.bound_address, authority.client(role.value, role)) for role in ClientRole]
+        roles = (ClientRole.READER, ClientRole.WRITER, ClientRole.ADMIN)
+        callers = [Caller(node.bound_address, authority.client(role.value, role)) for role in roles]
         for caller in callers:
             await stack.enter_async_context(caller.client)
         scene = Scene(nodes, node, callers, caplog, monkeypatch)

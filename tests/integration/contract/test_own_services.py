@@ -8,7 +8,7 @@ import pytest
 
 from replog import AppliesInSteps, BytesSnapshot, ClusterConfig, Node, NodeConfig, ScreensCommands, StateMachine
 from replog.errors import CommandFailed, NodeStopped, PermissionDenied
-from replog.kv import EtcdApi, KeyValueStore, commands
+from replog.kv import EtcdApi, KeyValueStore
 from replog.service import ClientRole, HasServices, Route, Service
 from replog.testing import StateMachineFault, virtual_time
 from replog.testing import cluster as simulated
@@ -97,7 +97,8 @@ async def careless(directory):
         AsyncExitStack() as stack,
     ):
         node = cluster.nodes["n1"]
-        callers = [Caller(node.bound_address, authority.client(role.value, role)) for role in ClientRole]
+        roles = (ClientRole.READER, ClientRole.WRITER, ClientRole.ADMIN)
+        callers = [Caller(node.bound_address, authority.client(role.value, role)) for role in roles]
         for caller in callers:
             await stack.enter_async_context(caller.client)
         yield node, *callers
@@ -251,7 +252,7 @@ def test_the_roles_apply_without_the_mixin_and_through_a_forwarding_wrapper(tmp_
     assert services(__getattr__=lambda _, name: getattr(Lines(Careless), name)).roles.for_admins([b"wipe"])
     assert services(node_services=lambda _, context: [Careless(context)]).roles.for_admins([b"wipe"])
     store = KeyValueStore()
-    assert services(__getattr__=lambda _, name: getattr(store, name)).roles.for_admins([commands.encode_compact(1)])
+    assert services(__getattr__=lambda _, name: getattr(store, name)).roles.for_admins([b"\xff unknown"])
 
 
 @virtual_time

@@ -281,7 +281,7 @@ async def test_roles_and_the_command_line_with_tls(tmp_path, capsys, caplog):
         code = await asyncio.to_thread(main.run, arguments)
         return code, "".join(capsys.readouterr())
 
-    reader, writer, admin = ClientRole
+    _, reader, writer, admin = ClientRole
     async with replog.Node(cluster, config, Account()):
         add = ("call", "Account.add", '{"amount": 2}', "--idempotency-key", "k")
         assert await run(writer, *add) == await run(writer, *add) == (0, "2\n")

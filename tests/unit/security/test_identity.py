@@ -98,7 +98,8 @@ def test_damaged_bytes_are_nobodys_or_somebodys_or_no_certificate() -> None:
 def test_a_role_may_do_what_the_ones_before_it_may() -> None:
     roles = list(ClientRole)
     assert [[role.allows(needed) for needed in roles] for role in roles] == [
-        [True, False, False],
-        [True, True, False],
-        [True, True, True],
+        [True, False, False, False],
+        [True, True, False, False],
+        [True, True, True, False],
+        [True, True, True, True],
     ]
