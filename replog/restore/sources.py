@@ -286,7 +286,7 @@ class _EtcdSnapshot(RestoreSource):
 
     def write(self, sink: BinaryIO) -> None:
         with _opened(self.path) as file:
-            Table(0, 0, 0, 0, {}).write(sink)
+            Table(0, 0, 0, 0, {}, {}).write(sink)
             EtcdDatabase(file, self._hash).write(sink)
             if _hashes(file)[0] != self._hash:
                 raise BackupCorrupt(f"{self.path}: the file has changed since it was verified")

@@ -22,7 +22,7 @@ from replog.types import INDEX_MAX, Index, NodeId, Term
 
 
 class _Difference(NamedTuple):
-    index: Index
+    seen_at: Index
     """Where it was first seen. Agreement at an earlier index says nothing about it."""
     due_tick: int
 
@@ -65,12 +65,12 @@ class Yielding:
         found = _Difference(index, now_ticks + (0 if is_complete else self._settling_ticks))
         known = self._differences.get(_key(part), found)
         self._backed.discard(_key(part))
-        self._differences[_key(part)] = _Difference(known.index, min(known.due_tick, found.due_tick))
+        self._differences[_key(part)] = _Difference(known.seen_at, min(known.due_tick, found.due_tick))
         self.tick(now_ticks)
 
     def agrees(self, part: str, index: Index) -> None:
         """The decider or a majority has this node's value for `part` at `index`."""
-        if (known := self._differences.get(_key(part))) is not None and known.index <= index:
+        if (known := self._differences.get(_key(part))) is not None and known.seen_at <= index:
             del self._differences[_key(part)]
 
     def sides_with_decider(self, part: str) -> None:
@@ -83,11 +83,13 @@ class Yielding:
     def keep_only(self, parts: Iterable[str], index: Index) -> None:
         """The state at `index` has only `parts`. Any other, such as a dropped table, is settled."""
         keys = set(map(_key, parts))
-        self._differences = {key: each for key, each in self._differences.items() if key in keys or each.index > index}
+        self._differences = {
+            key: each for key, each in self._differences.items() if key in keys or each.seen_at > index
+        }
 
     def settled(self, index: Index) -> None:
         """The state at `index` was accepted, or compared as a whole with the leader's."""
-        self._differences = {key: each for key, each in self._differences.items() if each.index > index}
+        self._differences = {key: each for key, each in self._differences.items() if each.seen_at > index}
         self._backed.clear()
         if not self._differences:
             self._store(0, 0)
@@ -98,7 +100,7 @@ class Yielding:
         self._records.store_decided_term(0)
 
     def tick(self, now_ticks: int) -> None:
-        due = [(each.index, key) for key, each in self._differences.items() if each.due_tick <= now_ticks]
+        due = [(each.seen_at, key) for key, each in self._differences.items() if each.due_tick <= now_ticks]
         self._store(*min(due, default=(0, 0)))
 
     def note_serving(self, voters: Collection[NodeId]) -> None:

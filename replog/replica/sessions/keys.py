@@ -34,7 +34,8 @@ class UsedKey(NamedTuple):
 
 def _unpack(record: bytes) -> UsedKey:
     result = unpack_result(record[_HEAD.size :]) if len(record) > _HEAD.size else None
-    return UsedKey(*_HEAD.unpack_from(record), result)
+    used, drawn, number = _HEAD.unpack_from(record)
+    return UsedKey(used, drawn, number, result)
 
 
 class UsedKeys:
