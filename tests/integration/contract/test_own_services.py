@@ -9,6 +9,7 @@ import pytest
 from replog import AppliesInSteps, BytesSnapshot, ClusterConfig, Node, NodeConfig, ScreensCommands, StateMachine
 from replog.errors import CommandFailed, NodeStopped, PermissionDenied
 from replog.kv import EtcdApi, KeyValueStore
+from replog.kv.commands import Compact, encode_command
 from replog.service import ClientRole, HasServices, Route, Service
 from replog.testing import StateMachineFault, virtual_time
 from replog.testing import cluster as simulated
@@ -252,7 +253,7 @@ def test_the_roles_apply_without_the_mixin_and_through_a_forwarding_wrapper(tmp_
     assert services(__getattr__=lambda _, name: getattr(Lines(Careless), name)).roles.for_admins([b"wipe"])
     assert services(node_services=lambda _, context: [Careless(context)]).roles.for_admins([b"wipe"])
     store = KeyValueStore()
-    assert services(__getattr__=lambda _, name: getattr(store, name)).roles.for_admins([b"\xff unknown"])
+    assert services(__getattr__=lambda _, name: getattr(store, name)).roles.for_admins([encode_command(Compact(1))])
 
 
 @virtual_time
