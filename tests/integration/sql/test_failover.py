@@ -186,7 +186,7 @@ def test_a_planned_stop_lets_readers_finish_while_the_next_leader_writes(cluster
     monkeypatch.setattr(snapshots, "_CHECKPOINT_SECONDS_MAX", AMPLE_SECONDS)
     writer, report, old = (
         cluster.connect(isolation_level=None),
-        cluster.connect(isolation_level="DEFERRED"),
+        cluster.connect(isolation_level="SERIALIZABLE"),
         cluster.leader(),
     )
     writer.executemany(INSERT, [["row"]] * 149)

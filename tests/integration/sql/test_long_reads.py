@@ -53,7 +53,7 @@ def test_a_timeout_ends_the_statement_and_keeps_the_earlier_ones(level, sql, nod
 
 
 def test_a_timeout_keeps_the_snapshot(auto, connect):
-    db = connect()
+    db = connect(isolation_level="SERIALIZABLE")
     assert column(db) == []
     auto.execute(INSERT, [1])
     time_out(db, ENDLESS)
@@ -149,7 +149,7 @@ def test_a_long_read_has_a_low_priority_that_no_later_read_inherits(node, auto, 
 def test_a_timeout_allows_for_running_the_earlier_statements_again(auto, connect, monkeypatch):
     write = speculation.Speculation._write
     monkeypatch.setattr(speculation.Speculation, "_write", lambda *arguments: time.sleep(3) or write(*arguments))
-    db = connect()
+    db = connect(isolation_level="SERIALIZABLE")
     db.execute(INSERT, [1])
     db._channel.unlock()  # the node drops the transaction's statements, as after a timeout
     db.statement_timeout = 2.5

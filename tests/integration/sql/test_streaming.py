@@ -99,7 +99,7 @@ def test_a_write_checks_all_rows_that_its_transaction_can_see(changed, fetched, 
 
 
 def test_the_cursors_of_a_transaction_share_its_snapshot(auto, connect):
-    db = connect()
+    db = connect(isolation_level="SERIALIZABLE")
     assert column(db) == []
     auto.execute("INSERT INTO t VALUES (99, 'new')")
     db.execute(ENDLESS_ROWS).close()
@@ -109,7 +109,7 @@ def test_the_cursors_of_a_transaction_share_its_snapshot(auto, connect):
 
 
 def test_a_result_that_a_write_overtakes_returns_to_its_snapshot(node, auto, connect, monkeypatch):
-    db, read = connect(), readers.IsolatedRead._read
+    db, read = connect(isolation_level="SERIALIZABLE"), readers.IsolatedRead._read
 
     def overtaken(self):
         auto.execute("INSERT INTO t VALUES (1, 'new')")
@@ -160,7 +160,7 @@ def test_a_lost_result_continues_only_as_the_result_of_one_state(
     is_partial, reader, table, changed, continues, node, auto, connect, monkeypatch
 ):
     monkeypatch.setattr(readers.IsolatedRead, "_may_stream", lambda *_: is_partial)
-    db = auto if reader == "writer" else connect(isolation_level="DEFERRED" if reader == "transaction" else None)
+    db = auto if reader == "writer" else connect(isolation_level="SERIALIZABLE" if reader == "transaction" else None)
     cursor = db.execute(LARGE)
     first = cursor.fetchmany(30)
     if table:
@@ -178,9 +178,9 @@ def test_a_lost_result_continues_only_as_the_result_of_one_state(
 
 @pytest.fixture(params=["streamed", "spooled"])
 def lost(request, node, auto, connect, monkeypatch):
-    """A default connection, whose snapshot and result are lost after a write of another one."""
+    """A connection whose snapshot and result are lost after a write of another one."""
     monkeypatch.setattr(readers.IsolatedRead, "_may_stream", lambda *_: request.param == "streamed")
-    db = connect()
+    db = connect(isolation_level="SERIALIZABLE")
 
     def lose(write):
         auto.execute(write)
@@ -199,9 +199,11 @@ def test_a_transaction_continues_in_the_snapshot_in_which_its_cursor_has(lost, a
     assert column(db) == ["new"]
 
 
+@pytest.mark.parametrize("level", ["DEFERRED", "SERIALIZABLE"])
 @pytest.mark.parametrize(("write", "conflicts"), [("DELETE FROM t", True), ("INSERT INTO other VALUES (1)", False)])
-def test_a_write_checks_the_rows_that_a_cursor_has_seen_after_it_continued(write, conflicts, lost, auto):
+def test_a_write_checks_the_rows_that_a_cursor_has_seen_after_it_continued(write, conflicts, level, lost, auto):
     db, lose = lost
+    db.isolation_level = level
     cursor = db.execute(LARGE)
     lose("INSERT INTO t VALUES (99, 'new')")
     cursor.fetchall()
@@ -232,11 +234,13 @@ def test_a_transaction_whose_cursor_could_not_continue_conflicts(statement, lost
         db.execute(statement)
 
 
+@pytest.mark.parametrize("level", ["DEFERRED", "SERIALIZABLE"])
 @pytest.mark.parametrize(
     "meanwhile", ["SELECT 1", LARGE, "INSERT INTO other VALUES (2)", "INSERT INTO t VALUES (99, 'own')", "COMMIT"]
 )
-def test_a_lost_cursor_continues_after_another_statement_of_its_connection(meanwhile, lost):
+def test_a_lost_cursor_continues_after_another_statement_of_its_connection(meanwhile, level, lost):
     db, lose = lost
+    db.isolation_level = level
     cursor = db.execute(LARGE)
     first = cursor.fetchmany(30)
     lose("INSERT INTO other VALUES (1)")
@@ -246,7 +250,7 @@ def test_a_lost_cursor_continues_after_another_statement_of_its_connection(meanw
 
 
 def test_a_cursor_continues_in_a_snapshot_that_has_outlived_its_result(node, auto, connect):
-    cursor = connect().execute(LARGE)
+    cursor = connect(isolation_level="SERIALIZABLE").execute(LARGE)
     auto.execute("INSERT INTO t VALUES (1, 'new'), (99, 'newer')")
     lose_results(node)
     assert [row[1] for row in cursor] == [None] * 100
@@ -337,7 +341,7 @@ def test_a_cancelled_fetch_does_not_make_the_result_seem_complete(auto, monkeypa
 
 def test_the_reads_of_outdated_snapshots_take_turns_unless_memory_is_ample(node, auto, connect, monkeypatch):
     monkeypatch.setattr(node.state_machine._replog_memory, "measured", lambda *_: Measurement(400 << 20, 400 << 20))
-    connections = [connect() for _ in range(18)]
+    connections = [connect(isolation_level="SERIALIZABLE") for _ in range(18)]
     for db in connections:
         column(db)
     auto.execute("INSERT INTO t VALUES (1, 'new')")
