@@ -361,7 +361,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
     def _disk_bytes(self) -> int:
         """The first file may still have expired records, and the buffer is about to be written."""
         segments = self._store.view.segments
-        return self._head.end_offset - (*segments.starts[:1], segments.end)[0].offset + self._store.index_bytes
+        return self._head.end_offset - (*segments.starts[:1], segments.end)[0].offset + self._store.index_file_bytes
 
     def open(self, directory: str) -> bytes | None:
         """Load the last checkpoint. This reads no records."""

@@ -11,12 +11,13 @@ marks them when they are durable. The event loop drops them later, so the thread
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import weakref
 from collections import deque
 from collections.abc import Callable, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from copy import copy
 from dataclasses import replace
 from typing import Final, NamedTuple
@@ -179,6 +180,15 @@ class Store:
         """Release the files. What is buffered is lost, and the node replays it from its log."""
         while self._connections:
             self._connections.pop().close()
+
+    @property
+    def index_file_bytes(self) -> int:
+        """The size of the index on disk, with its free pages and its write-ahead log."""
+        size_bytes = 0
+        for name in ("index.sqlite3", "index.sqlite3-wal"):
+            with suppress(FileNotFoundError):
+                size_bytes += os.path.getsize(self._path(name))
+        return size_bytes
 
     def _path(self, name: str) -> str:
         return join(self._directory, f"events-{self._generation}/{name}")

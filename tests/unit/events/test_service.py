@@ -8,10 +8,11 @@ from contextlib import closing
 from random import Random
 
 import pytest
+from msgspec.msgpack import Decoder
 
 from replog import StateMachine, wal
 from replog.errors import DiskFull, FormatUnknown, LocalFailure, RecordsRemoved, StateCorrupt
-from replog.events import EventLogService, ledger, protocol, segments
+from replog.events import EventLogService, LogInfo, ledger, protocol, segments
 from replog.events.protocol import pack
 from replog.testing import check_state_machine
 from replog.testing.machines import crashes, storage
@@ -308,3 +309,14 @@ def test_a_wall_clock_that_jumps_neither_reorders_nor_removes_records(driver):
         driver.append(("a", b""))
 
     assert [each.time_ms for each in driver.read()] == [5_002_000, 5_002_000, 10**12 + 6000]
+
+
+def test_the_size_on_disk_counts_all_files_of_the_index(driver):
+    for batch in range(20):
+        driver.append(*((f"stream-{batch}-{number}", b"x") for number in range(100)))
+        driver.checkpoint()
+    index_bytes = sum(
+        each.stat().st_size for each in driver.directory.glob("*/index.sqlite3*") if "shm" not in each.name
+    )
+
+    assert driver.ask(protocol.GetDetails(), Decoder(LogInfo)).disk_bytes >= index_bytes > 0
