@@ -80,7 +80,8 @@ if TYPE_CHECKING:
     from replog.objects.changes import Change
     from replog.objects.declarations import migration, removed, renamed_from
     from replog.objects.encoding.scalars import register_type
-    from replog.objects.moments import now, random, uuid4
+    from replog.objects.moments import now, uuid4
+    from replog.objects.moments import random as random
     from replog.objects.replicated import Replicated, command, query
     from replog.raft.rules.membership import AddLearner, AddVoter, RemoveNode, UpdateMember
     from replog.statemachine import (
@@ -134,6 +135,8 @@ else:
         },
     )
 
+_QUALIFIED_ONLY = ["random"]
+"""`from replog import *` would replace the standard module of this name."""
 __all__ = [
     "AddLearner",
     "AddVoter",
@@ -197,7 +200,6 @@ __all__ = [
     "objects",
     "query",
     "raft",
-    "random",
     "register_type",
     "removed",
     "renamed_from",

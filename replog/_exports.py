@@ -6,7 +6,13 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from importlib import import_module
 from importlib.util import find_spec
+from types import ModuleType
 from typing import Any
+
+
+def public_names(package: ModuleType) -> list[str]:
+    """The names in `__all__`, and those in `_QUALIFIED_ONLY`, which `import *` must leave out."""
+    return [*vars(package).get("__all__", ()), *vars(package).get("_QUALIFIED_ONLY", ())]
 
 
 def lazy(package: str, names: Mapping[str, Sequence[str]]) -> tuple[Callable[[str], Any], Callable[[], list[str]]]:
@@ -25,4 +31,4 @@ def lazy(package: str, names: Mapping[str, Sequence[str]]) -> tuple[Callable[[st
             return import_module(f"{package}.{name}")
         raise AttributeError(f"module {package!r} has no attribute {name!r}", name=name, obj=sys.modules[package])
 
-    return get, lambda: sorted({*namespace["__all__"], *(name for name in namespace if name.startswith("__"))})
+    return get, lambda: sorted({*public_names(sys.modules[package]), *(it for it in namespace if it.startswith("__"))})

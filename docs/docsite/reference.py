@@ -29,6 +29,7 @@ from prometheus_client import CollectorRegistry
 from prometheus_client.metrics_core import Metric
 
 import replog
+from replog._exports import public_names
 from replog.cli.main import make_app
 from replog.deprecated import settings as deprecated_settings
 from replog.events import EventLogService
@@ -425,8 +426,9 @@ def api_page(package: str) -> str:
 
 def _exports(package: str) -> list[tuple[str, Any]]:
     module = import_module(package)
-    first = [name for name in " ".join([ENTRY_POINTS, *TASKS.values()]).split() if name in module.__all__]
-    return [(name, getattr(module, name)) for name in dict.fromkeys([*first, *sorted(module.__all__, key=str.lower)])]
+    names = public_names(module)
+    first = [name for name in " ".join([ENTRY_POINTS, *TASKS.values()]).split() if name in names]
+    return [(name, getattr(module, name)) for name in dict.fromkeys([*first, *sorted(names, key=str.lower)])]
 
 
 def examples() -> Iterator[str]:

@@ -22,6 +22,7 @@ from prometheus_client import CollectorRegistry
 
 import replog
 from cluster.tools import cli as cluster_cli
+from replog._exports import public_names
 from replog.cli.main import make_app
 from replog.client.cluster_report import report_of
 from replog.events import EventLogService
@@ -86,7 +87,7 @@ def exports():
     packages = ["replog", *(f"replog.{name}" for name in PUBLIC_PACKAGES)]
     for package in packages:
         module = importlib.import_module(package)
-        for name in getattr(module, "__all__", ()):
+        for name in public_names(module):
             yield f"python {package}.{name}"
             yield from functions(f"{package}.{name}", getattr(module, name))
             if inspect.ismodule(getattr(module, name)) and f"{package}.{name}" not in packages:

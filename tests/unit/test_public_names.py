@@ -70,3 +70,8 @@ def test_a_node_and_a_command_that_asks_it_begin_without_what_only_operators_and
     loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, timeout=30)
 
     assert loaded.stdout.split() == []
+
+
+def test_a_star_import_replaces_no_standard_module():
+    assert sys.stdlib_module_names.isdisjoint(replog.__all__)
+    assert callable(replog.random)
