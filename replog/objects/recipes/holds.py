@@ -9,12 +9,9 @@ the releasing user                                                   `release`
 has holds                                                            ends its latest
 finds the lock not held                                              does nothing
 finds several holds, and has just given up waiting for them          does nothing
-has competed, and finds several holds whose users are running        warns, and does nothing
 finds several holds                                                  raises
 has never competed, or finds the hold of a user that has finished    ends the only hold
-has just given up waiting for that hold                              raises
-finds that the hold belongs to a `with` block                        raises
-otherwise: a handover, or one release too many                       warns, and ends the only hold
+otherwise: it has competed with a holder that is still running       raises
 ===================================================================  ==============================
 """
 
@@ -29,7 +26,6 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
-from replog.deprecated.aliases import warn
 from replog.objects.recipes.lease import Holder
 from replog.service.leases.blocks import is_running
 
@@ -140,17 +136,11 @@ class Holds:
         is_rival = any(user in self._competitors for user in users) and all(
             any(map(is_running, owners)) for owners in self._held.values()
         )
-        is_in_block = oldest.lease is not None and oldest.lease._is_in_block
-        is_mistake = not is_rival if len(held) > 1 else is_rival and (gave_up or is_in_block)
-        if is_mistake:
+        if is_rival or len(held) > 1:
             raise RuntimeError(
                 f"{self._name}: this task or thread does not hold the lock, and others do. To release for one of them,"
                 " call `lease.release()` on the lease that `acquire` returned"
             )
-        if is_rival:
-            warn("Lock.release() for a competing task or thread", "call lease.release() on its lease")
-        if len(held) > 1:
-            return None
         for user in self._held[oldest]:  # it has handed its hold over
             self._competitors.pop(user, None)
         return oldest

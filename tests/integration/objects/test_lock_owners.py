@@ -61,7 +61,7 @@ async def share(make_lock, seed):
                 await asyncio.sleep(random.random())
                 assert lease is None or lease, "another task has released it"
                 for _ in range(random.choice((1, 1, 2))):
-                    with suppress(RuntimeError, DeprecationWarning):
+                    with suppress(RuntimeError):
                         await random.choice([*WRAPPERS.values()])(lock.release())
                     assert not lease
 
@@ -69,7 +69,6 @@ async def share(make_lock, seed):
         assert await lock.contenders() == []
 
 
-@pytest.mark.filterwarnings("error::DeprecationWarning")
 @pytest.mark.parametrize("seed", sweep(range(3)))
 @pytest.mark.parametrize(
     "make_lock",
@@ -189,14 +188,16 @@ def test_threads_release_their_own_holds_or_raise(node, threads):
     assert semaphore.contenders() == []
 
 
-def test_the_threads_of_a_pool_can_release_for_each_other(node, threads):
+def test_the_threads_of_a_pool_release_for_each_other_through_the_lease(node, threads):
     one, two, three = threads
     lock = node.lock("a", ttl=600)
     for acquiring, releasing in ((two, one), (one, two)):
         lease = acquiring(lock.acquire)
         assert releasing(lambda: lock.acquire(blocking=False)) is None
-        with pytest.warns(DeprecationWarning, match=r"lease\.release"):
+        with pytest.raises(RuntimeError, match=r"lease\.release"):
             releasing(lock.release)
+        assert lease
+        releasing(lease.release)
         assert not lease
     with lock as lease:
         with pytest.raises(RuntimeError, match="does not hold"):
@@ -240,7 +241,7 @@ async def test_two_tasks_can_release_for_each_other_in_turn():
 
 @pytest.mark.parametrize("past", ["held", "probed", "timed out earlier"])
 @virtual
-async def test_a_hold_can_be_handed_to_a_task_that_has_used_the_lock(past):
+async def test_a_task_that_has_used_the_lock_needs_the_lease_to_end_the_hold_of_another(past):
     async with one_node() as node:
         lock, handed = node.lock("a"), asyncio.Future()
 
@@ -259,8 +260,10 @@ async def test_a_hold_can_be_handed_to_a_task_that_has_used_the_lock(past):
         await handed
         if past == "probed":
             assert await lock.acquire(blocking=False) is None
-        with pytest.warns(DeprecationWarning, match=r"lease\.release"):
+        with pytest.raises(RuntimeError, match=r"lease\.release"):
             await lock.release()
+        assert handed.result()
+        await handed.result().release()
         await producer
 
 
@@ -349,7 +352,7 @@ async def test_an_exit_does_not_choose_among_the_blocks_of_finished_tasks():
 
 @pytest.mark.parametrize("past", ["held", "probed"])
 @virtual
-async def test_a_surplus_release_among_several_holders_only_warns(past):
+async def test_a_surplus_release_among_several_holders_raises(past):
     async with one_node() as node:
         semaphore = node.semaphore("a", 2)
         if past == "held":
@@ -358,6 +361,6 @@ async def test_a_surplus_release_among_several_holders_only_warns(past):
         async with held_by_a_task(semaphore) as first, held_by_a_task(semaphore) as second:
             if past == "probed":
                 assert await semaphore.acquire(blocking=False) is None
-            with pytest.warns(DeprecationWarning, match=r"lease\.release"):
+            with pytest.raises(RuntimeError, match=r"lease\.release"):
                 await semaphore.release()
             assert all((first, second))
