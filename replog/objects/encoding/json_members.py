@@ -6,6 +6,7 @@ import inspect
 import json
 import re
 from collections.abc import Container, Iterable, Iterator, Mapping
+from decimal import Decimal
 from enum import Enum
 from typing import Any, Final, Literal, get_args, get_origin
 
@@ -61,21 +62,28 @@ def parts_of(value: Any) -> Iterable[Any]:
 
 
 def conflicts(first: Any, later: Any, typed_dicts: Container[int] = ()) -> Iterator[tuple[Any, Any]]:
-    """Yield the parts for which two readings of some JSON have different application classes.
+    """Yield the parts for which two readings of some JSON differ in more than their container.
 
-    `typed_dicts` has the `id` of each dict that stands for such a class. Between standard types,
-    the order of the union decides.
+    They have different application classes, or the first has converted a string or a number, as to
+    bytes. `typed_dicts` has the `id` of each dict that stands for an application class.
     """
     if first is later:
         return
     if type(first) is not type(later):
         is_own = [_is_of_application(type(each)) or id(each) in typed_dicts for each in (first, later)]
-        if all(is_own):
+        if all(is_own) or _is_converted(first, later):
             yield first, later
         if any(is_own):
             return
     for pair in zip(parts_of(first), parts_of(later), strict=False):
         yield from conflicts(*pair, typed_dicts)
+
+
+def _is_converted(first: Any, later: Any) -> bool:
+    """Whether `first` is not the JSON's own value. A `Decimal` is that of a number."""
+    is_number = type(first) is Decimal and type(later) is float
+    is_single = type(first) in scalars.BY_CLASS or type(first) in scalars.REGISTERED or isinstance(first, Enum)
+    return is_single and type(first) is not int and not is_number
 
 
 def hides(first: Any, later: Any) -> bool:

@@ -204,7 +204,7 @@ def test_keys_with_equal_hashes_are_refused(hint, write, wrap):
         assert read(wrap(hint), json.dumps(write(harmless)))
 
 
-@pytest.mark.parametrize("hint", [Fraction, Fraction | str, dict[Fraction, int], in_model(Fraction)])
+@pytest.mark.parametrize("hint", [Fraction, Fraction | int, dict[Fraction, int], in_model(Fraction)])
 def test_a_fraction_cannot_have_a_huge_exponent(hint, monkeypatch):
     monkeypatch.setitem(scalars.REGISTERED, Fraction, scalars.Custom(str, str, Fraction))
     template = '{"%s": 1}' if hint == dict[Fraction, int] else '"%s"'
