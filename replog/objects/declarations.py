@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from inspect import getattr_static, iscoroutinefunction, isfunction, isgeneratorfunction, signature
+from inspect import getattr_static, iscoroutinefunction, isfunction, isgeneratorfunction
 from typing import Any, Final, TypeVar, get_origin
 
 from replog.errors import WrongClass
+from replog.objects.deferred_annotations import signature_of
 from replog.objects.replicated import Replicated, exported
 
 _T = TypeVar("_T")
@@ -126,9 +127,12 @@ class Migration:
     version: int
     function: Callable[..., Any]
     previous: Callable[[], Replicated] | None
+    confirmed_edits: tuple[str, ...] = ()
 
 
-def migration(version: int, /, *, previous: Callable[[], Replicated] | None = None) -> Callable[[_F], _F]:
+def migration(
+    version: int, /, *, previous: Callable[[], Replicated] | None = None, confirmed_edit: str | Sequence[str] = ()
+) -> Callable[[_F], _F]:
     """Mark a method that takes the state to `version`. A class without migrations has version 1.
 
     The method runs once, at the same log index on every node, when every member has it. Like a
@@ -140,11 +144,19 @@ def migration(version: int, /, *, previous: Callable[[], Replicated] | None = No
     version of the class, or a function that creates its object. Nodes run that class until the
     migration, which receives the old object: `def to_cents(self, old: ShopV1)`. Attributes that
     kept their name and type are already copied, and the others have their initial values.
+
+    A migration never runs again, so a cluster refuses code in which it has been edited since. If
+    the data needs no change, pass the code from that error as `confirmed_edit`. It confirms this
+    one edit. Pass a list if several clusters ask for different codes.
     """
     if type(version) is not int or version < 2:
         raise WrongClass(f"migration takes the version that it leads to, as in @migration(2); got {version!r:.80}")
     if previous is not None and not callable(previous):
         raise WrongClass(f"@migration({version}): previous must be a class or a function, not {previous!r:.80}")
+    edits = tuple(confirmed_edit) if isinstance(confirmed_edit, list | tuple) else (confirmed_edit,)
+    confirmed = tuple(each for each in edits if isinstance(each, str))
+    if confirmed != edits:
+        raise WrongClass(f"@migration({version}): confirmed_edit must be the code from the error, not {edits!r:.80}")
 
     def decorate(function: _F) -> _F:
         name = getattr(function, "__qualname__", "@migration")
@@ -153,10 +165,10 @@ def migration(version: int, /, *, previous: Callable[[], Replicated] | None = No
         if isgeneratorfunction(function):
             raise WrongClass(f"{name}: a migration cannot yield")
         try:
-            signature(function).bind(*[None] * (1 if previous is None else 2))
+            signature_of(function).bind(*[None] * (1 if previous is None else 2))
         except TypeError:
             raise WrongClass(f"{name}: a migration takes (self), or (self, old) if it declares previous=") from None
-        setattr(function, _MIGRATION, Migration(version, function, previous))
+        setattr(function, _MIGRATION, Migration(version, function, previous, confirmed))
         return function
 
     return decorate

@@ -7,9 +7,10 @@ snapshots, digests and copies never meet it, and a descriptor on the class keeps
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from inspect import getattr_static, signature
+from inspect import getattr_static
 from typing import Any, Final
 
+from replog.objects.deferred_annotations import signature_of
 from replog.objects.replicated import Replicated
 
 _ABSENT: Final[Any] = object()
@@ -40,7 +41,7 @@ def link(objects: Collection[Replicated]) -> None:
 def create_previous(make: Callable[..., Replicated], successor: Replicated) -> Replicated:
     """Call the `previous` of a migration, with the references that its parameters name."""
     known = {name.lstrip("_"): each for name, each in successor._replog_references.items()}
-    return make(**{name: each for name, each in known.items() if name in signature(make).parameters})
+    return make(**{name: each for name, each in known.items() if name in signature_of(make).parameters})
 
 
 def link_previous(previous: Replicated, successor: Replicated) -> None:

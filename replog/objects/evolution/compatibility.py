@@ -330,8 +330,7 @@ class Code:
 
     def advice(self, versions: Versions) -> list[str]:
         """Return notes on what may be a mistake, but must not fail a check or a start."""
-        notes = [*self._mistakes.edited_migrations(versions), *self._mistakes.early_reads(versions)]
-        return list(dict.fromkeys([*notes, *self.possible_revivals(versions)]))
+        return list(dict.fromkeys([*self._mistakes.early_reads(versions), *self.possible_revivals(versions)]))
 
     def possible_revivals(self, versions: Versions) -> list[str]:
         """Return the notes that stand in for `revivals` before cluster version 16."""
@@ -340,7 +339,8 @@ class Code:
     def add_history(self, news: Announcement, versions: Versions) -> None:
         """Let `news` state the removals and migrations of this code, unless it is refused."""
         if not self.mistakes(versions):
-            news.removals, news.migrations = self._mistakes.removals(versions, self.discard), self._mistakes.migrations
+            news.removals = self._mistakes.removals(versions, self.discard)
+            news.migrations = self._mistakes.to_announce(versions)
 
     def skipped_migrations(self, versions: Versions, lineage: ObjectLineage) -> list[str]:
         """Return a message for each past migration that this code expects to run once more."""

@@ -27,7 +27,7 @@ class KnownMigration(msgspec.Struct, array_like=True):
     names: list[str]
     """The names that its method has had."""
     digest: str
-    """Identifies its latest body; empty if the source was not available."""
+    """Identifies the body that has run; empty if the source was not available."""
 
 
 KnownMigrations = dict[str, dict[int, KnownMigration]]

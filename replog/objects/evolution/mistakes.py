@@ -8,6 +8,7 @@ that a rollback has undone.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from hashlib import blake2b
 
 from replog.cluster_version import VERSION_16
 from replog.objects.code_search import names_used
@@ -109,10 +110,23 @@ class Mistakes:
                 for earlier in self._dropped(name, stored, known):
                     if own.digest == known[earlier].digest != "" and {*own.names} & {*known[earlier].names}:
                         yield remedies.repeated_migration(f"{name}.{own.names[0]}", version, earlier)
-            elif version in known and (
-                _is_another(own, known[version]) or self._fills_addition(name, stored, version, known)
-            ):
+            elif version in known and _is_another(own, known[version]):
                 yield remedies.other_migration(f"{name}.{own.names[0]}", version, known[version].names, stored.version)
+            elif version in known and _is_edited(own, known[version]):
+                code = _code_of_edit(own, known[version])
+                if code not in _migrations(self._lineages[name])[version].confirmed_edits:
+                    yield remedies.edited_migration(f"{name}.{own.names[0]}", version, stored.version, code)
+
+    def to_announce(self, versions: Versions) -> KnownMigrations:
+        """Return this code's migrations, with the bodies that have run in place of edited ones.
+
+        A rollback of a confirmed edit then needs no confirmation of its own.
+        """
+        found = {name: dict(each) for name, each in self.migrations.items()}
+        for name, _, version, own, known in self._pairs(versions):
+            if version in known and known[version].digest:
+                found[name][version] = KnownMigration(own.names, known[version].digest)
+        return found
 
     def _dropped(self, name: str, stored: Stored, known: dict[int, KnownMigration]) -> list[int]:
         """Return the versions whose migration is still in effect, although this code lacks it.
@@ -121,24 +135,6 @@ class Mistakes:
         """
         own = self.migrations[name]
         return [at for at in known if at not in own and (at == stored.version or stored.version in own)]
-
-    def _fills_addition(self, name: str, stored: Stored, version: int, known: dict[int, KnownMigration]) -> bool:
-        """Whether a migration has a new body that names an attribute which the state lacks.
-
-        Two branches may well give their migrations the same name.
-        """
-        lineage = self._lineages[name]
-        if not _is_edited(self.migrations[name][version], known[version]) or stored.state is None:
-            return False
-        own = (lineage.at(stored.version) or lineage.newest).schema.state
-        added = (steps_of(each.path) for each in differences(stored.state, own, "") if each.kind == "added")
-        return not names_used(_migrations(lineage)[version].function).isdisjoint(steps[-1] for steps in added)
-
-    def edited_migrations(self, versions: Versions) -> Iterator[str]:
-        """Yield a message for each migration whose body has changed since it ran."""
-        for name, stored, version, own, known in self._pairs(versions):
-            if version in known and _is_edited(own, known[version]):
-                yield remedies.edited_migration(f"{name}.{own.names[0]}", stored.version)
 
     def early_reads(self, versions: Versions) -> Iterator[str]:
         """Yield a message for each pending migration that reads an object which migrates too."""
@@ -200,3 +196,8 @@ def _is_another(own: KnownMigration, known: KnownMigration) -> bool:
 
 def _is_edited(own: KnownMigration, known: KnownMigration) -> bool:
     return bool(own.digest and known.digest) and own.digest != known.digest
+
+
+def _code_of_edit(own: KnownMigration, known: KnownMigration) -> str:
+    """Identify an edit by both bodies, so that its confirmation covers no later one."""
+    return blake2b(f"{known.digest} {own.digest}".encode(), digest_size=4).hexdigest()

@@ -147,10 +147,12 @@ def early_read(migration: str, source: str) -> str:
     )
 
 
-def edited_migration(migration: str, stored_version: int) -> str:
+def edited_migration(migration: str, version: int, stored_version: int, code: str) -> str:
+    """The message for a migration whose body differs from the one that has run."""
     return (
-        f"{migration} has changed since it ran, and does not run again. If the data needs that change, make it in a"
-        f" @replog.migration({stored_version + 1})"
+        f"{migration} has changed since the cluster reached version {version}, and the change would never run. If the"
+        f" data needs it, restore that migration, and make the change in a @replog.migration({stored_version + 1})."
+        f" Otherwise confirm it with @replog.migration({version}, confirmed_edit={code!r})"
     )
 
 

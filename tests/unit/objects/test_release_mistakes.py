@@ -262,18 +262,31 @@ def test_a_namesake_that_fills_a_new_attribute_is_refused():
     assert_refused(lambda: shop(migrate=double, a=Counts, b=Counts), migrated(), "would never run")
 
 
-def test_the_check_only_notes_an_edited_migration_until_it_is_deployed():
-    def double(self):
-        self.a = {key: 3 * each for key, each in self.a.items()}
+def edited(factor, **options):
+    if factor == 3:
 
+        def double(self):
+            self.a = {key: 3 * each for key, each in self.a.items()}
+    else:
+
+        def double(self):
+            self.a = {key: 4 * each for key, each in self.a.items()}
+
+    return type("Shop", (type(shop(a=Counts)),), {"migrate": replog.migration(2, **options)(double)})()
+
+
+def test_an_edited_migration_is_refused_until_that_very_edit_is_confirmed():
     machine = migrated()
+    assert_refused(lambda: edited(3), machine, "has changed since the cluster reached version 2")
+    (message,) = errors(edited(3), machine)
+    code = message.partition("confirmed_edit='")[2][:8]
 
-    edited = ObjectMachine(shop(migrate=double, a=Counts))
+    machine = deployed(instance := edited(3, confirmed_edit=code), machine)
 
-    assert not cluster_findings(edited, machine.versions), "a warning would fail `replog check --strict`"
-    (note,) = edited.code.advice(machine.versions)
-    assert "has changed since it ran" in note
-    assert not edited.code.advice(deployed(shop(migrate=double, a=Counts), machine).versions)
+    assert instance.a == {"tea": 2}
+    assert not errors(edited(3, confirmed_edit=["0" * 8, code]), machine)
+    assert not errors(shop(migrate=double, a=Counts), machine), "a rollback needs no confirmation"
+    assert_refused(lambda: edited(4, confirmed_edit=code), machine, "has changed since")
 
 
 class Prices(replog.Replicated):
