@@ -10,7 +10,7 @@ from array import array
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from enum import Enum, IntEnum
-from typing import BinaryIO, ClassVar, Final, Literal, NamedTuple, Protocol
+from typing import BinaryIO, ClassVar, Final, Literal, NamedTuple, Protocol, Self
 
 from replog.cluster_version import VERSION_2, VERSION_4
 from replog.deprecated import attributes
@@ -96,6 +96,26 @@ class Page(NamedTuple):
     commands: list[Applied]
     upto: Index
     """The page is complete up to this index, and the next one starts after it."""
+
+
+class LogIndex(int):
+    """A log index that knows which history it belongs to, so that `changes` can continue from it.
+
+    Converting it to a plain `int`, as by storing it, loses that. Store `position` instead.
+    """
+
+    history_id: str
+    """The id of the cluster's history, as in `NodeStatus`; empty if it is unknown."""
+
+    def __new__(cls, index: int, history_id: str = "") -> Self:
+        made = super().__new__(cls, index)
+        made.history_id = history_id
+        return made
+
+    @property
+    def position(self) -> str:
+        """What to save, so that `changes(since=position)` resumes after this index."""
+        return f"{self.history_id}:{self}"
 
 
 class PageOfEpoch(Page):

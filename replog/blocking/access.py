@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, ParamSpec, TypeVar
 import replog.blocking
 from replog.blocking.wrappers import Proxy, ThreadOwner, blocking, proxying
 from replog.client.object_access import ObjectAccess
-from replog.types import Index
+from replog.types import Index, LogIndex
 
 if TYPE_CHECKING:
     from replog.blocking.recipes import Changes, Election, Working
@@ -37,7 +37,7 @@ class Caller(Proxy["caller.Caller"]):
         inner = self._inner
         return self._loop_thread.run(lambda: inner.read(method, *args, **kwargs), inner._timeout, reads=True)
 
-    def read_with_index(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> tuple[_R, Index]:
+    def read_with_index(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> tuple[_R, LogIndex]:
         """See `BlockingAccess.read_with_index`."""
         inner = self._inner
         return self._loop_thread.run(lambda: inner.read_with_index(method, *args, **kwargs), inner._timeout, reads=True)

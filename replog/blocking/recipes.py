@@ -22,7 +22,7 @@ from replog.objects import changes
 from replog.objects.recipes import barriers, lock, queue
 from replog.objects.recipes.holds import Users
 from replog.service.leases.blocks import Blocks
-from replog.types import Index
+from replog.types import LogIndex
 
 _T = TypeVar("_T")
 _P = ParamSpec("_P")
@@ -177,7 +177,7 @@ class Changes(Proxy[changes.Changes]):
     """An iterator over the commands applied after `index`. See `BlockingAccess.changes`."""
 
     @property
-    def index(self) -> Index | None:
+    def index(self) -> LogIndex | None:
         """All changes up to this index have been delivered. May be None before the first step."""
         return self._inner.index
 

@@ -111,6 +111,9 @@ class ThreadedNode(NodeInThread, ObjectAccess):
         with suppress(NodeStopped):
             await thread.arun(self._inner.wait_stopped)
 
+    def _replog_history_id(self) -> str:
+        return self._inner._replog_history_id()
+
     def _replog_stalls(self) -> Stalls | None:
         return self._inner._replog_stalls()
 

@@ -48,7 +48,7 @@ from replog.security.discovery import Tls, chosen
 from replog.service.check import ExpectedService
 from replog.service.leases.renewals import is_renewing
 from replog.service.leases.stalls import Stalls
-from replog.types import INDEX_MAX, Index, Numbers, OrderedCommand, Page
+from replog.types import INDEX_MAX, Index, LogIndex, Numbers, OrderedCommand, Page
 from replog.validation.arguments import (
     SECONDS_MAX,
     check_bytes,
@@ -388,7 +388,7 @@ class ReplogClient(ObjectAccess):
 
     async def follow(self, since: Index, objects: Sequence[str] = ()) -> Page:
         """Return the next page of commands applied after index `since`. See also `changes`."""
-        check_number("since", since, 0, INDEX_MAX)
+        check_number("since", int(since) if isinstance(since, LogIndex) else since, 0, INDEX_MAX)
         self._enter()
         call = FollowCall(
             since, objects, timeout=self._timeout, on_failure=self._attempts.on_failure, is_forwarded=self._is_forwarder
@@ -495,6 +495,9 @@ class ReplogClient(ObjectAccess):
     async def _replog_prepare_call(self, timeout: float | None, *, reads: bool = False) -> float | None:  # noqa: ARG002 - the interface
         self._objects_ready, timeout = await self._replog_expect(self._replog_objects_service(), timeout)
         return timeout
+
+    def _replog_history_id(self) -> str:
+        return self._leader_tracker.history_id()
 
     def _replog_stalls(self) -> Stalls | None:
         return self._connections.stalls()

@@ -69,7 +69,7 @@ class FollowCall(Call):
 async def wait_for(attempts: Attempts, seconds: float, method: ObjectMethod, /, *args: Any, **kwargs: Any) -> bool:
     """See `ObjectAccess.wait_for`. The node re-evaluates the query whenever its state changes."""
     check_seconds("seconds", seconds)
-    request = method.encode_compatibly(*args, **kwargs)
+    request = method.encode_exact(*args, **kwargs)
     clock = asyncio.get_running_loop().time
     ends, pause = clock() + seconds, _POLL_SECONDS_MIN
     while True:

@@ -17,7 +17,7 @@ from replog.deprecated import attributes
 from replog.service.check import ExpectedService
 from replog.service.leases.stalls import Stalls
 from replog.service.requests import Requests
-from replog.types import Consistency, Index, Page
+from replog.types import Consistency, Index, LogIndex, Page
 
 if TYPE_CHECKING:
     from replog.objects.caller import Caller
@@ -92,22 +92,24 @@ class ObjectAccess(Requests):
 
     def read_with_index(
         self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs
-    ) -> Coroutine[Any, Any, tuple[_R, Index]]:
+    ) -> Coroutine[Any, Any, tuple[_R, LogIndex]]:
         """Like `read`, but also return the log index of the state that was read.
 
         Pass the index to `changes` to follow the state without a gap::
 
             flags_now, index = await node.read_with_index(flags.all)
             async for change in node.changes(flags, since=index): ...
+
+        To continue in a later run of the program, save `index.position`.
         """
         return self._caller.read_with_index(method, *args, **kwargs)
 
     def changes(self, *objects: Replicated, since: Index | str | None = None, reconnect: bool = False) -> Changes:
         """Iterate over applied commands, in order and once each: `async for c in node.changes():`.
 
-        Iteration starts after `since`: the `position` of the last `Change` seen, or a log index. 0
-        starts at the first command, and None reports only new ones. Commands that raised are
-        omitted, because they changed nothing.
+        Iteration starts after `since`: the `position` of the last `Change` seen, or the index that
+        `read_with_index` has returned. 0 starts at the first command, and None reports only new
+        ones. Commands that raised are omitted, because they changed nothing.
 
         `objects` selects whose calls are reported. By default a node reports the calls of all its
         objects, while a client or a node with a `StateMachine` reports every command as bytes.
@@ -123,6 +125,8 @@ class ObjectAccess(Requests):
           iteration waits for the end of such an outage instead.
         """
         begin = since if since is not None else self._newest_index()
+        if since is None and isinstance(begin, int):
+            begin = LogIndex(begin)
         from replog.objects.changes import Changes
 
         return Changes(self.follow, begin, objects or self._own_objects(), self.query, reconnect=reconnect)

@@ -460,6 +460,9 @@ class Node(EmbeddedAccess):
     def _replog_machine_kinds(self) -> tuple[str, ...]:
         return hosted_kinds(self.state_machine)
 
+    def _replog_history_id(self) -> str:
+        return self._group.peers.history_id()
+
     def _replog_stalls(self) -> Stalls | None:
         return self._endpoints.stalls if self._endpoints is not None else None
 

@@ -1,8 +1,8 @@
 """The binding of an object to its name in a cluster.
 
 A node's object is *hosted*: it holds the state, and its commands run only through the log. Any
-other instance is a stub for the hosted object of the same name, which lets a client write
-`client.call(flags.put, "dark", True)`.
+other instance can stand for the hosted object of the same name, which lets a client write
+`client.call(flags.put, "dark", True)` (`replog.objects.stubs`).
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from typing import TypeVar
 
 from replog.errors import WrongClass
 from replog.objects.calls import ObjectMethod, methods_of
-from replog.objects.replicated import Binding, Replicated, step
-from replog.text.advice import advise
+from replog.objects.replicated import Binding, Replicated
+from replog.objects.stubs import make_stub
 from replog.validation.arguments import WrongArgument
 
 _T = TypeVar("_T", bound=Replicated)
@@ -53,7 +53,7 @@ def name_in_cluster(instance: Replicated) -> str:
 def method_of(method: object, *, is_for_caller: bool = False) -> ObjectMethod:
     """Describe a bound method such as `flags.put`.
 
-    `is_for_caller` says that a client or a node will call it, so the instance is no local model.
+    `is_for_caller` says that a client or a node will call it, so that it becomes a stub.
     """
     instance = getattr(method, "__self__", None)
     if not isinstance(instance, Replicated):
@@ -65,15 +65,6 @@ def method_of(method: object, *, is_for_caller: bool = False) -> ObjectMethod:
         name = getattr(method, "__name__", "it")
         raise WrongArgument("method", method, f"a command or a query; {binding.name}.{name} has no decorator")
     if is_for_caller and not binding.has_caller:
-        binding.has_caller, binding.on_direct_call = True, _warn_of_direct_call
+        binding.has_caller = True
+        make_stub(instance)
     return found
-
-
-def _warn_of_direct_call(binding: Binding, command: str) -> None:
-    if not step.is_running:  # a step has its own message for an object that is not hosted
-        advise(
-            "%s changes only this local instance, and not the cluster's object; use `client.call(%s, ...)`, or another"
-            " instance for local state",
-            f"{binding.name}.{command}",
-            f"{binding.name.lower()}.{command}",
-        )

@@ -18,11 +18,11 @@ from replog.objects.evolution.versions import VERSIONS_QUERY, Versions
 from replog.objects.exceptions import exception_of, understood_exact
 from replog.objects.execution.foreign_commands import NOT_ANNOUNCED, UPGRADE_PENDING
 from replog.objects.moments import NEEDS_CLOCK
-from replog.objects.validation_errors import for_both_handlers
+from replog.objects.results import decode_with_gaps
 from replog.service.check import ExpectedService
 from replog.service.requests import Requests
 from replog.statemachine.kinds import MachineKind
-from replog.types import Consistency, Index
+from replog.types import Consistency, LogIndex
 from replog.validation.arguments import WrongArgument, check_seconds, check_timeout
 
 _P = ParamSpec("_P")
@@ -71,7 +71,7 @@ class Caller:
             payload, is_exact = known.encode(*args, **kwargs), False
         while True:
             try:
-                result: _R = known.decode_result(await access.propose(payload, timeout=timeout))
+                data = await access.propose(payload, timeout=timeout)
             except CommandFailed as failure:
                 if failure.kind == NOT_ANNOUNCED:
                     await asyncio.sleep(_ANNOUNCE_PAUSE_SECONDS)
@@ -94,7 +94,14 @@ class Caller:
                 else:
                     _raise(failure, known, is_exact=is_exact)
             else:
+                result: _R = await self._decode(known, data)
                 return result
+
+    async def _decode(self, method: ObjectMethod, data: bytes) -> Any:
+        if not method.result_may_have_gaps:
+            return method.decode_result(data)
+        query = partial(self._access.query, consistency=self._consistency, max_age=self._max_age, timeout=self._timeout)
+        return await decode_with_gaps(method, data, self._access._replog_known_results, query)
 
     async def _await_version(self) -> None:
         await asyncio.sleep(min(_VERSION_PAUSE_SECONDS, (self._timeout or inf) / _VERSION_ATTEMPTS))
@@ -103,16 +110,18 @@ class Caller:
         """See `ObjectAccess.read`."""
         known = query_of(method)
         send = partial(self._access.query, consistency=self._consistency, max_age=self._max_age)
-        result: _R = known.decode_result(await self._query(send, known, args, kwargs))
+        data = await self._query(send, known, args, kwargs)
+        result: _R = await self._decode(known, data)
         return result
 
     async def read_with_index(
         self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs
-    ) -> tuple[_R, Index]:
+    ) -> tuple[_R, LogIndex]:
         """See `ObjectAccess.read_with_index`."""
         known = query_of(method)
         data, index = await self._query(self._access.query_with_index, known, args, kwargs)
-        return known.decode_result(data), index
+        index = LogIndex(index, self._access._replog_history_id())
+        return await self._decode(known, data), index
 
     async def _query(
         self,
@@ -148,13 +157,13 @@ def _raise(failure: CommandFailed | QueryFailed, method: ObjectMethod, *, is_exa
     error = exception_of(failure, method.scope, is_exact=is_exact)
     if error is failure:
         raise failure
-    raise for_both_handlers(error, failure) from failure
+    raise error from failure
 
 
 def _needs_version_4(method: ObjectMethod) -> UpgradePending:
     return UpgradePending(
-        f"an argument of {method.name}, such as a time with a time zone, would not arrive unchanged before cluster"
-        " version 4; upgrade and start all members"
+        f"an argument of {method.name}, such as a time with a time zone or a tuple for `Any`, would not arrive"
+        " unchanged before cluster version 4; upgrade and start all members"
     )
 
 

@@ -9,12 +9,9 @@ therefore creates a different command, which old and new nodes cannot confuse
 (`replog.objects.evolution.versions`).
 
 From cluster version 4 on, callers make *exact* calls, whose tag ends with `!`. Their arguments,
-result and exception arrive unchanged (`replog.objects.encoding.values`). *Plain* calls are those of
-earlier releases, and keep their rules: msgspec converts each value to its declared type.
-
-Programs of those releases rely on that conversion. So a value that does not have its declared type
-is converted for an exact call too, with a `DeprecationWarning`: an argument by the caller, and a
-result by the node.
+result and exception arrive unchanged (`replog.objects.encoding.values`), or the call raises.
+*Plain* calls are those of lower cluster versions, under which msgspec converts each value to its
+declared type.
 """
 
 from __future__ import annotations
@@ -24,15 +21,16 @@ import re
 from collections import ChainMap
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from functools import cached_property, partial
+from functools import cached_property
 from hashlib import blake2b
 from typing import Any, Final, Union
 
 import msgspec
 
-from replog.cluster_version import VERSION_5, VERSION_15
-from replog.deprecated.aliases import warn, warn_about
+from replog.cluster_version import NEWEST_VERSION, VERSION_17
 from replog.errors import QueryFailed, WrongClass
+from replog.objects.converted_results import ConvertedResults
+from replog.objects.deferred_annotations import signature_of
 from replog.objects.encoding import tags
 from replog.objects.encoding.annotations import method_types, type_variables
 from replog.objects.encoding.canonical import (
@@ -42,33 +40,25 @@ from replog.objects.encoding.canonical import (
     round_trips,
     round_trips_tagged,
     subsumes,
-    with_sorted_sets,
 )
-from replog.objects.encoding.conversion import result_upgrader
-from replog.objects.encoding.converters import MAPPINGS, ORDERED, UNORDERED, Converter, Mismatch
+from replog.objects.encoding.conversion import result_upgrader, within
+from replog.objects.encoding.converters import Converter
+from replog.objects.encoding.gaps import may_have_gaps
 from replog.objects.encoding.mistyped import KnownClasses, has_mistyped, tolerant_converter
 from replog.objects.encoding.records import Variables
-from replog.objects.encoding.shapes import Command
-from replog.objects.encoding.values import ValueCodec, decode_extension, describe
+from replog.objects.encoding.shapes import RECORDS, Command
+from replog.objects.encoding.values import UNENCODABLE, ValueCodec, decode_extension, describe
 from replog.objects.exceptions import exception_of
 from replog.objects.replicated import NEEDS_VERSION_4, Exported, Replicated, exported
-from replog.text.loggers import named_logger
 from replog.validation.arguments import WrongArgument
 
 encode: Final = msgspec.msgpack.Encoder().encode
 EXACT: Final = "!"
 """The suffix of an exact call's tag."""
+HOW_TO_FIT: Final = "replog converts no value, so correct the value or its annotation"
 _TAG_FIELD: Final = "$tag"
 """Never encoded. With msgspec's default, no parameter could be called `type`."""
-_CONVERTIBLE: Final = frozenset(
-    ("int", "bytes", "bytearray", *(cls.__name__ for cls in (*ORDERED, *UNORDERED, *MAPPINGS)))
-)
-"""The type tags of the values that a plain call converts without losing content."""
-_UNENCODABLE: Final = (TypeError, ValueError, OverflowError, RecursionError, AttributeError)
-"""msgspec's errors are among these."""
 _POSITION: Final = re.compile(r" - at `\$\[(\d+)\]([^`]*)`")
-
-logger = named_logger("replog")
 
 
 class ObjectMethod:
@@ -92,7 +82,7 @@ class ObjectMethod:
         self.name = name
         self.scope = ChainMap(dict(cls._replog_names), function.__globals__)
         """The names that the method's code can use."""
-        self._signature = inspect.signature(function)
+        self._signature = signature_of(function)
         parameters = list(self._signature.parameters.values())[1:]
         fields: list[tuple[str, Any]] = []
         command = Command(noted.since)
@@ -141,17 +131,15 @@ class ObjectMethod:
         model = self._result.model
         self.result_shape = model.shape(with_declarations=True)
         self._upgrade_result = result_upgrader(self.result_shape)
+        self.result_may_have_gaps = may_have_gaps(self.result_shape)
+        """Whether `decode_result` could fill in a default; see `replog.objects.results`."""
+        self.takes_records = any(each[0] in RECORDS for codec in self.codecs for each in within(codec.model.shape()))
         self._encode_plain_result: Callable[[Any], bytes] = encode if self._result.is_native else self._result.encode
         if noted.kind == "command" and self._result.is_native and (model.has_sets or model.has_floats):
             # A command's result must encode identically on all nodes, which compare them.
             self._encode_plain_result = encode_in_order if model.has_sets else encode_numbers
-        self._converting_codecs = [
-            codec.converting(partial(self._convert_argument, at), partial(self._warn_of_misfit, at))
-            for at, codec in enumerate(self.codecs)
-        ]
-        self._has_logged_conversion = False
-        self._converting_result = self._result.converting(partial(self._convert_result, function))
-        self._loaded_result = self._converting_result.for_loading()
+        self._encode_result = self._result.for_loading().encode
+        self._converted_results: dict[int, ConvertedResults] = {}
         if self.is_native:
             self._decode = msgspec.msgpack.Decoder(self.arguments).decode
 
@@ -160,31 +148,19 @@ class ObjectMethod:
         return self.arguments, self.exact_arguments
 
     def result_encoder(self, call_type: type[msgspec.Struct], cluster_version: int) -> Callable[[Any], bytes]:
-        """Before version 5, a result that needs a conversion makes an exact command fail."""
         if call_type is not self.exact_arguments:
             return self._encode_plain_result
-        if cluster_version >= VERSION_15:
-            return self._loaded_result.encode
-        converts = self.kind == "query" or cluster_version >= VERSION_5
-        return (self._converting_result if converts else self._result).encode
+        if self.kind == "query" or cluster_version >= VERSION_17:
+            return self._encode_result
+        if cluster_version not in self._converted_results:
+            made = ConvertedResults(self._result, self._encode_plain_result, cluster_version)
+            self._converted_results[cluster_version] = made
+        return self._converted_results[cluster_version].encode
 
-    def _convert_result(self, function: Callable[..., Any], value: Any, refusal: Mismatch) -> bytes | None:
-        """Encode a result as for a plain call, provided that the caller can decode it."""
-        try:
-            data = self._encode_plain_result(with_sorted_sets(value))
-            self._result.decode(data)
-        except _UNENCODABLE:
-            return None
-        warn_about(function, f"Converting the result of {self.name}", describe(refusal))
-        if not self._has_logged_conversion:  # by default, Python hides that warning outside of `__main__`
-            self._has_logged_conversion = True
-            logger.warning(
-                "the result of %s is converted to its annotation, which drops any field that the annotation lacks: %s."
-                " Correct the result or the annotation",
-                self.name,
-                describe(refusal),
-            )
-        return data
+    @cached_property
+    def _logged_codecs(self) -> list[ValueCodec]:
+        """The codecs with which a node completes and re-encodes a call that is already logged."""
+        return [each.lenient() for each in self.codecs]
 
     @cached_property
     def _tolerant_result(self) -> Converter:
@@ -202,14 +178,14 @@ class ObjectMethod:
         try:
             tree = self._tolerant_result.encode(value)
             data = tags.write(tree)
-        except _UNENCODABLE:
+        except UNENCODABLE:
             return None
         is_whole = type(tree) is tags.Tagged and tree.name == tags.MISTYPED
         return data if has_mistyped(data) and not is_whole else None
 
     def encode_exact(self, *args: Any, **kwargs: Any) -> bytes:
-        """Encode an exact call. Raises `TypeError` if an argument cannot be sent or converted."""
-        return self._encode_values(self._exact_tag, self._bind(args, kwargs), self._converting_codecs)
+        """Encode an exact call. Raises `TypeError` if an argument would not arrive unchanged."""
+        return self._encode_values(self._exact_tag, self._bind(args, kwargs), self.codecs)
 
     def _bind(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
         """The values of all `parameters`, in their order. Raises `TypeError`."""
@@ -237,46 +213,30 @@ class ObjectMethod:
             raise TypeError(f"{self.name}: {error}") from error
         except (TypeError, ValueError) as error:
             name = self.parameters[len(parts) - 1] if len(parts) <= len(values) else "$"
-            raise TypeError(f"{self.name}: {describe(error, name)}") from error.__cause__
-
-    def _convert_argument(self, at: int, value: Any, refusal: Mismatch) -> bytes | None:
-        """Encode what a plain call would deliver for `value`; None if it would refuse `value`."""
-        codec = self.codecs[at]
-        try:
-            delivered = codec.decode(given := encode(value))
-            if not round_trips(encode(delivered), given):
-                return None
-            data = codec.encode(delivered)
-        except _UNENCODABLE:
-            return None
-        warn(f"Converting an argument of {self.name}", describe(refusal, self.parameters[at]))
-        return data
-
-    def _warn_of_misfit(self, at: int, found: str) -> None:
-        reason = f"`{self.parameters[at]}` has a `{found}` where its annotation names another type"
-        warn(f"Converting an argument of {self.name}", reason)
+            raise TypeError(f"{self.name}: {describe(error, name)}. {HOW_TO_FIT}") from error.__cause__
 
     def encode_call(self, call: msgspec.Struct) -> bytes:
         """The inverse of decoding."""
         if type(call) is self.arguments and self.is_native:
             return encode(call)
-        return self._encode_values(str(call.__struct_config__.tag), _as_tuple(call), self.codecs)
+        return self._encode_values(str(call.__struct_config__.tag), _as_tuple(call), self._logged_codecs)
 
-    def decode_arguments(self, arguments: Sequence[bytes | msgspec.Raw], *, exact: bool) -> msgspec.Struct:
+    def decode_arguments(
+        self, arguments: Sequence[bytes | msgspec.Raw], *, exact: bool, cluster_version: int = NEWEST_VERSION
+    ) -> msgspec.Struct:
         """Decode each argument with its codec. Raises `msgspec.DecodeError`."""
         if len(arguments) != len(self.codecs):
             raise msgspec.ValidationError(f"Expected {len(self.codecs)} arguments, got {len(arguments)}")
-        values = [codec.decode(each) for codec, each in zip(self.codecs, arguments, strict=True)]
+        codecs = self.codecs if self.kind == "query" or cluster_version >= VERSION_17 else self._logged_codecs
+        values = [codec.decode(each) for codec, each in zip(codecs, arguments, strict=True)]
         return (self.exact_arguments if exact else self.arguments)(*values)
 
-    def encode_compatibly(self, *args: Any, **kwargs: Any) -> bytes:
-        """Encode a plain call if that loses no content, and otherwise an exact one."""
-        payload = self.encode_exact(*args, **kwargs)
-        return self.encode(*args, **kwargs) if self.has_plain_form(payload) else payload
-
     def has_plain_form(self, payload: bytes) -> bool:
-        """Whether a plain call can carry the content of the exact call `payload`."""
-        return not self.is_native or _CONVERTIBLE.issuperset(tags.tag_names(tags.parse(payload)))
+        """Whether a plain call delivers the arguments of the exact call `payload`.
+
+        The one difference that it may make is to deliver an `int` for a `float` as the equal float.
+        """
+        return not self.is_native or set(tags.tag_names(tags.parse(payload))) <= {"int"}
 
     def encode(self, *args: Any, **kwargs: Any) -> bytes:
         """Encode a plain call. Raises `TypeError` for arguments that a node would reject."""
@@ -344,10 +304,10 @@ class ObjectMethod:
         try:
             encoded = [
                 tags.write(given[name]) if name in given else codec.encode(self.defaults[name])
-                for name, codec in zip(self.parameters, self.codecs, strict=True)
+                for name, codec in zip(self.parameters, self._logged_codecs, strict=True)
             ]
             call = self.decode_arguments(encoded, exact=exact)
-            again = [codec.encode(each) for codec, each in zip(self.codecs, _as_tuple(call), strict=True)]
+            again = [codec.encode(each) for codec, each in zip(self._logged_codecs, _as_tuple(call), strict=True)]
         except (TypeError, ValueError, OverflowError, RecursionError):  # msgspec's errors are among them
             return None
         return call if all(map(round_trips_tagged, again, encoded)) else None
@@ -356,9 +316,13 @@ class ObjectMethod:
         """The exception that the method has raised for the call `request`."""
         return exception_of(failure, self.scope, is_exact=is_exact(request))
 
+    def with_current_names(self, result: bytes) -> bytes:
+        """Rename the fields of a result from a node with older code."""
+        return result if self._upgrade_result is None else self._upgrade_result(result)
+
     def decode_result(self, data: bytes) -> Any:
         """Raises `TypeError` if the result does not match the method's return annotation."""
-        data = data if self._upgrade_result is None else self._upgrade_result(data)
+        data = self.with_current_names(data)
         try:
             return self._result.load(data)
         except msgspec.DecodeError as error:
@@ -372,7 +336,7 @@ class ObjectMethod:
 
 def methods_of(name: str, instance: Replicated) -> dict[Any, ObjectMethod]:
     """The commands and queries of the object `name`, by function. Raises `WrongClass`."""
-    cls, variables = type(instance), type_variables(instance)
+    cls, variables = instance.__class__, type_variables(instance)
     key = ("methods", name, *variables.items())
     known: dict[Any, ObjectMethod] | None = cls._replog_known.get(key)
     if known is not None:
@@ -393,7 +357,10 @@ def methods_of(name: str, instance: Replicated) -> dict[Any, ObjectMethod]:
 class CallDecoder:
     """Decodes plain and exact calls of some methods. The type of a decoded call tells which."""
 
-    def __init__(self, methods: Iterable[ObjectMethod]) -> None:
+    def __init__(
+        self, methods: Iterable[ObjectMethod], cluster_version: Callable[[], int] = lambda: NEWEST_VERSION
+    ) -> None:
+        self._cluster_version = cluster_version
         unique = dict.fromkeys(methods)
         native = tuple(call_type for each in unique if each.is_native for call_type in each.call_types)
         self.fast = msgspec.msgpack.Decoder(Union[native or _Nothing], ext_hook=decode_extension).decode  # noqa: UP007
@@ -410,7 +377,10 @@ class CallDecoder:
             tag = tag_of(payload) or ""
             if tag not in self._by_tag:
                 raise
-            return self._by_tag[tag].decode_arguments(_split(payload)[1:], exact=tag.endswith(EXACT))
+            method, arguments = self._by_tag[tag], _split(payload)[1:]
+            return method.decode_arguments(
+                arguments, exact=tag.endswith(EXACT), cluster_version=self._cluster_version()
+            )
         return call
 
 
@@ -456,8 +426,8 @@ def is_of_result(error: BaseException) -> bool:
     Valid only in the frame that called both, where the traceback starts.
     """
     below = error.__traceback__.tb_next if error.__traceback__ is not None else None
-    encoders = (encode_in_order.__code__, encode_numbers.__code__, ValueCodec.encode.__code__)
-    is_encoder = below is None or below.tb_frame.f_code in encoders
+    encoders = (encode_in_order, encode_numbers, ValueCodec.encode, ConvertedResults.encode)
+    is_encoder = below is None or any(below.tb_frame.f_code is each.__code__ for each in encoders)
     return is_encoder and isinstance(error, TypeError | ValueError | OverflowError)
 
 

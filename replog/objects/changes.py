@@ -13,7 +13,7 @@ from typing import Any, Final, Self, TypeVar
 
 import msgspec
 
-from replog.errors import ClientClosed, IndexUnknown, QueryFailed, TryLater
+from replog.errors import ClientClosed, HistoryCompacted, IndexUnknown, QueryFailed, TryLater
 from replog.objects.binding import name_in_cluster
 from replog.objects.calls import CallDecoder, ObjectMethod, methods_of
 from replog.objects.encoding import tags
@@ -23,7 +23,8 @@ from replog.objects.evolution.compatibility import decode_call
 from replog.objects.evolution.lineage import CallReader, former_names
 from replog.objects.evolution.versions import VERSIONS_QUERY, Tag, Versions, name_of, object_of
 from replog.objects.replicated import Replicated
-from replog.types import INDEX_MAX, Applied, Index, Page, PageOfEpoch, Time
+from replog.objects.stubs import make_stub
+from replog.types import INDEX_MAX, Applied, Index, LogIndex, Page, PageOfEpoch, Time
 from replog.validation.arguments import WrongArgument, check_number
 
 _T = TypeVar("_T")
@@ -55,7 +56,7 @@ class Change:
     def position(self) -> str:
         """What to save, so that `changes(since=position)` resumes after this change.
 
-        Unlike `index`, it is refused by a cluster that was recreated, recovered or restored since.
+        A cluster that was recreated, recovered or restored since then refuses it.
         """
         return f"{self.history_id}:{self.index}"
 
@@ -84,27 +85,27 @@ class Changes:
 
         `objects` selects whose calls to report; None reports every command as bytes.
         """
-        self.index: Index | None = None
-        """All changes up to this index have been delivered. May be None before the first step."""
+        self._index: Index | None = None
         self._begin: asyncio.Future[Index] | None = None
         self._history_id = ""
         self._reconnects = reconnect
         if isinstance(since, asyncio.Future):
             self._begin = since
         else:
-            if isinstance(since, str):
-                if (found := _POSITION.fullmatch(since.strip())) is None:
-                    raise WrongArgument("since", since, "the `position` of a change, or an index")
-                self._history_id, since = found[1] or "", int(found[2])
-            check_number("since", since, 0, INDEX_MAX)
-            self.index = since
+            start = _start_of(since)
+            self._index, self._history_id = int(start), start.history_id
         self._follow = follow
         self._calls = _Calls(objects, query) if objects is not None else None
         self._names = tuple(self._calls.names) if self._calls is not None else ()
         self._page: Iterator[Applied] = iter(())
-        self._upto = self.index or 0
+        self._upto = self._index or 0
         self._is_waiting = False
         self._epoch: int | None = None
+
+    @property
+    def index(self) -> LogIndex | None:
+        """All changes up to this index have been delivered. May be None before the first step."""
+        return None if self._index is None else LogIndex(self._index, self._history_id)
 
     def _check_epoch(self, page: Page) -> None:
         """After a recovery the indexes that were followed may belong to other commands."""
@@ -145,17 +146,37 @@ class Changes:
                         self._page = iter([command, *self._page])  # the wait may be cancelled
                         await self._patiently(partial(self._calls.learn, unknown.args[0]))
                         break
-                    self.index = command.index
+                    self._index = command.index
                     if change is not None:
                         object.__setattr__(change, "history_id", self._history_id)  # no one has seen it yet
+                        object.__setattr__(change, "index", self.index)
                         return change
                 else:
-                    self.index = self._upto
-                    page = await self._patiently(partial(self._follow, self._upto, self._names))
+                    self._index = self._upto
+                    try:
+                        page = await self._patiently(partial(self._follow, self._upto, self._names))
+                    except HistoryCompacted as error:
+                        error.oldest = LogIndex(error.oldest, self._history_id)
+                        raise
                     self._check_epoch(page)
                     self._page, self._upto = iter(page.commands), page.upto
         finally:
             self._is_waiting = False
+
+
+def _start_of(since: Index | str) -> LogIndex:
+    """A plain index is refused, since in a recreated cluster it would skip that many changes."""
+    if isinstance(since, str) and (found := _POSITION.fullmatch(since.strip())) is not None:
+        since = LogIndex(int(found[2]), found[1] or "")
+    if not (isinstance(since, LogIndex) or (type(since) is int and since == 0)):
+        raise WrongArgument(
+            "since",
+            since,
+            "the `position` of a change, the index from `read_with_index`, or 0; save `position`, since a plain index"
+            " does not say which cluster it is from",
+        )
+    check_number("since", int(since), 0, INDEX_MAX)
+    return since if isinstance(since, LogIndex) else LogIndex(0)
 
 
 _ANY: Final = ValueCodec("an argument", Any)
@@ -169,6 +190,7 @@ class _Calls:
         for each in objects:
             if not isinstance(each, Replicated):
                 raise WrongArgument("objects", each, "replicated objects, as in `node.changes(flags)`")
+            make_stub(each)
         self.names = {name_in_cluster(each) for each in objects}
         self._objects = {name: each for each in objects for name in _all_names(each)}
         self._methods = {
@@ -209,7 +231,7 @@ class _Calls:
     async def learn(self, tag: Tag) -> None:
         """Find the method for `tag`, and fetch its recorded parameter names."""
         instance, name = self._objects[object_of(tag)], split(tag)[1]
-        readers = (CallReader(type(instance), method) for method in _commands_of(instance))
+        readers = (CallReader(instance.__class__, method) for method in _commands_of(instance))
         reader = next((each for each in readers if name in (split(each.method.tag)[1], *each.schema.former)), None)
         parameters = None
         if reader is not None and self._query is not None:

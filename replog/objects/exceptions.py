@@ -161,7 +161,7 @@ def _pack(value: Any, scope: Scope) -> _Value | _List | _Exception:
 
 @cached_per_class
 def _codec(cls: Any) -> ValueCodec:
-    return ValueCodec("an exception", cls, "result")
+    return ValueCodec("an exception", cls, "result", is_lenient=True)  # a refused attribute would be left out
 
 
 # -- at the caller --------------------------------------------------------------------------------

@@ -63,7 +63,7 @@ class ObjectHost:
         self.focused = hosted
         version = self.machine.cluster_version
         step.is_running = not hosted.is_built_in and version >= VERSION_15
-        step.refuses_unhosted = version == VERSION_15
+        step.refuses_unhosted = step.is_running and version != VERSION_16  # logs of version 16 have such calls
         self.touched.clear()
         self.router.focus(hosted.instance, may_touch=not hosted.is_built_in, collects=version >= VERSION_16)
 
@@ -72,7 +72,8 @@ class ObjectHost:
         self.router.focus(hosted.instance, may_touch=True)
 
     def release(self) -> None:
-        self.focused, self._on_read, step.is_running = None, None, False
+        self.focused, self._on_read = None, None
+        step.is_running = step.refuses_unhosted = False
         self.router.release()
 
     def _touch(self, instance: Replicated) -> None:

@@ -122,7 +122,9 @@ class Hosted:
         self.advances = cls.advance is not Replicated.advance
         self._runs = {call_type: method.run for method in self.methods.values() for call_type in method.call_types}
         self.rolls_back = any(method.kind == "command" and method.undo for method in self.methods.values())
-        self._decode = CallDecoder(method for method in self.methods.values() if method.kind == "command")
+        self._decode = CallDecoder(
+            (method for method in self.methods.values() if method.kind == "command"), lambda: by.cluster_version
+        )
         self.latest: dict[type, bytes] = {}
         """The last repeated call of each type, for `replog.objects.drift`."""
         self.shadow = self.new_shadow() if self.rolls_back else None

@@ -19,7 +19,8 @@ import msgspec
 
 from replog.cluster_version import VERSION_2, VERSION_4, VERSION_14, VERSION_15, VERSION_16
 from replog.errors import IncompatibleSchema, QueryFailed, ReplogError, UnknownCall
-from replog.objects.calls import ObjectMethod, encode, is_of_result, tag_of
+from replog.objects.calls import HOW_TO_FIT, ObjectMethod, encode, is_of_result, tag_of
+from replog.objects.constructors import check_constructor
 from replog.objects.digest import Digests
 from replog.objects.encoding.values import describe
 from replog.objects.evolution.announcements import Announcements, advertisement
@@ -40,9 +41,9 @@ from replog.objects.exceptions import with_details
 from replog.objects.execution.commands import Commands
 from replog.objects.execution.foreign_commands import ForeignCommands
 from replog.objects.execution.methods import MethodTable
-from replog.objects.execution.queries import described_versions, foreign_query
+from replog.objects.execution.queries import described_versions, foreign_query, with_all_fields
 from replog.objects.execution.timers import Timers
-from replog.objects.global_aliases import report_global_aliases
+from replog.objects.global_aliases import check_global_aliases
 from replog.objects.host import ObjectHost
 from replog.objects.hosted import SLOW_SECONDS, Hosted
 from replog.objects.moments import LoggedClock, current
@@ -108,6 +109,8 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         self.versions = Versions()
         removed: list[str] = []
         everything = {**dict(named_objects(objects, removed)), LOCKS_NAME: Locks(), BARRIERS_NAME: Barriers()}
+        for name, instance in everything.items():
+            check_constructor(name, instance)
         link(everything.values())
         self.__host = host = ObjectHost(
             self, lambda: self.__commands.checked, lambda it: self.__commands.renew_runners(it)
@@ -118,7 +121,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         self.hosted: dict[str, Hosted] = {}
         """The objects that hold the state. Before a migration, one may be of a previous class."""
         self._host_active()
-        report_global_aliases([each.newest.hosted for each in self.code.lineages.values()])
+        check_global_aliases([each.newest.hosted for each in self.code.lineages.values()])
         self.__newest_methods = self.__methods
         methods = (method for _, method in self.__methods.by_call.values())
         self.commands = {method.tag: method.command for method in methods if method.kind == "command"}
@@ -153,7 +156,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         self.hosted = hosted
         self.own_hosted = [each for name, each in hosted.items() if name not in _BUILT_IN]
         self._replog_route()
-        self.__methods = MethodTable(hosted.values())
+        self.__methods = MethodTable(hosted.values(), lambda: self.cluster_version)
 
     def _replog_route(self) -> None:
         self.__host.set_objects(self.code.lineages[each.name] for each in self.own_hosted)
@@ -260,10 +263,9 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         # A new cluster is at version 2 until all members are up. No earlier release had references.
         has_references = any(each._replog_references for each in self.own_objects)
         self.__host.router.is_enabled = has_references or not VERSION_2 < version < VERSION_15
-        # Under version 4, a command that stored a msgpack extension failed its check.
         for lineage in self.code.lineages.values():
             for generation in lineage.generations:
-                generation.hosted.state.allow_extensions(allowed=version != VERSION_4)
+                generation.hosted.state.set_cluster_version(version)
         self._admit()
 
     def _replog_discard(self, paths: Sequence[str]) -> None:
@@ -451,7 +453,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
             if is_of_result(error):
                 if self.cluster_version >= VERSION_14 and (data := method.encode_mistyped_result(result)):
                     return data
-                raised = TypeError(f"the result of {method.name} cannot be encoded: {describe(error)}")
+                raised = TypeError(f"the result of {method.name} cannot be encoded: {describe(error)}. {HOW_TO_FIT}")
             raise QueryFailed(
                 type(raised).__name__, with_details(raised, method.scope, self.cluster_version)
             ) from raised
@@ -464,9 +466,11 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
 
     def _query_call(self, request: bytes) -> msgspec.Struct:
         try:
-            return self.__methods.decode_query(request)
+            call = self.__methods.decode_query(request)
         except (msgspec.DecodeError, RecursionError) as error:
             return foreign_query(self.code, self.versions, request, error)
+        method = self.__methods.by_call[type(call)][1]
+        return with_all_fields(self.code, method, request, call) if method.takes_records else call
 
     # -- snapshots --------------------------------------------------------------------------------
 

@@ -9,6 +9,7 @@ from replog.errors import WrongClass
 from replog.objects.binding import check_object, name_in_cluster
 from replog.objects.declarations import Declaration
 from replog.objects.replicated import Replicated
+from replog.objects.stubs import end_stub
 from replog.validation.arguments import WrongArgument
 
 Objects = Replicated | Sequence[Replicated | Declaration] | Mapping[str, Replicated | Declaration]
@@ -40,4 +41,5 @@ def named_objects(objects: Any, removed: list[str]) -> Iterator[tuple[str, Repli
                 f"there are two objects {name}; give them names: {{'first': {name}(), 'second': {name}()}}"
             )
         seen.add(name)
+        end_stub(instance)
         yield name, instance

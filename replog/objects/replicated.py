@@ -18,7 +18,7 @@
 
 Without a cluster it is an ordinary object: `Flags().put("dark", True)`. Once a node hosts it, its
 commands run only through `Node.call`. A direct call raises, because it would change one replica.
-On an instance that a client has used, a direct call is logged, because it reaches no replica.
+An instance that a client has used holds no state, so any direct use of it raises too.
 """
 
 from __future__ import annotations
@@ -33,7 +33,6 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, Protocol, Self, TypeVar, get_origin, overload
 
 from replog.errors import WrongClass
-from replog.text.advice import advise
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 MARK: Final = "__replog__"
@@ -49,7 +48,7 @@ class _Step(local):
     is_running = False
     """Whether this thread applies a step of the application's class, from cluster version 15 on."""
     refuses_unhosted = False
-    """Cluster version 15 refuses a step's command on an object that the node does not host."""
+    """Whether the running step may not call a command of an object that the node does not host."""
 
 
 step: Final = _Step()
@@ -88,7 +87,7 @@ class _Watch(Protocol):
 class Binding:
     """The name of an object, and its methods."""
 
-    __slots__ = ("_by", "former", "has_caller", "methods", "name", "on_direct_call", "on_notify", "watch")
+    __slots__ = ("_by", "former", "has_caller", "methods", "name", "on_notify", "watch")
 
     def __init__(self, name: str, methods: Mapping[Any, Any], by: Applying | None) -> None:
         """`by` applies the object's commands; None for a stub."""
@@ -101,8 +100,6 @@ class Binding:
         """Set by the node; see `replog.objects.recipes.wakeups`."""
         self.has_caller = False
         """Whether a method of the instance has been passed to a client or a node."""
-        self.on_direct_call: Callable[[Binding, str], None] | None = None
-        """Logs a stub's command that is called directly; see `replog.objects.binding`."""
         self.watch: _Watch | None = None
         """Watches the calls that other commands make to a hosted object."""
         self._by = by
@@ -190,16 +187,6 @@ def _check_method(kind: str, function: object) -> None:
         raise WrongClass(f"{function.__name__}: found two decorators; use either @command or @query")
 
 
-def _report_unhosted(command: str) -> None:
-    if step.refuses_unhosted:
-        raise TypeError(f"{command} would change an object that this node does not host. {HOW_TO_REFER}")
-    advise(
-        "%s changes an object that this node does not host. The change is not replicated, and may be repeated. %s",
-        command,
-        HOW_TO_REFER,
-    )
-
-
 def _may_annotate(value: object) -> bool:
     return isinstance(value, type | ModuleType | TypeVar) or get_origin(value) is not None
 
@@ -234,18 +221,17 @@ def command(function: Any = None, /, *, since: int = 1, undo: bool = True, frees
         def run(self: Replicated, /, *args: Any, **kwargs: Any) -> Any:
             binding = self._replog
             is_here = binding is not None and binding.is_applying
-            if not (is_here or self._replog_is_scratch) and step.is_running and not self._replog_is_value:
+            if not (is_here or self._replog_is_scratch) and step.refuses_unhosted and not self._replog_is_value:
                 name = type(self).__name__ if binding is None else binding.name
-                _report_unhosted(f"{name}.{function.__name__}")
-            if not is_here and binding is not None:
+                raise TypeError(
+                    f"{name}.{function.__name__} would change an object that this node does not host. {HOW_TO_REFER}"
+                )
+            if not is_here and binding is not None and binding.is_hosted:
                 name = function.__name__
-                if binding.is_hosted:
-                    raise RuntimeError(
-                        f"{binding.name}.{name} would change only this node's state; "
-                        f"use `await node.call({binding.name.lower()}.{name}, ...)`"
-                    )
-                if binding.on_direct_call is not None:
-                    binding.on_direct_call(binding, name)
+                raise RuntimeError(
+                    f"{binding.name}.{name} would change only this node's state; "
+                    f"use `await node.call({binding.name.lower()}.{name}, ...)`"
+                )
             if step.is_running and self._replog_received is not None:
                 args, kwargs = self._replog_received((args, kwargs))
             watch, name = binding.watch if binding is not None else None, function.__name__

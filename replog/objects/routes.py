@@ -17,6 +17,7 @@ from typing import Any, Final, cast, get_args
 from replog.errors import CommandFailed, QueryFailed, ReplogError, Unavailable, UnknownCall
 from replog.objects.caller import Caller
 from replog.objects.encoding.json_values import NotJson, canonical, parse, render, to_json
+from replog.objects.evolution.versions import VERSIONS_QUERY
 from replog.objects.execution.commands import BUGS
 from replog.objects.json_calls import JsonMethod, describe_objects, lineage_of, state_of, untyped_result
 from replog.objects.served import ServedObjects
@@ -96,8 +97,6 @@ class ObjectRoutes:
         try:
             result = await (caller.call if method.is_command else caller.read)(method.bound, *args, **kwargs)
         except (CommandFailed, QueryFailed) as failure:
-            if isinstance(failure, ValueError):  # pydantic's error has both classes
-                raise _of_application(failure, omitted=("kind", "detail")) from None
             # This node's code lacks the exception's class.
             raise HttpError(409, failure.kind, failure.detail, source="application") from None
         except (HttpError, ReplogError):
@@ -122,11 +121,9 @@ def _read(request: Request, method: JsonMethod) -> tuple[list[Any], dict[str, An
     return args, kwargs, content
 
 
-def _of_application(error: Exception, omitted: tuple[str, ...] = ()) -> HttpError:
+def _of_application(error: Exception) -> HttpError:
     status = next((status for kinds, status in _STATUSES if isinstance(error, kinds)), 409)
-    attributes = {
-        name: to_json(value) for name, value in vars(error).items() if not (name.startswith("_") or name in omitted)
-    }
+    attributes = {name: to_json(value) for name, value in vars(error).items() if not name.startswith("_")}
     return HttpError(status, type(error).__name__, readable(error), source="application", attributes=attributes)
 
 
@@ -140,6 +137,7 @@ class _Sender(Requests):
         self._request = request
         self._content = content
         self._objects_ready = node._objects_ready
+        self._replog_known_results = node._replog_known_results
 
     async def propose(self, command: bytes, *, timeout: float | None = None) -> bytes:  # noqa: ARG002 - see `HttpApi`
         self.result = await self._request.propose(command, content=self._content)
@@ -152,6 +150,8 @@ class _Sender(Requests):
         max_age: float | None = None,
         timeout: float | None = None,
     ) -> bytes:
+        if request == VERSIONS_QUERY:  # the caller asks this in order to decode `result`
+            return await self._node.query(request, consistency, max_age, timeout)
         self.result = await self._request.query(request, consistency, max_age, timeout)
         return self.result
 

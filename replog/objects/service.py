@@ -10,7 +10,6 @@ import asyncio
 from collections.abc import Callable
 
 from replog.errors import NodeStopped, QueryFailed
-from replog.objects.constructors import local_values
 from replog.objects.routes import ObjectRoutes
 from replog.objects.served import ServedObjects
 from replog.objects.waiters import ObjectWaiters
@@ -37,9 +36,6 @@ class ObjectService(BuiltInService, HostedObjects):
         self.hold_query = self._hold_until_true
         if not self.context.cluster.state_digest_entries:  # otherwise no caller has seen those values
             machine._replog_on_reset = self._log_reset
-        for name, lineage in machine.code.lineages.items():
-            for message in {message for _, message in local_values(name, lineage.newest.hosted.instance)}:
-                logger.error("%s: %s", context.node_id, message)
 
     def routes(self) -> dict[str, Callable[[Request], Route]]:
         return {"objects": ObjectRoutes(self.context, self.machine)}

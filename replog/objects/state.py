@@ -21,7 +21,7 @@ from typing import Any, Final, get_args
 
 import msgspec
 
-from replog.cluster_version import VERSION_4, VERSION_14, VERSION_15
+from replog.cluster_version import VERSION_4, VERSION_14, VERSION_15, VERSION_17
 from replog.errors import SnapshotCorrupt, WrongClass
 from replog.objects.calls import ObjectMethod, encode
 from replog.objects.encoding.annotations import attribute_types, check_constants, classes_in, type_variables
@@ -85,7 +85,7 @@ class StateCodec:
         """The attributes that held a mistyped value when the object was last encoded."""
         self._logged: set[str] = set()
         self._version: Callable[[], int] = lambda: VERSION_4  # the initial state may have tags, but must fit
-        self.allow_extensions(allowed=True)
+        self._allow_extensions(allowed=True)
         try:
             self._initial = self.encode(instance)
             self.check_restored(self.survey(instance), self._initial)
@@ -99,7 +99,13 @@ class StateCodec:
     def stores_mistyped(self) -> bool:
         return self._version() >= VERSION_14
 
-    def allow_extensions(self, *, allowed: bool) -> None:
+    def set_cluster_version(self, version: int) -> None:
+        """Select the rules by which a command's state was checked under `version`."""
+        self._allow_extensions(allowed=version != VERSION_4)
+        for codec in self.codecs.values():
+            codec.options.misreads_numbers = version < VERSION_17
+
+    def _allow_extensions(self, *, allowed: bool) -> None:
         """Set whether a `msgspec.msgpack.Ext` under `Any` can be encoded."""
         for codec in self.codecs.values():
             codec.options.takes_extensions = allowed

@@ -8,10 +8,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from functools import cache
 from typing import Any
-
-from replog.errors import CommandFailed, QueryFailed
 
 Row = list[Any]
 """One error: its type, location, message and input, and then the keys and values of its context."""
@@ -31,41 +28,12 @@ def without_values(row: Row) -> Row:
     return [*row[:3], None]
 
 
-def rebuilt(title: str, rows: Iterable[Row], text: str, cls: Any = None) -> Exception:
+def rebuilt(title: str, rows: Iterable[Row], text: str) -> Exception:
     """Create the exception whose message was `text`. Without `rows`, that is its only error."""
     details = [*map(_details, rows)] or [_details(["value_error", [], text, None])]
-    factory = (cls or sys.modules["pydantic_core"].ValidationError).from_exception_data
+    factory = sys.modules["pydantic_core"].ValidationError.from_exception_data
     error: Exception = factory(title, details, hide_input="input_value=" not in text)
     return error
-
-
-def for_both_handlers(error: Exception, failure: CommandFailed | QueryFailed) -> Exception:
-    """Make a `ValidationError` an instance of the class of `failure` too. Others are unchanged.
-
-    Before 0.16.0, callers got `failure` itself, so programs catch either class.
-    """
-    if not is_validation_error(type(error)):
-        return error
-    original: Any = error
-    try:
-        both = _combined((type(error), type(failure)), original.title, [*rows_of(error)], str(error))
-    except TypeError:  # an old pydantic allows no subclass
-        return error
-    vars(both).update(vars(error), kind=failure.kind, detail=failure.detail)
-    return both
-
-
-def _combined(bases: tuple[type, type], title: str, rows: list[Row], text: str) -> Exception:
-    return rebuilt(title, rows, text, _combined_class(bases))
-
-
-@cache
-def _combined_class(bases: tuple[type, type]) -> type:
-    def reduce(error: Any) -> tuple[object, ...]:
-        return _combined, (bases, error.title, [*rows_of(error)], str(error)), vars(error)
-
-    members = {"__init__": lambda *_, **__: None, "__reduce__": reduce, "__module__": bases[0].__module__}
-    return type(bases[0].__name__, bases, members)
 
 
 def _details(row: Row) -> dict[str, Any]:

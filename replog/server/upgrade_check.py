@@ -35,7 +35,7 @@ from replog.objects.encoding.schema import widens
 from replog.objects.evolution import remedies
 from replog.objects.evolution.compatibility import Trial, UpgradeFinding
 from replog.objects.evolution.migration_losses import lost_attributes
-from replog.objects.evolution.repeatability import varying_constructors, varying_defaults, varying_migrations
+from replog.objects.evolution.repeatability import varying_defaults, varying_migrations
 from replog.objects.evolution.versions import VERSIONS_QUERY, Announcement, Tag, Versions, name_of, object_of
 from replog.objects.machine import ObjectMachine, Objects
 from replog.objects.replicated import Replicated
@@ -180,7 +180,7 @@ def cluster_findings(machine: ObjectMachine, versions: Versions) -> list[Upgrade
     """Without the nodes' data, whatever could go wrong on one of them is an error."""
     at_best = machine.code.findings(versions, Trial(has_snapshot=True))
     varying = [*map(UpgradeFinding, varying_defaults(machine.code, versions))]
-    return [*varying, *varying_constructors(machine.code, versions)] + [
+    return varying + [
         each if each in at_best else UpgradeFinding(f"{each.message}. {_DEPENDS_ON_DATA}")
         for each in machine.code.findings(versions)
     ]
@@ -218,7 +218,6 @@ def check_directory(machine: TrialMachine, directory: str) -> list[UpgradeFindin
         problems += error.problems if isinstance(error, IncompatibleSchema) else [str(error)]
     versions = versions or machine.versions
     found = [*map(UpgradeFinding, problems), *machine.code.findings(versions, machine.trial)]
-    found += varying_constructors(machine.code, versions)
     if versions.admitted and not versions.schemas:
         found.append(UpgradeFinding(_UNRECORDED, is_error=False))
     return list(dict.fromkeys(found))

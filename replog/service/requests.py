@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
+from functools import cached_property
 from threading import get_ident
+from typing import Any
 
 from replog.service.check import ExpectedService, ServiceCheck
 from replog.types import Consistency, Index
@@ -67,6 +69,15 @@ class Requests(ABC):
         With `reads`, do not wait: queries need no announcement. Raises if the node cannot host
         objects.
         """
+
+    @cached_property
+    def _replog_known_results(self) -> dict[Any, Any]:
+        """See `replog.objects.results.KnownResults`."""
+        return {}
+
+    def _replog_history_id(self) -> str:
+        """The id of the cluster's history, as in `NodeStatus`; empty if it is unknown."""
+        return ""
 
     _plain_until = 0.0
 

@@ -18,7 +18,7 @@ from replog.kv.store import KeyValueStore
 from replog.storage import format_1
 from replog.testing import virtual_time
 from replog.testing.shell.cluster import VirtualCluster
-from replog.types import CommandError
+from replog.types import CommandError, LogIndex
 from tests.compat.format_1 import CLUSTER_ID, ENCODINGS, EXPECTED, FIXTURES, Journal, copy, items_of, load
 
 KV = EXPECTED["kv"]
@@ -151,7 +151,7 @@ async def test_old_key_value_commands_are_not_given_to_subscribers_of_the_log():
     await caught_up(cluster)
 
     with pytest.raises(HistoryCompacted):
-        await anext(aiter(cluster.nodes["n2"].changes(since=100)))
+        await anext(aiter(cluster.nodes["n2"].changes(since=LogIndex(100))))
 
     await cluster.stop()
 
@@ -165,7 +165,7 @@ async def test_an_application_gets_its_own_entries_and_snapshot_back():
     assert journal.entries == EXPECTED["custom"]
     assert journal.terms_begun == [4], "a node with a later snapshot could not repeat the calls for old terms"
     index, _, payload = journal.entries[-1]
-    change = await asyncio.wait_for(anext(aiter(cluster.nodes["n1"].changes(since=index - 1))), 5)
+    change = await asyncio.wait_for(anext(aiter(cluster.nodes["n1"].changes(since=LogIndex(index - 1)))), 5)
     assert (change.index, change.command.hex()) == (index, payload)
     for snapshot in (False, True):
         await cluster.nodes["n1"].propose(b"more")

@@ -36,16 +36,16 @@ def release(request, tmp_path_factory):
 
 @pytest.mark.long
 @pytest.mark.xdist_group("generated_objects")
-def test_a_call_that_worked_delivers_the_same_content_and_warns_of_a_conversion(release):
-    converted = 0
+def test_a_value_that_arrived_unchanged_still_does_and_no_other_is_converted(release):
+    refused = 0
     for seed, then in enumerate(release["calls"]):
         for use, before in then["arrived"].items():
-            now = calls_now(seed)["arrived"].get(use)
-            assert now is not None, (seed, use)
-            assert now["content"] == before["content"], (seed, use)
-            assert now["warned"] or now["value"] in (before["value"], then["given"]), (seed, use)
-            converted += now["warned"]
-    assert converted >= 20
+            if (now := calls_now(seed)["arrived"].get(use)) is None:
+                assert before["value"] != then["given"] or before["warned"], (seed, use)
+                refused += 1
+            else:
+                assert now["value"] == then["given"], (seed, use)
+    assert refused >= 20
 
 
 @pytest.mark.long

@@ -13,12 +13,13 @@ import sys
 from collections import deque
 from collections.abc import Callable, Iterator
 from textwrap import dedent
-from typing import Any, ClassVar, Final, get_args, get_origin, get_type_hints
+from typing import Any, Final, get_args, get_origin, get_type_hints
 
 from replog.errors import WrongClass
+from replog.objects.deferred_annotations import annotations_of, evaluate, is_class_variable, type_parameters
 from replog.objects.encoding.records import Variables, class_variables, is_record, substitute
 from replog.objects.encoding.scalars import REGISTERED
-from replog.objects.replicated import HOW_TO_REFER, Replicated
+from replog.objects.replicated import HOW_TO_REFER, Replicated, exported
 from replog.text.source import parse_source
 
 _CONTAINERS: Final = (list, dict, set, frozenset, tuple, deque)
@@ -26,7 +27,7 @@ _CONTAINERS: Final = (list, dict, set, frozenset, tuple, deque)
 
 def type_variables(instance: Replicated) -> Variables:
     """The bindings given by `Dict[str, int]()` or `class Prices(Dict[str, int])`."""
-    return class_variables(type(instance), getattr(instance, "__orig_class__", None))
+    return class_variables(instance.__class__, getattr(instance, "__orig_class__", None))
 
 
 def classes_in(hints: tuple[Any, ...]) -> list[type]:
@@ -37,14 +38,21 @@ def classes_in(hints: tuple[Any, ...]) -> list[type]:
 
 def method_types(cls: type[Replicated], function: Callable[..., Any], variables: Variables) -> dict[str, Any]:
     """The annotations of a method; that of its result is called ``return``."""
+    owners = (base for base in cls.__mro__ if any(_is_method(each, function) for each in vars(base).values()))
+    names = {**cls._replog_names, **type_parameters(next(owners, cls)), **type_parameters(function)}
     try:
-        hints = get_type_hints(function, localns=dict(cls._replog_names), include_extras=True)
+        hints = get_type_hints(function, localns=names, include_extras=True)
     except Exception as error:
         raise WrongClass(
             f"{cls.__name__}.{function.__name__}: cannot evaluate an annotation: {error}; import its names outside of"
             " TYPE_CHECKING, and define them at the top level of a module"
         ) from error
     return {name: substitute(hint, variables) for name, hint in hints.items()}
+
+
+def _is_method(member: object, function: Callable[..., Any]) -> bool:
+    noted = exported(member) if inspect.isfunction(member) else None
+    return noted is not None and noted.function is function
 
 
 def attribute_types(instance: Replicated, variables: Variables) -> dict[str, Any]:
@@ -89,7 +97,7 @@ def check_constants(cls: type[Replicated]) -> None:
     All instances would share it, and it would not be part of the state.
     """
     for base in cls.__mro__[: cls.__mro__.index(Replicated)]:
-        annotations = inspect.get_annotations(base)
+        annotations = annotations_of(base)
         for name, value in vars(base).items():
             constant = name.isupper() or name.startswith(("__", "_replog")) or "ClassVar" in str(annotations.get(name))
             if isinstance(value, list | dict | set | bytearray) and not constant:
@@ -101,13 +109,12 @@ def check_constants(cls: type[Replicated]) -> None:
 
 
 def _class_annotations(cls: type[Replicated]) -> Iterator[tuple[str, Any]]:
-    own = inspect.get_annotations(cls)
+    own = {name: hint for name, hint in annotations_of(cls).items() if not is_class_variable(hint)}
     if not own:
         return
-    scope = {**vars(sys.modules[cls.__module__]), **cls._replog_names}
+    scope = {**vars(sys.modules[cls.__module__]), **cls._replog_names, **type_parameters(cls)}
     for name, hint in own.items():
-        value = _evaluate(cls, name, hint, scope) if isinstance(hint, str) else hint
-        if get_origin(value) is not ClassVar and value is not ClassVar:
+        if not is_class_variable(value := _evaluate(cls, name, hint, scope)):  # it may have another name
             yield name, value
 
 
@@ -118,7 +125,7 @@ def _method_annotations(cls: type[Replicated]) -> Iterator[tuple[str, Any]]:
         tree = _source_of(function) if function is not None else None
         if function is None or tree is None or not tree.args.args:
             continue
-        scope = {**function.__globals__, **cls._replog_names}
+        scope = {**function.__globals__, **cls._replog_names, **type_parameters(cls)}
         own = tree.args.args[0].arg
         for node in ast.walk(tree):
             match node:
@@ -139,13 +146,10 @@ def _source_of(function: Callable[..., Any]) -> ast.FunctionDef | None:
     return tree if isinstance(tree, ast.FunctionDef) and tree.name == function.__name__ else None
 
 
-def _evaluate(cls: type, name: str, hint: str, scope: dict[str, Any]) -> Any:
-    """Evaluate an annotation from the application's own source."""
+def _evaluate(cls: type, name: str, hint: Any, scope: dict[str, Any]) -> Any:
+    """Evaluate an annotation from the application's own source, and the quoted names in it."""
     try:
-        value = eval(hint, scope)  # noqa: S307 - as `typing.get_type_hints` does it, with the same texts
-        return _evaluate(cls, name, value, scope) if isinstance(value, str) else value
-    except WrongClass:
-        raise
+        return evaluate({name: hint}, scope, scope)[name]
     except Exception as error:
         raise WrongClass(
             f"{cls.__name__}.{name}: cannot evaluate the annotation `{hint}`: {error}; import its names outside of"

@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from replog.objects.encoding import records, scalars, tags
-from replog.objects.encoding.converters import PLAIN
+from replog.objects.encoding.converters import FROZEN_MAPPINGS, PLAIN
 from replog.objects.encoding.records import field_names
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -68,7 +68,7 @@ def _rebuilt(value: Any, make: Callable[[type, Any], Any]) -> Any:
         return make(kind, value)
     if isinstance(value, set | frozenset):
         return make(kind, [_rebuilt(item, make) for item in value])
-    if isinstance(value, dict):
+    if isinstance(value, dict) or kind in FROZEN_MAPPINGS:
         return make(dict, [(_rebuilt(key, make), _rebuilt(part, make)) for key, part in value.items()])
     if isinstance(value, list | tuple):
         if _UNCHANGED.issuperset(map(type, value)):

@@ -20,6 +20,7 @@ from msgspec import Raw
 from replog.objects.encoding.records import UNSET_KEY
 from replog.objects.encoding.schema import (
     FALLBACK,
+    OPAQUE_DICT,
     bare,
     counterpart,
     current_name,
@@ -210,6 +211,8 @@ def _is_instance(raw: Raw, shape: Shape) -> bool:
 
 def _compile_one(shape: Shape, old: Shape | None, path: str, enclosing: list[Convert], rules: _Rules) -> Convert | None:
     word, _, *parts = shape
+    if old is not None and old[0] == OPAQUE_DICT:
+        return None
     if word == "Same":
         return enclosing[-int(parts[0])]
     if word in RECORDS:

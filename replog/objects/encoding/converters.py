@@ -5,6 +5,8 @@
 
 from __future__ import annotations
 
+import builtins
+import sys
 from abc import ABC, abstractmethod
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -24,12 +26,14 @@ from msgspec import inspect as types
 from replog.objects.encoding import records, scalars
 from replog.objects.encoding.columns import as_maps, unset_fields
 from replog.objects.encoding.loading import Columns, load_records
-from replog.objects.encoding.tags import CODE, Misfit, Pairs, Tagged, write
+from replog.objects.encoding.tags import CODE, Pairs, Tagged, write
 
 PLAIN: Final[frozenset[type]] = frozenset({str, int, float, bool, bytes, type(None)})
 ORDERED: Final = (list, tuple, deque)
 UNORDERED: Final = (set, frozenset)
 MAPPINGS: Final = (dict, OrderedDict, Counter, defaultdict)
+FROZEN_MAPPINGS: Final[tuple[type, ...]] = (vars(builtins)["frozendict"],) if sys.version_info >= (3, 15) else ()
+"""These need an annotation of their own, since no tag names them."""
 _CONTAINERS: Final[dict[str, Any]] = {cls.__name__: cls for cls in (*ORDERED, *UNORDERED, *MAPPINGS)}
 _FACTORIES: Final[dict[Any, Any]] = {None: None} | {
     cls.__name__: cls for cls in (bool, int, float, str, bytes, *_CONTAINERS.values())
@@ -49,6 +53,13 @@ class Options:
     role: Role
     sorts_sets: bool
     """Equal sets must have equal encodings."""
+    is_lenient: bool = False
+    """Logs up to cluster version 16 need two exceptions from the rules for calls.
+
+    A `StrEnum` or `IntEnum` is encoded as its value, and an argument may have a substitute.
+    """
+    misreads_numbers: bool = False
+    """Up to cluster version 16, a union's `Decimal` reads the numbers of the members after it."""
     nests_defaultdict: bool = False
     """A `defaultdict` inside another value is declared, or has been encoded or decoded."""
     takes_extensions: bool = False
@@ -62,6 +73,14 @@ class Options:
     """
     is_recursive: bool = False
     """A record may contain another of its class."""
+
+    @property
+    def takes_substitutes(self) -> bool:
+        """Whether a tuple may stand for a `list`, for example. It arrives as a tuple.
+
+        An argument has none: a method relies on its annotation, and would fail on it only later.
+        """
+        return self.role != "argument" or self.is_lenient
 
 
 class Mismatch(msgspec.ValidationError):
@@ -183,8 +202,8 @@ class Native(Converter):
 
     def __init__(self, cls: type, hint: Any, substitutes: tuple[type, ...], options: Options) -> None:
         """`hint` is `cls` with its constraints. Values of `substitutes` are accepted and tagged."""
-        self._takes_enums = cls in (int, str) and options.role != "state"
-        """A member of a `StrEnum` is sent as its equal value. In the state, nodes would differ."""
+        self._takes_enums = cls in (int, str) and options.is_lenient
+        self._takes_substitutes = cls is float or options.takes_substitutes  # an int is a valid float
         self.name, self.info, self.classes = cls.__name__, types.type_info(hint), (cls,)
         self._substitutes = substitutes
         self._decode = msgspec.msgpack.Decoder(hint).decode
@@ -214,9 +233,7 @@ class Native(Converter):
         cls = type(value)
         if cls in self.unchecked or (cls in self.classes and scalars.needs_no_tag(value)):
             return value
-        if cls in self._substitutes and cls is not int:
-            return Misfit(cls.__name__, value)
-        if cls in self.classes or cls in self._substitutes:
+        if cls in self.classes or (cls in self._substitutes and self._takes_substitutes):
             return attempt(scalars.tagged, value)
         if self._takes_enums and isinstance(value, Enum) and type(value.value) in self.classes and value == value.value:
             return value.value
@@ -355,7 +372,7 @@ class Items(Converter):
         """An untagged array is decoded as `cls`. The other `accepted` containers are tagged."""
         self.name, self.info, self.classes = cls.__name__, info, (cls,)
         self._cls, self._accepted, self._item, self._options = cls, accepted, item, options
-        self._misfits = {each for each in accepted if each is not deque and not issubclass(each, declared)}
+        self._encodable = {each for each in accepted if options.takes_substitutes or issubclass(each, declared)}
 
     def fits(self, values: list[Any]) -> bool:
         if not values:
@@ -372,7 +389,7 @@ class Items(Converter):
 
     def encode(self, value: Any) -> Any:
         cls = type(value)
-        if cls not in self._accepted:
+        if cls not in self._encodable:
             raise self.expected(value)
         items = list(value)
         if not self._item.fits(items):
@@ -380,8 +397,7 @@ class Items(Converter):
         if cls in UNORDERED and self._options.sorts_sets:
             items.sort(key=write)
         details = [value.maxlen] if cls is deque and value.maxlen is not None else []
-        tag = Misfit if cls in self._misfits else Tagged
-        return items if cls is self._cls and not details else tag(cls.__name__, items, *details)
+        return items if cls is self._cls and not details else Tagged(cls.__name__, items, *details)
 
     def encode_all(self, values: list[Any]) -> list[Any]:
         if self._cls not in (list, tuple) or {*map(type, values)} != {self._cls}:
@@ -446,9 +462,10 @@ class FixedTuple(Converter):
 
     name, classes, encodings = "tuple", (tuple,), frozenset([list])
 
-    def __init__(self, items: Sequence[Converter]) -> None:
+    def __init__(self, items: Sequence[Converter], options: Options) -> None:
         self.info = types.TupleType(tuple(each.info for each in items))
         self._items = items
+        self._encodable = (tuple, list) if options.takes_substitutes else (tuple,)
 
     def fits(self, values: list[Any]) -> bool:
         if not values:
@@ -458,10 +475,10 @@ class FixedTuple(Converter):
         return all(item.fits([each[at] for each in values]) for at, item in enumerate(self._items))
 
     def encode(self, value: Any) -> Any:
-        if type(value) not in (tuple, list):
+        if type(value) not in self._encodable:
             raise self.expected(value)
         items = _each(lambda pair: pair[0].encode(pair[1]), self._paired(value))
-        return items if type(value) is tuple else Misfit("list", items)
+        return items if type(value) is tuple else Tagged("list", items)
 
     def decode(self, tree: Any) -> Any:
         cls, content, _ = _container(self, tree, (tuple, list))
@@ -479,7 +496,7 @@ class FixedTuple(Converter):
 
 
 class Map(Converter):
-    """A dict, `OrderedDict`, `Counter` or `defaultdict`."""
+    """A dict, `OrderedDict`, `Counter`, `defaultdict` or `frozendict`."""
 
     encodings = frozenset([dict])
 
@@ -512,7 +529,7 @@ class Map(Converter):
 
     def encode(self, value: Any) -> Any:
         cls = type(value)
-        if cls not in MAPPINGS:
+        if cls not in MAPPINGS and cls not in self.classes:
             raise self.expected(value)
         keys, values = list(value), list(value.values())
         if not self._value.fits(values):
@@ -778,10 +795,15 @@ def _skipping_none(convert_all: Callable[[list[Any]], list[Any]], values: list[A
     return [None if each is None else next(converted) for each in values]
 
 
+class UnionMember(msgspec.Struct):
+    """The base of the classes that describe a labelled member of a union."""
+
+
 class Alternatives(Converter):
     """A union. If the encodings of its members overlap, a value is `[member's name, value]`."""
 
-    def __init__(self, members: Sequence[Converter], *, is_labelled: bool) -> None:
+    def __init__(self, members: Sequence[Converter], options: Options, *, is_labelled: bool) -> None:
+        self._options = options
         self.name = " | ".join("None" if each.name == "NoneType" else each.name for each in members)
         self.classes = tuple(cls for each in members for cls in each.classes)
         self._as_declared = members
@@ -808,7 +830,9 @@ class Alternatives(Converter):
         if label is None:
             return member.info
         fields = (types.Field("value", "value", member.info),)
-        return types.StructType(msgspec.defstruct("Member", []), fields, "type", label, True, True)
+        return types.StructType(
+            msgspec.defstruct("Member", [], bases=(UnionMember,)), fields, "type", label, True, True
+        )
 
     def fits(self, values: list[Any]) -> bool:
         for cls in {*map(type, values)} - self.unchecked:
@@ -866,8 +890,10 @@ class Alternatives(Converter):
                 case [str(label), content] if label in self._by_label:
                     return self._by_label[label].decode(content)
             raise self.expected(tree)
-        failure = None
-        for member in self._members:
+        failure, members = None, self._members
+        if type(tree) in (int, float) and not self._options.misreads_numbers:
+            members = sorted(members, key=lambda each: type(tree) not in each.encodings)
+        for member in members:
             try:
                 return member.decode(tree)
             except Mismatch as error:
@@ -885,7 +911,32 @@ class Alternatives(Converter):
 
     def with_parts(self, replace: Replace) -> Self:
         """The members are no parts: each must still refuse the values of the others."""
-        return type(self)([each.with_parts(replace) for each in self._as_declared], is_labelled=bool(self._labels))
+        return type(self)(
+            [each.with_parts(replace) for each in self._as_declared], self._options, is_labelled=bool(self._labels)
+        )
+
+
+class Recursion(Converter):
+    """An annotation inside itself, as in `type Tree = list[Tree] | int`.
+
+    It is always the item of a container, and its shape is that of `Any`.
+    """
+
+    name, info, classes, encodings = "recursion", types.AnyType(), (), frozenset()
+    target: Converter
+    """Set once the annotation has been compiled."""
+
+    def fits(self, values: list[Any]) -> bool:
+        return self.target.fits(values)
+
+    def encode(self, value: Any) -> Any:
+        return self.target.encode(value)
+
+    def decode(self, tree: Any) -> Any:
+        return self.target.decode(tree)
+
+    def with_parts(self, replace: Replace) -> Self:
+        return self._with(target=replace(self.target))
 
 
 class Anything(Converter):

@@ -25,7 +25,7 @@ import msgspec
 
 from replog.objects.declarations import declared
 from replog.objects.encoding import records, scalars
-from replog.objects.encoding.converters import MAPPINGS, ORDERED, UNORDERED
+from replog.objects.encoding.converters import FROZEN_MAPPINGS, MAPPINGS, ORDERED, UNORDERED
 from replog.objects.encoding.core_schemas import literal_fields
 from replog.objects.encoding.json_members import (
     TYPE,
@@ -181,7 +181,7 @@ def from_json(hint: Any, tree: Any, reading: _Reading | None = None) -> Any:
         return outcome
     if cls in ITEMS:
         return _items(bare, cls, tree, reading)
-    if cls in (*MAPPINGS, abc.Mapping, abc.MutableMapping):
+    if cls in (*MAPPINGS, *FROZEN_MAPPINGS, abc.Mapping, abc.MutableMapping):
         return _mapping(cls, get_args(bare), tree, reading)
     value = _scalar(cls, tree)
     if constraints and reading.trials and cls in (int, float, str):  # they may tell a union's members apart
@@ -237,7 +237,7 @@ def _scalar(cls: Any, tree: Any) -> Any:
     if cls is float and type(tree) in (int, Decimal):
         if not math.isfinite(number := float(tree)):
             raise NotJson("the number is too large for a float")
-        return number
+        return tree if type(tree) is int and number != tree else number  # a float would round a large integer
     if cls is float and type(tree) is str and tree in _NOT_FINITE:
         return _NOT_FINITE[tree]
     if cls in (str, int, float, bool, NoneType):
@@ -422,7 +422,9 @@ def _mapping(cls: Any, arguments: tuple[Any, ...], tree: Any, reading: _Reading)
     found = dict(pairs)
     if len(found) < len(pairs):
         raise NotJson("two keys are equal")
-    return defaultdict(None, found) if cls is defaultdict else cls(found) if cls in MAPPINGS else found
+    if cls is defaultdict:
+        return defaultdict(None, found)
+    return found if cls in (abc.Mapping, abc.MutableMapping) else cls(found)
 
 
 def _key(hint: Any, text: str, reading: _Reading) -> Any:

@@ -23,8 +23,10 @@ from msgspec import inspect as types
 from replog.errors import WrongClass
 from replog.objects.encoding import records, scalars
 from replog.objects.encoding.converters import (
+    FROZEN_MAPPINGS,
     MAPPINGS,
     ORDERED,
+    PLAIN,
     UNORDERED,
     Alternatives,
     Anything,
@@ -36,10 +38,12 @@ from replog.objects.encoding.converters import (
     Native,
     Options,
     Record,
+    Recursion,
     Registered,
     StoredEnum,
     StoredRecord,
     Text,
+    UnionMember,
 )
 from replog.objects.encoding.shapes import Shape, shape_of
 
@@ -57,6 +61,10 @@ ITEMS: Final[dict[Any, tuple[type, tuple[type, ...], Any]]] = {
 }
 """By annotation: the class of an untagged value, the accepted classes, and the description."""
 _SUBSTITUTES: Final[dict[type, tuple[type, ...]]] = {float: (int,), bytes: (bytearray,), bytearray: (bytes,)}
+_SCALARS: Final = frozenset({*PLAIN, *scalars.BY_CLASS, memoryview, msgspec.Raw, msgspec.msgpack.Ext})
+"""The classes, besides enums, whose values have no parts. A later msgspec may know more classes."""
+_EQUIVALENTS: Final[dict[Any, type]] = {typing.LiteralString: str, typing.Never: NoneType, typing.NoReturn: NoneType}
+_RECORD_TYPES: Final = (types.StructType, types.DataclassType, types.TypedDictType, types.NamedTupleType)
 _QUALIFIERS: Final = ("Final", "Required", "NotRequired", "ReadOnly")
 
 
@@ -76,6 +84,8 @@ class TypeModel:
         self._records: dict[Any, Record] = {}
         self._enclosing: set[Any] = set()
         """The annotations of the records whose fields are being compiled."""
+        self._open_items: dict[Any, list[Recursion]] = {}
+        """The annotations of the items that are being compiled, with their recursive uses."""
         self.classes: set[type] = set()
         """The classes that the annotation names, also in the fields of records."""
         self._has_extensions = False
@@ -141,10 +151,13 @@ class TypeModel:
                 )
 
     def _compile(self, hint: Any, *, is_root: bool = False) -> Converter:
-        bare, constraints = unwrap(hint)
+        aliases: list[Any] = []
+        bare, constraints = unwrap(hint, aliases)
+        # msgspec binds the variables of an alias in the order of their first use.
+        self._has_extensions |= any(it.__type_params__ != getattr(it.__value__, "__parameters__", ()) for it in aliases)
         self.has_constraints |= bool(constraints)
         cls, arguments = get_origin(bare) or bare, get_args(bare)
-        self._has_extensions |= cls in (object, deque, *MAPPINGS[1:]) or (
+        self._has_extensions |= cls in (object, deque, *MAPPINGS[1:], *FROZEN_MAPPINGS) or (
             isinstance(cls, type) and records.is_model(cls)
         )
         if cls is Any or cls is object:
@@ -160,13 +173,17 @@ class TypeModel:
         if extension is not None:
             self._has_extensions = True
             return extension
+        if records.is_record(cls) and issubclass(cls, (*ORDERED, *UNORDERED, dict)):
+            raise TypeError(f"{_name_of(cls)} has both fields and items; keep the items in a field")
         if records.is_record(cls) or records.is_named_tuple(cls) or records.is_typed_dict(cls):
             return self._record(bare, cls)
         if cls is tuple and bare not in (tuple, typing.Tuple) and arguments[1:] != (...,):  # noqa: UP006 - a value
-            return FixedTuple([self._compile(each) for each in arguments])
-        if cls in ITEMS or cls in (*MAPPINGS, abc.Mapping, abc.MutableMapping):
+            if any(getattr(each, "__unpacked__", False) or get_origin(each) is typing.Unpack for each in arguments):
+                raise _Unsupported(hint)
+            return FixedTuple([self._item(each) for each in arguments], self._options)
+        if cls in ITEMS or cls in (*MAPPINGS, *FROZEN_MAPPINGS, abc.Mapping, abc.MutableMapping):
             return self._container(cls, arguments, constraints, is_root=is_root)
-        if isinstance(types.type_info(cls), types.CustomType):
+        if cls not in _SCALARS and not issubclass(cls, Enum):
             raise _Unsupported(hint)
         constrained = Annotated[(cls, *constraints)] if constraints else cls
         # A caller may well use `_missing_` for a member that only the nodes have.
@@ -195,20 +212,43 @@ class TypeModel:
             for name in ("min_length", "max_length")
             if (limit := getattr(each, name)) is not None
         }
-        first = self._compile(arguments[0] if arguments else Any)
+        first = self._item(arguments[0] if arguments else Any)
         if cls in ITEMS:
             default, accepted, info = ITEMS[cls]
             return Items(cls, default, accepted, first, info(first.info, **limits), self._options)
-        value = self._compile(arguments[1] if arguments[1:] else float | int if cls is Counter else Any)
+        value = self._item(arguments[1] if arguments[1:] else float | int if cls is Counter else Any)
         info = types.DictType(first.info, value.info, **limits)
-        return Map(cls if cls in MAPPINGS else dict, first, value, info, None if is_root else self._options)
+        own = cls if cls in (*MAPPINGS, *FROZEN_MAPPINGS) else dict
+        return Map(own, first, value, info, None if is_root else self._options)
+
+    def _item(self, hint: Any) -> Converter:
+        """Compile the items of a container, through which an alias may lead back to itself."""
+        key = repr(hint)  # metadata may be unhashable
+        if key in self._open_items:
+            self._open_items[key].append(recursion := Recursion())
+            return recursion
+        self._open_items[key] = []
+        converter = self._compile(hint)
+        for recursion in self._open_items.pop(key):
+            recursion.target, self._has_extensions, self._options.is_recursive = converter, True, True
+            classes = (each.cls for each in _parts(converter.info) if isinstance(each, _RECORD_TYPES))
+            if inside := next(
+                (each for each in classes if not issubclass(get_origin(each) or each, UnionMember)), None
+            ):
+                raise TypeError(  # a renamed field would be followed only at the first level
+                    f"the recursive alias {_name_of(hint)} cannot contain the class {_name_of(inside)}; let the"
+                    " recursion pass through a field of a class instead"
+                )
+        return converter
 
     def _record(self, hint: Any, cls: type) -> Record:
         if hint not in self._records:
             record = self._records[hint] = (StoredRecord if self.keeps_stored else Record)(hint, self._options)
             self.has_post_init |= records.post_init(cls) is not None
             self._enclosing.add(hint)
+            outer_items, self._open_items = self._open_items, {}  # a record ends a recursion by itself
             record.set_fields([(field, self._compile(field.hint)) for field in records.fields_of(hint)])
+            self._open_items = outer_items
             self._enclosing.remove(hint)
         self._options.is_recursive |= hint in self._enclosing
         return self._records[hint]
@@ -219,7 +259,7 @@ class TypeModel:
         is_native = _is_native(hint) and not any(isinstance(each, Registered) for each in members)
         classes = [cls for each in members for cls in each.classes]
         self._options.fits_in_batches &= len(classes) == len(set(classes))
-        return only or Alternatives(members, is_labelled=_overlap(members) and not is_native)
+        return only or Alternatives(members, self._options, is_labelled=_overlap(members) and not is_native)
 
 
 def _name_of(hint: Any) -> str:
@@ -279,8 +319,11 @@ def _overlap(members: list[Converter]) -> bool:
     return False
 
 
-def unwrap(hint: Any) -> tuple[Any, list[msgspec.Meta]]:
-    """Strip `Annotated`, `NewType`, aliases and qualifiers. Also returns msgspec's constraints."""
+def unwrap(hint: Any, aliases: list[Any] | None = None) -> tuple[Any, list[msgspec.Meta]]:
+    """Strip `Annotated`, `NewType`, aliases and qualifiers. Also returns msgspec's constraints.
+
+    The generic aliases that it strips are added to `aliases`.
+    """
     constraints: list[msgspec.Meta] = []
     while True:
         origin = get_origin(hint)
@@ -298,9 +341,27 @@ def unwrap(hint: Any) -> tuple[Any, list[msgspec.Meta]]:
         elif type(hint).__name__ == "TypeAliasType":
             hint = hint.__value__
         elif type(origin).__name__ == "TypeAliasType":
-            hint = origin.__value__[get_args(hint)]
+            if aliases is not None:
+                aliases.append(origin)
+            hint = _alias_value(origin, get_args(hint))
+        elif getattr(origin, "_name", None) in ("TypeGuard", "TypeIs"):
+            hint = bool
+        elif origin is None and any(hint is each for each in _EQUIVALENTS):
+            hint = _EQUIVALENTS[hint]
         else:
             return NoneType if hint is None else Any if hint is Final else hint, constraints
+
+
+def _alias_value(alias: Any, arguments: tuple[Any, ...]) -> Any:
+    """The value of a generic alias, whose variables may appear in any order, or not at all."""
+    parameters = alias.__type_params__
+    if not all(isinstance(each, TypeVar) for each in parameters):
+        return alias.__value__[arguments]  # `typing` distributes the arguments of a `TypeVarTuple`
+    variables = dict(zip(parameters, arguments, strict=False))
+    for each in parameters[len(arguments) :]:
+        has_default = hasattr(each, "has_default") and each.has_default()
+        variables[each] = records.substitute(each.__default__, variables) if has_default else Any
+    return records.substitute(alias.__value__, variables)
 
 
 def _pydantic_type(cls: Any, arguments: tuple[Any, ...]) -> scalars.Custom | None:

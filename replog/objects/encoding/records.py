@@ -6,13 +6,16 @@ attrs and pydantic are optional, so their classes are recognized by their attrib
 from __future__ import annotations
 
 import dataclasses
+import sys
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
 from functools import lru_cache
 from types import UnionType
-from typing import Any, Final, Generic, Literal, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Final, Generic, Literal, NamedTuple, TypeVar, Union, get_args, get_origin
 
 import msgspec
+
+from replog.objects.deferred_annotations import annotations_of, evaluate, is_class_variable, type_parameters
 
 _R = TypeVar("_R")
 UNSET_KEY: Final = "__unset__"
@@ -113,7 +116,7 @@ def fields_of(hint: Any) -> list[RecordField]:
             own = [field._replace(hint=_with_enum_values(field.hint)) for field in own]
         hidden = {UNSET_KEY: list[str], EXTRA_KEY: dict[str, Any], PRIVATE_KEY: dict[str, Any]}
         return own + [RecordField(name, each, False, name) for name, each in hidden.items()]
-    hints = get_type_hints(cls, include_extras=True)
+    hints = _field_types(cls)
     if is_typed_dict(cls):
         required = {name: _is_required_key(cls, name, each) for name, each in hints.items()}
     elif is_named_tuple(cls):
@@ -125,6 +128,16 @@ def fields_of(hint: Any) -> list[RecordField]:
     return [
         RecordField(name, substitute(hints.get(name, Any), variables), each, name) for name, each in required.items()
     ]
+
+
+def _field_types(cls: type) -> dict[str, Any]:
+    """Like `get_type_hints`, but a `ClassVar` is no field, so its names need not exist."""
+    hints: dict[str, Any] = {}
+    for base in reversed(cls.__mro__):
+        if own := {name: hint for name, hint in annotations_of(base).items() if not is_class_variable(hint)}:
+            module = getattr(sys.modules.get(base.__module__), "__dict__", {})
+            hints |= evaluate(own, dict(vars(base)), module | type_parameters(base))
+    return hints
 
 
 def _with_enum_values(hint: Any) -> Any:
@@ -141,6 +154,8 @@ def _with_enum_values(hint: Any) -> Any:
 def _is_required_key(cls: Any, name: str, hint: Any) -> bool:
     """`__required_keys__` is wrong under `from __future__ import annotations`."""
     marker = getattr(get_origin(hint), "_name", None)
+    if marker == "ReadOnly" or get_origin(hint) is Annotated:
+        return _is_required_key(cls, name, get_args(hint)[0])
     return marker == "Required" or (marker != "NotRequired" and name in cls.__required_keys__)
 
 

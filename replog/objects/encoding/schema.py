@@ -14,7 +14,15 @@ import msgspec
 
 from replog.objects.encoding.shapes import RECORDS, Shape
 
-_ALIASES: Final = {"VarTuple": "List", "FrozenSet": "Set", "ByteArray": "Bytes", "MemoryView": "Bytes"}
+OPAQUE_DICT: Final = "FrozenDict"
+"""In schemas that release 0.18.0 has recorded, a `frozendict` has this shape, without parts."""
+_ALIASES: Final = {
+    "VarTuple": "List",
+    "FrozenSet": "Set",
+    "ByteArray": "Bytes",
+    "MemoryView": "Bytes",
+    OPAQUE_DICT: "Dict",
+}
 _LEAVES: Final = ("Literal", "Same")
 """Shapes whose parts are values, not shapes."""
 _HISTORY: Final = ("renamed", "removed", "defaults")
@@ -211,7 +219,7 @@ def differences(old: Shape, new: Shape, path: str) -> Iterator[Difference]:
                 yield from _field_differences(each, other, path)
             elif other is not None and each[0] == other[0] == "Literal":
                 yield from _renumbered(each[1].get("names", {}), other[1].get("names", {}), path)
-            elif other is not None and each[0] not in _LEAVES and other[0] not in _LEAVES:
+            elif other is not None and {each[0], other[0]}.isdisjoint((*_LEAVES, OPAQUE_DICT)):
                 for part, new_part in zip(each[2:], other[2:], strict=True):
                     yield from differences(part, new_part, f"{path}[]")
 

@@ -19,7 +19,7 @@ from operator import attrgetter
 from sys import getrefcount
 from typing import Any, Final
 
-from replog.objects.encoding.converters import PLAIN
+from replog.objects.encoding.converters import FROZEN_MAPPINGS, PLAIN
 from replog.objects.encoding.records import cached_per_class, field_names, is_frozen, is_record
 from replog.objects.encoding.scalars import REGISTERED
 
@@ -173,9 +173,9 @@ def _check_fields(path: str, kind: Any, values: list[Any]) -> None:
 
 def parts(kind: Any, values: Sequence[Any]) -> Iterator[tuple[str, Iterator[Any]]]:
     """What is inside of `values`, which all are of type `kind`."""
-    if issubclass(kind, dict):
+    if issubclass(kind, dict) or kind in FROZEN_MAPPINGS:
         yield " (a key)", chain.from_iterable(values)
-        yield "[...]", chain.from_iterable(map(dict.values, values))
+        yield "[...]", chain.from_iterable(map((kind if kind in FROZEN_MAPPINGS else dict).values, values))
     elif issubclass(kind, _SEQUENCES):
         yield "[...]", chain.from_iterable(values)
     else:

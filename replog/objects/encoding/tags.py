@@ -37,12 +37,6 @@ class Tagged:
         self.name, self.content, self.details = name, content, details
 
 
-class Misfit(Tagged):
-    """The tag of a value that is no instance of its declared type, such as a tuple for a list."""
-
-    __slots__ = ()
-
-
 class Pairs:
     """A map whose keys a dict cannot hold, because they are maps or lists themselves."""
 
@@ -127,23 +121,10 @@ def parse_extension(code: int, data: memoryview) -> Tagged | Ext:
     raise msgspec.ValidationError("malformed type tag")
 
 
-def _write_part(part: object, encode: Callable[[Any], bytes] | None = None) -> Any:
-    encode = encode or write
-    if isinstance(part, Tagged):
-        return Ext(CODE, encode([part.name, part.content, *part.details]))
-    return _as_map(part, encode)
-
-
-def write_declared(tree: Any, on_misfit: Callable[[str], None]) -> bytes:
-    """Like `write`, but each `Misfit` is left untagged, and its name is passed to `on_misfit`."""
-
-    def write_part(part: object) -> Any:
-        if type(part) is not Misfit:
-            return _write_part(part, lambda inside: write_declared(inside, on_misfit))
-        on_misfit(part.name)
-        return part.content
-
-    return msgspec.msgpack.encode(tree, enc_hook=write_part)
+def _write_part(part: object) -> Any:
+    if type(part) is Tagged:
+        return Ext(CODE, write([part.name, part.content, *part.details]))
+    return _as_map(part, write)
 
 
 def _strip_part(part: object) -> Any:

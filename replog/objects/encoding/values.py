@@ -8,7 +8,6 @@ annotation names, and imports nothing.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
 from copy import copy
 from functools import cached_property
@@ -29,19 +28,23 @@ from replog.objects.encoding.model import TypeModel
 
 _encode_known: Final = msgspec.msgpack.Encoder(enc_hook=lambda _: None).encode
 """Encodes what msgspec knows. The output is valid only for a value that `Converter.fits`."""
+UNENCODABLE: Final = (TypeError, ValueError, OverflowError, RecursionError, AttributeError)
+"""What encoding or decoding a value may raise. msgspec's errors are among these."""
 _BULK_BYTES: Final = 256
 """From this size on, decoding all values of a path together is faster."""
-Convert = Callable[[Any, Mismatch], bytes | None]
-"""Encodes a value that was refused for the given reason, or returns None to let that stand."""
 
 
 class ValueCodec:
     """Encodes and decodes the values of one annotation."""
 
-    def __init__(self, where: str, hint: Any, role: Role = "argument") -> None:
-        """Raises `WrongClass`, which begins with `where`, if the type is not supported."""
+    def __init__(self, where: str, hint: Any, role: Role = "argument", *, is_lenient: bool = False) -> None:
+        """Raises `WrongClass`, which begins with `where`, if the type is not supported.
+
+        `is_lenient` is described in `Options`.
+        """
         self._where, self.hint = where, hint
-        self.options = Options(role, sorts_sets=role == "result")  # nodes compare their results
+        self.options = Options(role, sorts_sets=role == "result", is_lenient=is_lenient)  # nodes compare results
+        self.options.misreads_numbers = is_lenient
         # Whether a state or a command's result can be encoded decides the outcome of commands.
         self.options.takes_extensions = role in ("argument", "response")
         self.model = model = TypeModel(where, hint, self.options)
@@ -53,19 +56,10 @@ class ValueCodec:
         self._verifies = model.has_post_init and role in ("argument", "result")
         self.options.sorts_sets |= model.has_post_init and role != "state"
         self._runs_code = any(map(runs_code, model.classes))
-        self._convert: Convert | None = None
-        self._on_misfit: Callable[[str], None] | None = None
 
-    def converting(self, convert: Convert, on_misfit: Callable[[str], None] | None = None) -> ValueCodec:
-        """A copy that falls back on `convert` for the values that it would refuse.
-
-        With `on_misfit`, each `tags.Misfit` arrives as its declared type, and is reported by name.
-        Only a type that msgspec supports has conversions.
-        """
-        made = copy(self)
-        if self.is_native:
-            made._convert, made._on_misfit = convert, on_misfit
-        return made
+    def lenient(self) -> ValueCodec:
+        """The codec with the rules that logs up to cluster version 16 need; see `Options`."""
+        return ValueCodec(self._where, self.hint, self.options.role, is_lenient=True)
 
     def for_loading(self) -> ValueCodec:
         """A copy that encodes for a reader who uses `load`, so that hooks do not matter."""
@@ -83,15 +77,9 @@ class ValueCodec:
         try:
             data = self._encode(value)
             if self._verifies and self._encode(self.decode(data)) != data:
-                raise Mismatch(  # noqa: TRY301 - converted below like the others
-                    "a __post_init__ would change this value; it runs again when the value is decoded"
-                )
+                raise Mismatch("a __post_init__ would change this value; it runs again when the value is decoded")
         except RecursionError:
             raise Mismatch("the value contains itself, or is nested too deeply") from None
-        except Mismatch as error:
-            if self._convert is None or (converted := self._convert(value, error)) is None:
-                raise
-            return converted
         return data
 
     def store_defaults(self, decoded: Any) -> None:
@@ -119,8 +107,7 @@ class ValueCodec:
             data = None
         if data is not None and self._root.fits_one(value):
             return data
-        tree = self._root.encode(value)
-        return tags.write(tree) if self._on_misfit is None else tags.write_declared(tree, self._on_misfit)
+        return tags.write(self._root.encode(value))
 
     def decode(self, data: bytes | msgspec.Raw) -> Any:
         """Decode tagged or untagged data. Raises `msgspec.DecodeError`."""

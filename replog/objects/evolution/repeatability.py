@@ -11,14 +11,13 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from replog.objects.constructors import local_values
 from replog.objects.encoding import records
 from replog.objects.encoding.canonical import comparable
 from replog.objects.encoding.conversion import within
-from replog.objects.encoding.schema import current_name, differences, names_in
+from replog.objects.encoding.schema import differences, names_in
 from replog.objects.encoding.shapes import RECORDS, Shape
 from replog.objects.encoding.values import ValueCodec
-from replog.objects.evolution.compatibility import Code, UpgradeFinding
+from replog.objects.evolution.compatibility import Code
 from replog.objects.evolution.import_defaults import is_computed_at_import
 from replog.objects.evolution.lineage import ObjectLineage
 from replog.objects.evolution.versions import Stored, Versions, name_of, object_of
@@ -62,22 +61,6 @@ def _varying_fields(old: Shape, new: Shape, path: str, codecs: list[ValueCodec])
                     f"the default of the added field {where} is computed when its module is imported, so it would"
                     " differ between the nodes. Use a constant, or a default_factory such as replog.now or replog.uuid4"
                 )
-
-
-def varying_constructors(code: Code, versions: Versions) -> Iterator[UpgradeFinding]:
-    """Yield a finding for each value of a constructor that would differ between the nodes.
-
-    It is an error only for an added attribute or a new object, because no snapshot or migration
-    replaces that value.
-    """
-    for name, lineage in code.lineages.items():
-        stored, schema = versions.stored(lineage.names), lineage.newest.schema
-        is_unchanged = stored is not None and stored.version == schema.version
-        has_schema = stored is not None and stored.state is not None
-        old = {current_name(schema.state, it) for it in names_in(stored.state)} if stored and stored.state else set()
-        for attribute, message in dict.fromkeys(local_values(name, lineage.newest.hosted.instance)):
-            is_added = is_unchanged and has_schema and attribute not in old
-            yield UpgradeFinding(message, attribute is not None and (stored is None or is_added))
 
 
 def varying_migrations(code: Code, versions: Versions) -> Iterator[str]:

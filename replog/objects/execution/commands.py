@@ -12,9 +12,9 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from replog.cluster_version import VERSION_4, VERSION_10
+from replog.cluster_version import VERSION_4, VERSION_10, VERSION_17
 from replog.errors import LocalFailure
-from replog.objects.calls import EXACT, ObjectMethod, is_exact, is_of_result, tag_of
+from replog.objects.calls import EXACT, HOW_TO_FIT, ObjectMethod, is_exact, is_of_result, tag_of
 from replog.objects.encoding.values import describe
 from replog.objects.exceptions import with_details, without_details
 from replog.objects.execution.foreign_commands import UPGRADE_PENDING, ForeignCommands, refusal
@@ -114,7 +114,9 @@ class Commands:
         if isinstance(error, NoClock):
             return Declined(UPGRADE_PENDING, without_details(NEEDS_CLOCK))
         if is_of_result(error):
-            error = TypeError(f"the result of {method.name} cannot be encoded: {describe(error)}")
+            # The message is part of the result, which a replay must not change.
+            remedy = f". {HOW_TO_FIT}" if self._machine.cluster_version >= VERSION_17 else ""
+            error = TypeError(f"the result of {method.name} cannot be encoded: {describe(error)}{remedy}")
         is_outcome = isinstance(error, Exception) and not isinstance(error, BUGS)
         message = (
             with_details(error, method.scope, self._machine.cluster_version)

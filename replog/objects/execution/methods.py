@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from replog.objects.calls import CallDecoder
 from replog.objects.hosted import Hosted
@@ -11,7 +11,7 @@ from replog.objects.hosted import Hosted
 class MethodTable:
     """The methods of a fixed set of objects. A migration to another class needs a new table."""
 
-    def __init__(self, objects: Iterable[Hosted]) -> None:
+    def __init__(self, objects: Iterable[Hosted], cluster_version: Callable[[], int]) -> None:
         self.by_call = {
             call_type: (each, method)
             for each in objects
@@ -20,5 +20,5 @@ class MethodTable:
         }
         """The object and the method for each class of decoded call."""
         methods = [method for _, method in self.by_call.values()]
-        self.decode_command = CallDecoder(method for method in methods if method.kind == "command")
+        self.decode_command = CallDecoder((method for method in methods if method.kind == "command"), cluster_version)
         self.decode_query = CallDecoder(method for method in methods if method.kind == "query")

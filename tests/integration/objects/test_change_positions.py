@@ -7,8 +7,10 @@ import asyncio
 import pytest
 
 from replog.errors import ClientClosed, HistoryCompacted, IndexUnknown, Unavailable
+from replog.objects import Counter
 from replog.replica.sessions import ranges
 from replog.testing.shell import VirtualCluster, run
+from replog.types import LogIndex
 from tests.simulation.disks.support import Pairs, until, virtual
 from tests.unit.objects.samples import Accounts, Payment
 
@@ -40,6 +42,27 @@ def test_a_saved_position_resumes_in_its_own_cluster_and_in_no_other(is_embedded
         run(consume(50, saved), seed=2)
 
 
+@pytest.mark.parametrize("is_embedded", [True, False])
+def test_an_index_resumes_only_while_it_knows_its_cluster(is_embedded):
+    async def consume(count, since):
+        async with VirtualCluster(lambda: [Counter()], count=1) as cluster, cluster.client() as client:
+            reader, counter = cluster.nodes["n1"] if is_embedded else client, Counter()
+            await reader.call(counter.inc)
+            _, index = await reader.read_with_index(counter.get)
+            for _ in range(count):
+                await reader.call(counter.inc)
+            with pytest.raises(TypeError, match="save `position`"):
+                reader.changes(counter, since=int(index))
+            assert len(await take(reader.changes(counter, since=since or index), count)) == count
+            return index
+
+    index = run(consume(3, None), seed=1)
+
+    for saved in (index, index.position):
+        with pytest.raises(IndexUnknown, match="another history"):
+            run(consume(20, saved), seed=2)
+
+
 @virtual
 async def test_a_node_that_has_caught_up_by_snapshot_serves_what_another_member_has():
     options = {"trailing_entries": 1, "segment_bytes_max": 4096, "cache_bytes": 1}
@@ -65,7 +88,7 @@ async def test_a_node_that_has_caught_up_by_snapshot_serves_what_another_member_
             await cluster.nodes[keeper].take_snapshot()
         await asyncio.sleep(1)
         with pytest.raises(HistoryCompacted) as raised:
-            await take(cluster.nodes[late].changes(since=1), 1)
+            await take(cluster.nodes[late].changes(since=LogIndex(1)), 1)
         assert raised.value.oldest == min(node.status().first_index for node in cluster.nodes.values()) - 1
 
 

@@ -15,7 +15,7 @@ from replog.node.handlers import session
 from replog.objects import Counter
 from replog.objects.changes import Changes
 from replog.testing.shell import VirtualCluster, run
-from replog.types import Page
+from replog.types import LogIndex, Page
 from tests.integration.served_node import ServedNode, served, until
 from tests.unit.objects.samples import Accounts, Flags, Payment
 from tests.unit.replica.harness import Register
@@ -173,7 +173,7 @@ def test_a_reader_learns_that_the_log_is_not_the_one_it_has_followed() -> None:
             await client.propose(b"a")
             for user in (client, *cluster.nodes.values()):
                 with pytest.raises(IndexUnknown, match="index 5000 is beyond the end") as unknown:
-                    await take(user.changes(since=5_000), 1)
+                    await take(user.changes(since=LogIndex(5_000)), 1)
                 assert unknown.value.newest < 5_000
 
     run(main(), seed=4)
@@ -190,7 +190,7 @@ def test_a_reader_may_go_on_at_a_node_that_is_behind() -> None:
                 await client.propose_many([b"a"] * 10)
             since = cluster.nodes[leader].applied_index
             assert cluster.nodes[behind].applied_index < since
-            reading = asyncio.create_task(take(cluster.nodes[behind].changes(since=since), 1))
+            reading = asyncio.create_task(take(cluster.nodes[behind].changes(since=LogIndex(since)), 1))
             await cluster.advance(10.0)
             cluster.heal()
             await cluster.advance(5.0)
@@ -287,7 +287,7 @@ def test_a_client_leaves_a_node_that_is_cut_off_and_has_no_news() -> None:
                     assert await theirs == ["b'a'"]
                 cluster.kill(others[0])
                 cluster.kill(others[1])
-                lost = asyncio.create_task(take(reader.changes(since=100), 1))
+                lost = asyncio.create_task(take(reader.changes(since=LogIndex(100)), 1))
                 with pytest.raises(replog.ReplogError):
                     await lost
                 await reader.close()
@@ -343,14 +343,14 @@ async def test_readers_that_wait_hold_up_no_commands_and_are_counted(monkeypatch
     node = Follower("n1")
     async with served(node) as client:
         readers: Sequence[asyncio.Task[Any]] = [
-            asyncio.create_task(take(client.changes(since=1), 1)) for _ in range(10)
+            asyncio.create_task(take(client.changes(since=LogIndex(1)), 1)) for _ in range(10)
         ]
         await until(lambda: node.asked == 10)
 
         assert await client.propose(b"a") == b"did a"
         client.timeout = 0.05
         with pytest.raises(replog.Busy, match="long polls"):
-            await take(client.changes(since=1), 1)
+            await take(client.changes(since=LogIndex(1)), 1)
         for reader in readers:
             reader.cancel()
         await asyncio.gather(*readers, return_exceptions=True)
@@ -361,7 +361,7 @@ async def test_a_page_of_the_wrong_shape_ends_the_reader_and_not_the_client() ->
     node.page = Page([], 3)
     async with served(node) as client:
         with pytest.raises(Unavailable, match="inconsistent page"):
-            await take(client.changes(since=7), 1)
+            await take(client.changes(since=LogIndex(7)), 1)
         assert await client.propose(b"a") == b"did a"
 
 

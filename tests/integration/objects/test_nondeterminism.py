@@ -180,36 +180,19 @@ class Founded(replog.Replicated):
     def touch(self) -> None: ...
 
 
-def test_a_test_cluster_exposes_the_time_of_a_constructor():
-    with pytest.raises(StateMachineFault, match=r"Founded\.created"), cluster(Founded) as nodes:
-        nodes.call(Founded().touch)
+def test_a_node_refuses_a_constructor_that_uses_a_local_value(tmp_path):
+    with pytest.raises(replog.errors.WrongClass, match=r"Founded\.__init__ uses .* in a command or a migration"):
+        replog.blocking.Node(*alone_in(tmp_path), Founded()).start()
 
 
-def test_a_node_starts_and_names_the_constructor_that_has_stored_a_local_value(tmp_path, caplog):
-    with replog.blocking.Node(*alone_in(tmp_path), founded := Founded()) as node:
-        node.call(founded.touch)
-
-    (message,) = (each for each in caplog.messages if "__init__" in each)
-    assert "Founded.created" in message
-    assert "in a command or a migration" in message
-
-
-@pytest.mark.parametrize("is_stored", [False, True])
-def test_the_check_reports_a_constructor_that_uses_a_local_value(directory, is_stored):
+def test_the_check_refuses_a_constructor_that_uses_a_local_value(directory):
     class Book(type(release())):
         def __init__(self) -> None:
             super().__init__()
-            if is_stored:
-                self.id: uuid.UUID = replog.uuid4()
-            else:
-                str(replog.uuid4())
+            self.id: uuid.UUID = replog.uuid4()
 
-    if is_stored:
-        with pytest.raises(replog.errors.IncompatibleSchema, match=r"Book\.id"):
-            check_upgrade(Book(), data_dir=directory)
-    else:
-        (warning,) = check_upgrade(Book(), data_dir=directory)
-        assert "Book.__init__" in str(warning)
+    with pytest.raises(replog.errors.WrongClass, match=r"Book\.__init__ uses"):
+        check_upgrade(Book(), data_dir=directory)
 
 
 @pytest.mark.parametrize(

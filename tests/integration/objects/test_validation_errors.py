@@ -1,4 +1,4 @@
-"""Handlers for pydantic's `ValidationError` and for replog's failures both catch a rejection."""
+"""A method's `ValidationError` reaches its caller as pydantic's own class."""
 
 import asyncio
 import pickle
@@ -10,7 +10,6 @@ import pytest
 
 import replog
 from replog.blocking.calls import own_copy
-from replog.errors import QueryFailed
 from tests.integration.cluster_of_nodes import nodes
 
 
@@ -28,21 +27,19 @@ class Theatre(replog.Replicated):
         Seat(row=row)
 
 
-@pytest.mark.parametrize(("method", "failure"), [("book", replog.CommandFailed), ("check", QueryFailed)])
-async def test_a_rejection_has_both_classes(method, failure):
+@pytest.mark.parametrize("method", ["book", "check"])
+async def test_a_rejection_keeps_its_class_and_its_errors(method):
     with pytest.raises(pydantic.ValidationError) as local:
         Seat(row=0)
     async with nodes(1, make_machine=Theatre) as cluster:
         address = (await cluster.leader()).bound_address
         async with replog.ReplogClient([address], tls="") as client:
-            with pytest.raises(failure) as caught:
+            with pytest.raises(pydantic.ValidationError) as caught:
                 await (client.call if method == "book" else client.read)(getattr(Theatre(), method), 0)
 
     for error in (caught.value, own_copy(caught.value), pickle.loads(pickle.dumps(caught.value))):
-        assert isinstance(error, pydantic.ValidationError)
-        assert isinstance(error, failure)
+        assert type(error) is pydantic.ValidationError
         assert (str(error), error.errors()) == (str(local.value), local.value.errors())
-        assert (error.kind, error.detail) == ("ValidationError", str(local.value))
 
 
 async def test_over_http_a_rejection_has_the_status_of_a_value_error():

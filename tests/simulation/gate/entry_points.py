@@ -25,6 +25,7 @@ from replog.rpc.failures import error_of
 from replog.rpc.methods import BACKUP_BEGIN, HEALTH, PROTOCOL_VERSION, SESSION, admin_method
 from replog.testing.shell.cluster import PORT
 from replog.testing.stores import ChannelFailed
+from replog.types import LogIndex
 from tests.simulation.end_to_end.grpc_client import UNAVAILABLE, Connection
 from tests.simulation.gate.states import COUNTER, KEY, LOCKS
 
@@ -224,7 +225,7 @@ def _embedded(call):
 
 
 async def _feed(scene):
-    async for _ in scene.node.changes(since=scene.node.applied_index):
+    async for _ in scene.node.changes(since=LogIndex(scene.node.applied_index)):
         pass
 
 

@@ -16,6 +16,7 @@ from replog.replica.replica import ReplicaConfig
 from replog.testing.disks.virtual import open_virtual_storage
 from replog.testing.shell import run
 from replog.testing.shell.cluster import VirtualCluster
+from replog.types import LogIndex
 from tests.simulation.disks.support import until
 from tests.simulation.gate import states
 from tests.simulation.gate.states import COUNTER, KEY, LOCKS, Scene
@@ -204,7 +205,7 @@ def test_the_native_client_takes_its_feed_and_its_wait_to_another_node(state):
             async with scene.cluster.client(addresses, follow_leader=False) as client:
 
                 async def until_reset():
-                    async for change in client.changes(COUNTER, since=scene.node.applied_index):
+                    async for change in client.changes(COUNTER, since=LogIndex(scene.node.applied_index)):
                         if change.name == "Counter.set":
                             return
 

@@ -19,6 +19,7 @@ from replog.statemachine import beyond_loss
 from replog.storage import quorum_recovery
 from replog.testing.shell import run
 from replog.testing.shell.running import virtual_loop
+from replog.types import LogIndex
 from tests.simulation.disks.support import until
 from tests.simulation.gate.entry_points import grpc_call
 from tests.simulation.gate.states import COUNTER, KEY, Scene
@@ -120,7 +121,7 @@ def test_fencing_tokens_go_on_above_the_lost_ones_and_a_change_feed_ends():
     async def main():
         async with Scene("objects") as scene, scene.cluster.client([scene.cluster.addresses[scene.leader]]) as client:
             scene.isolate()
-            changes = client.changes(COUNTER, since=scene.node.applied_index)
+            changes = client.changes(COUNTER, since=LogIndex(scene.node.applied_index))
             for _ in range(3):
                 async with client.lock("lock") as lease:
                     lost = lease.token

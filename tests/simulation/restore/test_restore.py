@@ -17,6 +17,7 @@ from replog.storage import quorum_recovery
 from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
 from replog.testing.shell.running import virtual_loop
+from replog.types import LogIndex
 from tests.simulation.disks.support import Never, until
 from tests.simulation.gate.entry_points import grpc
 from tests.simulation.gate.states import COUNTER, KEY, Scene
@@ -242,7 +243,7 @@ def test_fencing_tokens_rise_and_a_subscription_ends_at_each_restore():
             for _ in range(2):
                 async with client.lock("lock") as lease:
                     tokens.append(lease.token)
-                changes = client.changes(COUNTER, since=scene.cluster.nodes[scene.leader].applied_index)
+                changes = client.changes(COUNTER, since=LogIndex(scene.cluster.nodes[scene.leader].applied_index))
                 await scene.write()
                 await anext(changes)
 

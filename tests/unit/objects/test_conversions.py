@@ -1,12 +1,13 @@
-"""A value without its declared type is converted as in release 62e0f62, with a warning."""
+"""A value without its declared type is refused. Only logs up to version 16 convert a result."""
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import datetime
+from decimal import Decimal
 from io import BytesIO
+from pathlib import Path
 from typing import Any
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -15,12 +16,11 @@ import pytest
 from msgspec.msgpack import Ext
 
 import replog
-from replog.cluster_version import VERSION_2, VERSION_4, VERSION_5
+from replog.cluster_version import VERSION_2, VERSION_4, VERSION_5, VERSION_16, VERSION_17
 from replog.objects.binding import method_of
 from replog.statemachine import CommandError
-from tests.compat.support import deprecated
 from tests.unit.objects.samples import Kind, alone, snapshot
-from tests.unit.objects.test_values import Seasonal
+from tests.unit.objects.test_values import Seasonal, Word
 from tests.unit.objects.value_samples import exact, holder
 
 TOKYO = datetime(2026, 3, 1, 1, tzinfo=ZoneInfo("Asia/Tokyo"))
@@ -49,29 +49,36 @@ def call(machine, method, *args):
 
 
 @pytest.mark.parametrize(
-    ("hint", "given", "delivered"),
+    ("hint", "given"),
     [
-        (Item, {"name": "tea"}, Item("tea")),
-        (Kind, "cash", Kind.CASH),
-        (UUID, str(UUID(int=1)), UUID(int=1)),
-        (list[str], ("b", "a"), ["b", "a"]),
-        (list[str], {"a"}, ["a"]),
-        (tuple[int, int], [1, 2], (1, 2)),
-        (set[int], frozenset([1]), {1}),
-        (bytes, bytearray(b"a"), b"a"),
-        (Sequence[list[datetime]], ((TOKYO,),), ([TOKYO],)),
-        (datetime, datetime(2026, 1, 1, 1, tzinfo=Seasonal()), datetime(2026, 1, 1, tzinfo=UTC)),
-        (Any, [Item("tea"), Kind.CASH], [{"name": "tea"}, "cash"]),
+        (Item, {"name": "tea"}),
+        (Item, PricedItem("tea", 1)),
+        (Kind, "cash"),
+        (str, Word.YES),
+        (int, "1"),
+        (int, True),
+        (UUID, str(UUID(int=1))),
+        (list[str], ("b", "a")),
+        (list[str], {"a"}),
+        (tuple[int, int], [1, 2]),
+        (set[int], frozenset([1])),
+        (bytes, bytearray(b"a")),
+        (Sequence[list[datetime]], ((TOKYO,),)),
+        (datetime, datetime(2026, 1, 1, 1, tzinfo=Seasonal())),
+        (Any, Kind.CASH),
+        (Any, [Item("tea")]),
     ],
 )
-def test_an_argument_is_converted_and_the_warning_names_the_calling_line(hint, given, delivered):
-    machine = at_version(VERSION_4, held := holder(hint)())
+def test_an_argument_of_another_type_is_refused_with_its_place_and_the_remedy(hint, given):
+    with pytest.raises(TypeError, match=r"Holder\.put: .* in `value.*correct the value or its annotation"):
+        method_of(holder(hint)().put).encode_exact(given)
 
-    with deprecated(r"Converting an argument of Holder\.put is deprecated: .*`value"):
-        payload = method_of(held.put).encode_exact(given)
-    machine.apply_batch(1, 1, 0, [payload])
 
-    assert exact(held.values) == exact([delivered])
+@pytest.mark.parametrize(("hint", "given"), [(Any, (1,)), (Sequence[int], (1,)), (Any, b"a"), (datetime, TOKYO)])
+def test_a_plain_call_is_no_substitute_for_one_whose_argument_it_would_change(hint, given):
+    put = method_of(holder(hint)().put)
+
+    assert put.has_plain_form(put.encode_exact(given)) == (type(given) is bytes)
 
 
 @pytest.mark.parametrize(("hint", "given"), [(Sequence[int], (1,)), (Any, (1,)), (float, 1)])
@@ -79,12 +86,6 @@ def test_an_argument_that_has_its_declared_type_is_not_converted(hint, given):
     machine = at_version(VERSION_5, held := holder(hint)())
 
     assert exact(call(machine, held.put, given)) == exact(given)
-
-
-@pytest.mark.parametrize(("hint", "given"), [(Item, PricedItem("tea", 1)), (set[int], [1, 1]), (int, "1")])
-def test_an_argument_that_would_lose_content_or_has_no_conversion_is_refused(hint, given):
-    with pytest.raises(TypeError, match=r"Holder\.put: Expected"):
-        method_of(holder(hint)().put).encode_exact(given)
 
 
 class Shop(replog.Replicated):
@@ -110,24 +111,53 @@ class Shop(replog.Replicated):
     def summary(self) -> dict[str, Any]:
         return {"kind": Kind.CASH}
 
-
-def test_a_result_is_converted_and_is_the_same_on_every_node():
-    machine = at_version(VERSION_5, shop := Shop())
-
-    with pytest.warns(DeprecationWarning, match=r"Converting the result of Shop\.add") as caught:
-        results = call(machine, shop.add, "q"), call(machine, shop.add_all, "werty")
-
-    assert results == ({"name": "q"}, sorted("qwerty"))
-    assert {each.filename for each in caught} == {__file__}
+    @replog.query
+    def first(self):
+        return Item("tea")
 
 
-def test_the_warning_filters_of_a_node_do_not_change_an_outcome():
-    machine = at_version(VERSION_5, shop := Shop())
+@pytest.mark.parametrize("version", [VERSION_5, VERSION_16])
+def test_an_earlier_log_converts_a_result_alike_on_every_node(version):
+    machine = at_version(version, shop := Shop())
 
-    with warnings.catch_warnings(record=True, action="error") as shown:
-        assert [call(machine, shop.add, name) for name in "ab"] == [{"name": "a"}, {"name": "b"}]
+    assert (call(machine, shop.add, "q"), call(machine, shop.add_all, "werty")) == ({"name": "q"}, sorted("qwerty"))
 
-    assert len(shown) == 1
+
+@pytest.mark.parametrize("version", [VERSION_4, VERSION_17])
+def test_a_command_whose_result_has_another_type_fails_and_changes_nothing(version):
+    machine = at_version(version, shop := Shop())
+
+    assert [call(machine, each, "a").kind for each in (shop.add, shop.add_all)] == ["TypeError"] * 2
+    assert not shop.names
+
+
+@pytest.mark.parametrize(("version", "expected"), [(VERSION_16, "yes"), (VERSION_17, CommandError)])
+def test_only_an_earlier_log_returns_the_value_of_an_enum_for_a_str(version, expected):
+    class Oracle(replog.Replicated):
+        @replog.command
+        def ask(self) -> tuple[str, Path]:
+            return Word.YES, Path()
+
+    result = call(at_version(version, oracle := Oracle()), oracle.ask)
+
+    assert (type(result) if isinstance(result, CommandError) else result[0]) == expected
+
+
+@pytest.mark.parametrize(("version", "expected"), [(VERSION_16, Decimal), (VERSION_17, int)])
+def test_only_an_earlier_log_reads_an_int_as_the_decimal_of_its_union(version, expected):
+    class Till(replog.Replicated):
+        @replog.command
+        def take(self, amount: Decimal | int | Path) -> str:
+            return type(amount).__name__
+
+        @replog.command
+        def take_all(self, amounts: tuple[Decimal | int, Path]) -> str:
+            return type(amounts[0]).__name__
+
+    machine = at_version(version, till := Till())
+
+    assert call(machine, till.take_all, (1, Path())) == expected.__name__
+    assert call(machine, till.take, 1) == "int"
 
 
 def test_a_result_that_the_caller_could_not_decode_fails_the_command():
@@ -136,13 +166,14 @@ def test_a_result_that_the_caller_could_not_decode_fails_the_command():
     assert (call(machine, shop.add_and_count, "a").kind, shop.names) == ("TypeError", set())
 
 
-def test_cluster_version_4_converts_the_result_of_a_query_but_not_of_a_command():
-    machine = at_version(VERSION_4, shop := Shop())
+@pytest.mark.parametrize("version", [VERSION_16, VERSION_17])
+def test_the_result_of_a_query_keeps_its_type_or_is_refused(version):
+    machine = at_version(version, shop := Shop())
     summary = method_of(shop.summary)
 
-    assert (call(machine, shop.add, "a").kind, shop.names) == ("TypeError", set())
-    with pytest.warns(DeprecationWarning, match=r"result of Shop\.summary"):
-        assert summary.decode_result(machine.query(summary.encode_exact())) == {"kind": "cash"}
+    assert exact(summary.decode_result(machine.query(summary.encode_exact()))) == exact({"kind": Kind.CASH})
+    with pytest.raises(replog.errors.QueryFailed, match="name its type in the annotation"):
+        machine.query(method_of(shop.first).encode_exact())
 
 
 def test_a_msgpack_extension_under_any_is_stored_and_returned():
@@ -165,19 +196,3 @@ def test_cluster_version_4_refuses_a_command_that_stores_a_msgpack_extension():
         machine.apply_batch(1, 1, 0, [method_of(held.put).encode(Ext(5, b"raw"))])
 
         assert len(held.values) == count
-
-
-@pytest.mark.parametrize(
-    ("result", "records"), [(PricedItem("tea", 3), 1), ({"name": "tea", "price": 3}, 1), (Item("tea"), 0)]
-)
-def test_a_converted_result_is_logged_once_although_python_hides_the_warning(result, records, caplog):
-    class Menu(replog.Replicated):
-        @replog.command
-        def order(self) -> Item:
-            return result
-
-    machine = at_version(VERSION_5, menu := Menu())
-    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
-        assert [call(machine, menu.order) for _ in range(3)] == [Item("tea")] * 3
-
-    assert caplog.text.count("the result of Menu.order is converted to its annotation") == records

@@ -1,4 +1,4 @@
-"""A command that changes the state through a global variable is logged when the node starts."""
+"""A command that changes the state through a global variable is refused when the node starts."""
 
 import pytest
 
@@ -46,16 +46,14 @@ def shop_with(function):
 
 
 @pytest.mark.parametrize("function", [appends, assigns, delegates])
-def test_a_write_through_a_global_alias_is_logged(caplog, function):
-    alone([shop_with(function), Mails(JOBS)])
-    (message,) = caplog.messages
-    assert "changes Mails.jobs through the global variable JOBS" in message
+def test_a_write_through_a_global_alias_is_refused(function):
+    with pytest.raises(replog.errors.WrongClass, match=r"changes Mails\.jobs through the global variable JOBS"):
+        alone([shop_with(function), Mails(JOBS)])
 
 
-def test_a_constant_and_a_variable_outside_the_state_are_not_logged(caplog):
-    alone([shop_with(reads), Mails(JOBS)])
-    alone([shop_with(appends), Mails([])])
-    assert not caplog.messages
+def test_a_constant_and_a_variable_outside_the_state_are_allowed():
+    assert alone([shop_with(reads), Mails(JOBS)]).own_objects
+    assert alone([shop_with(appends), Mails([])]).own_objects
 
 
 class Unconfigured:

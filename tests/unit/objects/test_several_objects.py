@@ -274,14 +274,13 @@ def test_cluster_version_15_refuses_what_later_ones_allow(mistake, says):
     assert (len(careless.items), len(index), len(WIRED["stub"])) == (0, 0, 0)
 
 
-def test_a_command_on_an_object_that_is_not_hosted_is_logged_once(caplog):
+def test_a_log_of_version_16_replays_a_command_on_an_object_that_is_not_hosted():
     careless, WIRED["stub"] = Careless(index := Dict[int, Item]()), Dict()
-    machine = hosting([careless, index])
+    machine = hosting([careless, index], version=16)
 
     assert [apply(machine, careless.add, "stub") for _ in range(2)] == [None, None]
 
     assert (len(careless.items), len(WIRED["stub"])) == (2, 1)
-    assert caplog.text.count("Dict.set changes an object that this node does not host") == 1
 
 
 def test_a_mistyped_value_for_another_object_is_stored_and_logged(caplog):

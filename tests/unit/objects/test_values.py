@@ -7,7 +7,7 @@ import sys
 from collections import defaultdict, deque
 from dataclasses import dataclass, make_dataclass
 from datetime import datetime, timedelta, tzinfo
-from enum import Enum, StrEnum
+from enum import StrEnum
 from http import HTTPStatus
 from pathlib import Path
 from typing import Annotated, Any, Generic, Literal, TypedDict
@@ -71,8 +71,7 @@ def test_every_combination_of_types_arrives_unchanged(data):
 @given(data=st.data())
 def test_a_value_of_any_other_type_arrives_unchanged_or_is_refused(data):
     hint, value = data.draw(annotated)[0], data.draw(anything | st.one_of(*LEAVES.values()))
-    # In a call, an int or str parameter takes the value of an enum. The state does not.
-    codec = ValueCodec("x", hint, "state") if isinstance(value, Enum) else ValueCodec("x", hint)
+    codec = ValueCodec("x", hint)
     try:
         arrived = codec.decode(codec.encode(value))
     except msgspec.ValidationError:
@@ -111,12 +110,11 @@ class Word(StrEnum):
     YES = "yes"
 
 
-def test_an_enum_member_that_equals_its_value_is_sent_as_that_value_but_not_stored():
-    codec = ValueCodec("x", dict[str, int | None])
-
-    assert repr(codec.decode(codec.encode({Word.YES: HTTPStatus.OK}))) == "{'yes': 200}"
-    with pytest.raises(ValueError, match="Expected `str`, got `Word`"):
-        ValueCodec("x", str, "state").encode(Word.YES)
+@pytest.mark.parametrize("role", ["argument", "result", "response", "state"])
+@pytest.mark.parametrize(("hint", "member"), [(str, Word.YES), (int | None, HTTPStatus.OK)])
+def test_an_enum_member_does_not_pass_for_its_value(role, hint, member):
+    with pytest.raises(ValueError, match=f"got `{type(member).__name__}`"):
+        ValueCodec("x", hint, role).encode(member)
 
 
 class Seasonal(tzinfo):

@@ -11,6 +11,7 @@ from typing import assert_type
 import replog
 from replog import blocking
 from replog.objects import Queue
+from replog.types import LogIndex
 from tests.unit.objects.samples import Accounts, Flags, Payment
 
 
@@ -50,7 +51,7 @@ def calls_of_threads_are_checked_in_the_same_way(node: blocking.Node, client: bl
 async def derived_methods_keep_their_types(node: blocking.Node, threaded: replog.ThreadedNode) -> None:
     assert_type(node.propose(b"x", timeout=1), bytes)
     assert_type(node.submit(b"x").result(), bytes)
-    assert_type(node.read_with_index(Flags().get, "dark")[1], int)
+    assert_type(node.read_with_index(Flags().get, "dark")[1], LogIndex)
     assert_type(node.status().term, int)
     assert_type(node.lock("report", ttl=1), blocking.Lock)
     assert_type(node.barrier("start").wait(1), bool)
