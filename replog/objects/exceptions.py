@@ -41,7 +41,7 @@ _MESSAGE_CHARACTERS_MAX: Final = 1024
 _DETAILS_BYTES_MAX: Final = 690
 _NOT_RAISED: Final = (StopIteration, StopAsyncIteration, ReplogError)
 """Coroutines cannot raise the first two. replog's own errors describe a request's outcome."""
-_ANY: Final = ValueCodec("an exception", Any, "result")
+_ANY: Final = ValueCodec("an exception", Any, "result", is_lenient=True)
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 

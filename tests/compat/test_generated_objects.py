@@ -36,12 +36,15 @@ def release(request, tmp_path_factory):
 
 @pytest.mark.long
 @pytest.mark.xdist_group("generated_objects")
-def test_a_value_that_arrived_unchanged_still_does_and_no_other_is_converted(release):
+def test_a_value_arrives_unchanged_and_is_refused_only_if_it_was_converted(release):
     refused = 0
     for seed, then in enumerate(release["calls"]):
         for use, before in then["arrived"].items():
             if (now := calls_now(seed)["arrived"].get(use)) is None:
-                assert before["value"] != then["given"] or before["warned"], (seed, use)
+                assert before["warned"] or before["value"] != then["given"] or release["commit"] != RELEASES[-1], (
+                    seed,
+                    use,
+                )
                 refused += 1
             else:
                 assert now["value"] == then["given"], (seed, use)

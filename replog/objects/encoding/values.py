@@ -46,7 +46,7 @@ class ValueCodec:
         self.options = Options(role, sorts_sets=role == "result", is_lenient=is_lenient)  # nodes compare results
         self.options.misreads_numbers = is_lenient
         # Whether a state or a command's result can be encoded decides the outcome of commands.
-        self.options.takes_extensions = role in ("argument", "response")
+        self.options.takes_extensions = role in ("argument", "response") or (role == "result" and not is_lenient)
         self.model = model = TypeModel(where, hint, self.options)
         self._root, self.is_native = model.root, model.is_native
         self._native = msgspec.msgpack.Decoder(hint, ext_hook=decode_extension).decode if self.is_native else None
