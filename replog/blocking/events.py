@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import datetime
@@ -42,7 +43,7 @@ class Consumer(Proxy[events.Consumer]):
     @contextmanager
     def working_on(self, record: Record) -> Iterator[None]:
         """Keep the claim on `record` for a block. See `replog.events.Consumer.working_on`."""
-        end = self._loop_thread.run(partial(self._inner._begin_work, record))
+        end = self._loop_thread.run(partial(self._inner._begin_work, record, threading.current_thread()))
         try:
             yield
         except BaseException as error:
@@ -67,7 +68,7 @@ class Consumer(Proxy[events.Consumer]):
         return self
 
     def __next__(self) -> Record:
-        if (record := self._loop_thread.run(self._inner._next)) is None:
+        if (record := self._loop_thread.run(partial(self._inner._next, threading.current_thread()))) is None:
             raise StopIteration
         return record
 

@@ -67,6 +67,8 @@ class Claims:
         """The claims whose block was cancelled. They are renewed, but take up no room."""
         self._progress: list[tuple[int, float]] = []
         """The ticket and the time of each record that was finished since `_renew` has run."""
+        self.finished_at = -math.inf
+        """When the program last finished a record."""
 
     def find(self, record: Record) -> Claim | None:
         key = record.position, record.history
@@ -104,7 +106,7 @@ class Claims:
         """Note that the handler has committed or retried the record, or has come too late."""
         if (claim := self.find(record)) is None or claim.is_finished:
             return
-        claim.is_finished = True
+        claim.is_finished, self.finished_at = True, now
         self._window.note_answer(claim.rank, now - claim.received_at)
         is_late = not self.is_held(record) or id(record) != claim.record_id
         self.patience.note_answer(now - (claim.expired_since if is_late else claim.renewed_at), now, is_late=is_late)
@@ -148,6 +150,11 @@ class Claims:
         """Leave out a time in which the program had to wait for the worker or the cluster."""
         for claim in self.held.values():
             claim.renewed_at += seconds
+
+    def seconds_left(self, now: float) -> float:
+        """The time until the first claim expires, unless it is renewed; 0 if none is held."""
+        self._renew(now)
+        return min((each.renewed_at + self._ttl - now for each in self.held.values()), default=0.0)
 
     def expire(self, now: float, *, is_patient: bool) -> tuple[list[Claim], float]:
         """End the claims whose time is up. Return them, and when the next one may expire."""

@@ -249,7 +249,8 @@ class EventLog:
 
         Its first use creates it, at the version or position `start`, by default the oldest. After
         that, only `reset_consumer` moves it. If its holder dies, another client can take it after
-        `ttl` seconds. `idle_timeout` is as in `subscribe`.
+        `ttl` seconds. `idle_timeout` is as in `subscribe`, but the time of a worker's jobs
+        does not count as idle.
 
         With `shared`, several clients work at once, each stream's records in order. A record that
         is not committed within `ttl` is delivered again; time in the worker's own queue does not

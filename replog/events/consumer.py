@@ -138,16 +138,20 @@ class Consumer:
         with suppress(ReplogError):  # the hold then expires
             await self._access.propose(pack(command), timeout=_RELEASE_SECONDS)
 
+    _reader: object = None
+    """The task or thread that has last asked for a record."""
+
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Record:
-        if (record := await self._next()) is None:
+        if (record := await self._next(asyncio.current_task())) is None:
             raise StopAsyncIteration
         return record
 
-    async def _next(self) -> Record | None:
-        """Return the next record, or None after `idle_timeout`. Threads call this too."""
+    async def _next(self, user: object) -> Record | None:
+        """Return the next record for the task or thread `user`, or None after `idle_timeout`."""
+        self._reader = user
         try:
             return await self._receive()
         except RecordsRemoved as error:
@@ -272,7 +276,7 @@ class Consumer:
         call has failed, or the block raises or is cancelled, the record is retried with backoff.
         Entering raises `LeaseLost` if the record is no longer this worker's.
         """
-        end = await self._begin_work(record)
+        end = await self._begin_work(record, asyncio.current_task())
         try:
             yield
         except BaseException as error:
@@ -286,7 +290,7 @@ class Consumer:
     async def _retry(self, record: Record, delay: float | None) -> None:  # noqa: ARG002 - for `Worker`
         raise _needs_sharing("retry")
 
-    async def _begin_work(self, record: Record) -> EndOfWork:  # noqa: ARG002 - for `Worker`
+    async def _begin_work(self, record: Record, user: object) -> EndOfWork:  # noqa: ARG002 - for `Worker`
         raise _needs_sharing("working_on")
 
     async def _commit(self, record: Record, command: protocol.Append | protocol.AppendFull) -> None:  # noqa: ARG002 - for `Worker`

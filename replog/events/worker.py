@@ -39,7 +39,7 @@ from replog.events.requests import (
     through_outages,
     upgrade_pending,
 )
-from replog.events.values import Record
+from replog.events.values import ConsumerInfo, Record
 from replog.service.leases.keeper import RENEWALS
 from replog.service.leases.renewals import is_renewing
 from replog.validation.arguments import check_number, check_seconds
@@ -52,6 +52,8 @@ _BACKOFF_SECONDS_MAX: Final = 3600
 _CANCELLATION_SECONDS: Final = 1.0
 """The first step of the backoff passes in the worker, since a shutdown cancels its blocks first."""
 _PROMPT_SECONDS: Final = 0.02
+_TIMER_SECONDS: Final = 0.001
+"""A timer may end this much before its time."""
 _AHEAD_SECONDS_MAX: Final = 0.1
 """A record that was taken ahead is confirmed after this time, since it may have been deleted."""
 _REVIEW_SECONDS_MAX: Final = 5.0
@@ -61,6 +63,7 @@ _VERSION_16: Final = 16
 _OLDER_CLUSTER_SECONDS: Final = 30.0
 _WARNING_SECONDS: Final = 60.0
 _ASSIGNMENT: Final = Decoder(Assignment | int | None)
+_CONSUMERS: Final = Decoder(list[ConsumerInfo])
 _OFFER: Final = Decoder(Offer | bool)
 
 
@@ -125,6 +128,10 @@ class Worker(Consumer):
         self._alone: Claim | None = None
         """A record that has its last attempt while the worker has no other one."""
         self._awaits_solitude = False
+        self._blocks: dict[object, object] = {}
+        """The task or thread of each running `working_on` block."""
+        self._holds_back = False
+        """Whether records may have been waiting behind this worker's when it was last checked."""
         self._committed_at = self._ahead_until = -math.inf
         self._fetcher = Fetcher(access, read.stream)
         self._is_prompt = False
@@ -240,33 +247,66 @@ class Worker(Consumer):
 
     async def _take(self) -> Assignment | None:
         """Wait until a record is this worker's. Returns None after `idle_timeout`."""
-        idle_at = None if self._idle_timeout is None else _now() + self._idle_timeout
+        began = _now()
         if (ahead := self._ahead) is not None:
             await asyncio.wait([ahead])
             self._ahead = None
             if _now() < self._ahead_until and (assignment := ahead.result()) is not None:
                 return assignment  # otherwise the repeat of its ticket sets a new deadline
         asks_now = self._expects_record or (self._is_new and self._has_version_15)
-        offer: Offer | bool = asks_now or await self._until_offer(idle_at)
+        offer: Offer | bool = asks_now or await self._until_offer(began)
         while offer:
             if (assignment := await self._try_to_take(offer if isinstance(offer, Offer) else None)) is not None:
                 return assignment
-            if isinstance(offer, Offer) and offer.only_passes and idle_at is not None and _now() >= idle_at:
-                break  # only other streams have grown
-            offer = await self._until_offer(idle_at)
+            only_passes = isinstance(offer, Offer) and offer.only_passes  # only other streams have grown
+            if only_passes and self._seconds_until_idle(began) == 0 and await self._is_idle(began):
+                break
+            offer = await self._until_offer(began)
+        self._claims.postpone(_now() - began)  # a loop that collects a batch could not commit meanwhile
         return None
 
-    async def _until_offer(self, idle_at: float | None) -> Offer | bool:
-        idle = asyncio.timeout_at(idle_at)
-        try:
-            async with idle:
-                while not (offer := await self._offer(waits=True)):  # noqa: ASYNC110
-                    await asyncio.sleep(PAUSE_SECONDS_MIN)  # a node that forwards its reads does not wait
-        except TimeoutError:
-            if not idle.expired():
-                raise
-            return await self._offer(waits=False)  # the cluster may have been unreachable
-        return offer
+    def _seconds_until_idle(self, began: float) -> float | None:
+        """How long a `_take` that `began` then waits before it asks again. It ends at 0.
+
+        The worker is busy while a block runs, or while other records may wait behind its own. A
+        loop that commits only after its end must still end, shortly before its claims expire.
+        """
+        if self._idle_timeout is None:
+            return None
+        claims, now = self._claims, _now()
+        seconds = max(began, claims.finished_at) + self._idle_timeout - now
+        if any(each is not self._reader for each in self._blocks.values()):  # its own would never end
+            seconds = max(self._idle_timeout, _PROMPT_SECONDS)
+        elif self._holds_back and not self._blocks:
+            claim_seconds = claims.seconds_left(now) - 2 * self._ttl / _REVIEWS_PER_TTL_MAX
+            seconds = max(seconds, min(claim_seconds, max(self._idle_timeout, _PROMPT_SECONDS)))
+        return seconds if seconds >= _TIMER_SECONDS else 0.0
+
+    async def _is_idle(self, began: float) -> bool:
+        self._holds_back = bool(self._claims.held) and await self._has_other_records()
+        return self._seconds_until_idle(began) == 0
+
+    async def _has_other_records(self) -> bool:
+        """Whether the consumer has more unfinished records than this worker holds."""
+        request = pack(protocol.ListConsumers())
+        consumers = await through_outages(lambda: answer_of(self._access.query(request), _CONSUMERS))
+        return any(each.name == self.name and each.lag > len(self._claims.held) for each in consumers)
+
+    async def _until_offer(self, began: float) -> Offer | bool:
+        while True:
+            idle = asyncio.timeout(self._seconds_until_idle(began))
+            try:
+                async with idle:
+                    while not (offer := await self._offer(waits=True)):  # noqa: ASYNC110
+                        await asyncio.sleep(PAUSE_SECONDS_MIN)  # a node that forwards its reads does not wait
+                    return offer
+            except TimeoutError:
+                if not idle.expired():
+                    raise
+            # A job may end while the node answers, so only an answer from an idle time is final.
+            is_idle = await self._is_idle(began)
+            if (offer := await self._offer(waits=False)) or is_idle:  # the cluster may have been unreachable
+                return offer
 
     async def _try_to_take(self, offer: Offer | None) -> Assignment | None:
         kind = protocol.Assign if self._has_version_15 else protocol.Take
@@ -420,7 +460,7 @@ class Worker(Consumer):
         with suppress(ReplogError):  # the record then expires
             await self._send_retry(record, self._retry_of(claim, self._held(), None, failed_at))
 
-    async def _begin_work(self, record: Record) -> EndOfWork:
+    async def _begin_work(self, record: Record, user: object) -> EndOfWork:
         claim, holder = self._claim_of(record), self._held()
         await self._need_version_15()
         if not claim.is_finished and self._claims.hold_again(record, _now()):  # its claim has expired
@@ -430,6 +470,7 @@ class Worker(Consumer):
             raise LeaseLost(protocol.describe_hold(self._commit_of(record)))
         self._claims.resume(claim)
         claim.users, answers = claim.users + 1, claim.answers
+        self._blocks[block := object()] = user
 
         async def end(error: BaseException | None) -> None:
             try:
@@ -448,6 +489,7 @@ class Worker(Consumer):
                 raise
             finally:
                 claim.users -= 1
+                del self._blocks[block]
                 is_cancelled = error is not None and not isinstance(error, Exception)
                 if is_cancelled and self._holder == holder and self._claims.is_held(record):
                     self._interrupt(record, claim)

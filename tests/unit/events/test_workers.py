@@ -193,7 +193,7 @@ async def test_a_record_that_was_taken_with_a_commit_keeps_its_attempts_when_the
 
 async def commit_all_but_stuck(log):
     done = []
-    async with worker(log, prefix="in", ttl=600) as consumer:
+    async with worker(log, prefix="in", ttl=10) as consumer:
         async for record in consumer:
             if record.data != b"stuck":
                 await consumer.commit(record)
