@@ -13,7 +13,7 @@ from replog.replica.audit.trust import StateTrust
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import StateDiverged
 from replog.replica.messages import Point
-from replog.types import Index, NodeId
+from replog.types import INDEX_MAX, Index, NodeId
 
 
 class Verdicts:
@@ -40,6 +40,8 @@ class Verdicts:
         if self.disputes and (verdict := self.disputes.tick(now_ticks)) is not None:
             self.report(verdict)
         if self._yielding or self._yielding.since:
+            if self._core.membership.all_voters == {self._node_id}:  # an operator has recovered it
+                self._yielding.settled(INDEX_MAX)
             self._yielding.tick(now_ticks)
             reports, is_voter = self._verification.reports(), self._core.membership.is_voter
             self._yielding.note_serving(

@@ -506,6 +506,12 @@ class Rollout:
         if successors := self.successors() or exact:
             self._hand_over(successors)
             return ""
+        reports = self._trust.verification.reports().items()
+        if yielding := [node for node, each in reports if each.is_disputed and each.code and not each.code.has_state]:
+            return (
+                f"the state of {', '.join(yielding)} is disputed, and no replay with other code may replace it."
+                " Start the node that has returned the results, or run `replog accept DATA_DIR` on one node"
+            )
         for node, each in peers.items():  # it may still turn out to be exact, or contradict this state
             if each.has_state and (node not in current or each.is_unverified):
                 text = f"the change of code waits for {node} to apply its log. If {node} makes no progress, stop it"

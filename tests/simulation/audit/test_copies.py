@@ -131,7 +131,7 @@ async def a_third_node_copies_one_side_of_a_dispute(kind=as_object, is_restarted
         await asyncio.sleep(5)
         await cluster.add(0)
         await asyncio.sleep(10)
-        assert [await cluster.total(name) for name in (corrupt, absent, healthy)] == [1000, 1000, 3]
+        assert [cluster.direct_total(name) for name in (corrupt, absent, healthy)] == [1000, 1000, 3]
         assert cluster.nodes[healthy].status().disputed_since
 
 
@@ -182,7 +182,7 @@ async def test_a_copy_of_a_sampled_database_is_confirmed_only_as_a_whole(monkeyp
         await cluster.nodes[corrupt].take_snapshot()
         await cluster.start(absent)
         await asyncio.sleep(60)
-        assert [await cluster.total(name) for name in (corrupt, absent, healthy)] == [1000, 1000, 3]
+        assert [cluster.direct_total(name) for name in (corrupt, absent, healthy)] == [1000, 1000, 3]
         cluster.tamper(corrupt, 3)
         trust = cluster.nodes[absent]._group.owner.replica.state.trust.verification
         await until(lambda: trust.doubt is Doubt.NONE, "it is repaired and confirmed", seconds=120)
@@ -207,7 +207,7 @@ async def test_a_point_from_before_the_copy_confirms_nothing():
         await asyncio.sleep(0.2)  # it makes a point on its old state
         cluster.heal()
         await asyncio.sleep(15)
-        assert [await cluster.total(name) for name in (corrupt, absent, healthy)] == [1000, 1000, 3]
+        assert [cluster.direct_total(name) for name in (corrupt, absent, healthy)] == [1000, 1000, 3]
 
 
 def test_a_sweep_needs_every_part_that_still_exists_from_every_node():

@@ -10,8 +10,8 @@ from replog.storage.acceptance import AcceptanceFile
 from replog.testing import virtual_time
 from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
-from tests.simulation.audit.support import KINDS, Counters, as_custom, as_object, as_sqlite
-from tests.simulation.disks.support import until, whole
+from tests.simulation.audit.support import KINDS, Counters, as_custom, as_object, as_sqlite, same
+from tests.simulation.disks.support import until, whole, wipe
 
 pytestmark = pytest.mark.slow
 _AUDIT = "replog.replica.audit"
@@ -148,3 +148,23 @@ async def test_a_node_that_agrees_with_the_decider_serves_and_takes_over():
         await until(lambda: cluster.nodes[ally].is_leader, "the ally leads", seconds=30)
         await asyncio.sleep(5)
         assert await served_totals(cluster, 1) == {7}
+
+
+@pytest.mark.long
+@virtual_time
+async def test_a_replay_with_new_code_does_not_replace_disputed_states():
+    async with differing(as_custom) as cluster:
+        (decider, *others), _ = await disputed(cluster)
+        totals = [cluster.direct_total(name) for name in others]
+        cluster.kill(decider)
+        wipe(cluster, decider)
+        await cluster.stop(*others)
+        cluster._node_options["code_version"] = "fixed"
+
+        await cluster.deploy(same)
+
+        assert not await served_totals(cluster, 20)
+        assert [cluster.direct_total(name) for name in others] == totals
+        AcceptanceFile(cluster.disks[others[0]], "data").create()
+        await asyncio.sleep(20)
+        assert await served_totals(cluster, 1) == {totals[0]}

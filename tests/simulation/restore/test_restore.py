@@ -311,7 +311,7 @@ GUARDS = {
     "nodes write different entries in one term": (
         Edit(_RESTORE, "_own_entries", " + rank * _TERMS_PER_NODE + secrets.randbelow(_TERMS_PER_NODE)", ""),
         partial(test_nodes_that_are_restored_at_different_times_agree_on_one_revision, 0),
-        Never,
+        (Never, Unavailable),
     ),
     "the origin is not compared": (
         Edit("replog.replica.admission.own_claims", "OwnClaims.claim", "core.membership.origin", '""'),
