@@ -40,11 +40,16 @@ def test_an_old_driver_gets_results_and_refusals(commit, tmp_path, monkeypatch):
 
 SERVER = """
 import os, sys
-from pathlib import Path
-from tests.integration.sql.conftest import dbapi, sql_node
+from replog import ClusterConfig, NodeConfig
+from replog.blocking import Node
+from replog.sqlite import SQLService, dbapi
 
 assert dbapi.__file__.startswith(os.getcwd())
-with sql_node(Path(sys.argv[1])) as node:
+cluster = ClusterConfig(cluster_id="sql", initial_members={"n1": "127.0.0.1:1"}, tick_ms=10)
+options = {"bind_address": "127.0.0.1:0", "segment_bytes_max": 16 << 20, "preallocate": False}
+if "insecure" in NodeConfig.__dataclass_fields__:
+    options["insecure"] = True
+with Node(cluster, NodeConfig(node_id="n1", data_dir=sys.argv[1], **options), SQLService()) as node:
     print(node.bound_address, flush=True)
     sys.stdin.read()
 """

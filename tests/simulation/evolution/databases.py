@@ -221,6 +221,7 @@ class SQLiteCase(Case):
         self.is_harmless = self.change in HARMLESS
         old = _first_release(random, self.change)
         self._releases = old, new = old, _second_release(random, self.change, old)
+        self.edits_schema = old.tables != new.tables
         if old.commands["c0"] != new.commands.get("c0"):
             self.changed_command = "c0"
 

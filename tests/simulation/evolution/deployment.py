@@ -22,7 +22,7 @@ from enum import Enum, auto
 from random import Random
 from typing import NamedTuple
 
-from replog.errors import ApplicationOutdated, DeadlineExceeded, NodeStopped, ReplayDiverged, Unavailable
+from replog.errors import ApplicationOutdated, DeadlineExceeded, LocalFailure, NodeStopped, ReplayDiverged, Unavailable
 from replog.testing.mutants.planting import Edit, Mutant, planted
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.hosts import HOST
@@ -30,6 +30,7 @@ from replog.testing.shell.hosts import HOST
 FAILED = "the command failed"
 WORDS = ("", "a", "bc", "déf", "ghij")
 _TIMERS = {"tick_ms": 50, "heartbeat_ticks": 2, "election_timeout_ticks_min": 8, "election_timeout_ticks_max": 16}
+_EDITED_SCHEMA = "`schema` is not the one"
 _POLL_SECONDS = 0.3
 _SETTLE_SECONDS_MAX = 40
 _AFTER_REFUSAL_SECONDS = 4
@@ -68,6 +69,8 @@ class Case(ABC):
     is_harmless: bool
     changed_command: str | None = None
     """The command that must not be proposed while the releases are mixed."""
+    edits_schema = False
+    """Whether the new release has another SQL `schema`, which a stored database refuses."""
     may_misfit = False
     """Whether it has `spoil`, which sets or clears a value that the old release cannot encode."""
 
@@ -306,6 +309,9 @@ class Deployment:
 
     def _refusals(self):
         failures = {name: node.failure for name, node in self._cluster.nodes.items() if node.failure}
+        for name, node in self._cluster.nodes.items():  # a node that refuses a peer's snapshot waits for another
+            if self._case.edits_schema and _EDITED_SCHEMA in (reason := node.not_ready_reason() or ""):
+                failures.setdefault(name, LocalFailure(reason))
         return {**failures, **self._start_errors}
 
     def _count_divergences(self, names):
@@ -330,7 +336,7 @@ class Deployment:
             self._start_errors.pop(name, None)
             try:
                 await self._cluster.start(name)
-            except ApplicationOutdated as error:
+            except (ApplicationOutdated, LocalFailure) as error:
                 self._start_errors[name] = error
 
         await asyncio.gather(*map(start, names, self._plan.start_delays))
@@ -378,7 +384,8 @@ class Deployment:
 
     def _check_refusals(self):
         for name, error in self._refusals().items():
-            if self._case.is_harmless or not isinstance(error, ApplicationOutdated):
+            is_edit = self._case.edits_schema and _EDITED_SCHEMA in str(error)
+            if self._case.is_harmless or not (is_edit or isinstance(error, ApplicationOutdated)):
                 raise Violation(f"{name} stopped without cause: {error!r}") from error
             if "may not replay" in str(error):  # the node with the record has found the difference
                 if not self._differing:
@@ -408,7 +415,7 @@ class Deployment:
         await self._start(names, is_new=False)
         await self._expect([self._state], "by the old release")
 
-        if ending is not Ending.INCOMPATIBLE:
+        if ending is not Ending.INCOMPATIBLE and not self._case.edits_schema:
             await self._spoil(on=False)
             await self._halt(names)
             await self._start(names, is_new=True)
