@@ -335,11 +335,22 @@ class Deployment:
             (self._upgraded.add if is_new else self._upgraded.discard)(name)
             self._start_errors.pop(name, None)
             try:
-                await self._cluster.start(name)
+                await (self._start_edited(name) if is_new and self._case.edits_schema else self._cluster.start(name))
             except (ApplicationOutdated, LocalFailure) as error:
                 self._start_errors[name] = error
 
         await asyncio.gather(*map(start, names, self._plan.start_delays))
+
+    async def _start_edited(self, name):
+        """A start that needs a peer's snapshot does not return while the node refuses each one."""
+        start = asyncio.create_task(self._cluster.start(name))
+        while not (await asyncio.wait([start], timeout=_POLL_SECONDS))[0]:
+            if _EDITED_SCHEMA in str(refusal := self._refusals().get(name)):
+                self._cluster.kill(name)
+                start.cancel()
+                await asyncio.gather(start, return_exceptions=True)
+                raise refusal
+        start.result()
 
     async def _replace(self, names):
         await self._halt(names, self._plan.killed)
