@@ -22,13 +22,13 @@ def test_a_code_change_keeps_the_acknowledged_history_or_is_refused():
 
 @pytest.mark.long
 def test_code_changes_reach_every_kind_of_ending():
-    check_all(check_seed, (1, 2, 3, 14, 22, 26, 28, 49, 67))
+    check_all(check_seed, (1, 2, 3, 14, 22, 26, 28, 49, 116))
 
 
 @pytest.mark.long
 @pytest.mark.exhaustive
 def test_many_code_changes_keep_the_acknowledged_history_or_are_refused():
-    check_all(check_seed, range(51))
+    check_all(check_seed, (*range(51), 116))
 
 
 @pytest.mark.long
