@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import time
 from functools import partial
 from heapq import heapify, heappop, heappush
 from itertools import count
@@ -32,6 +31,7 @@ from replog.errors import (
     DiskFull,
     NotLeader,
     OutcomeUnknown,
+    PermissionDenied,
     ReplogError,
     SessionExpired,
     Unavailable,
@@ -76,12 +76,10 @@ class Attempts:
         self._connections = connections
         self._sessions = sessions
         self._read_target = read_target
-        self.unordered_sessions = SessionSource(time.monotonic)
-        """For the commands that bypass `pipeline`, whose own session would give them up."""
-        self._through_others = through_others
+        self.through_others = through_others
         self._calls = Tasks()
         self._deadlines = Deadlines()
-        self.pipeline = Pipeline(self._attempt, lambda: connections.get(tracker.current))
+        self.pipeline = Pipeline(self._attempt, lambda: connections.get(tracker.current), self._deadlines.add)
 
     def begin(self, call: Call, preferred: str = "") -> None:
         """Make the first attempt, immediately if a connection is open.
@@ -121,10 +119,13 @@ class Attempts:
         """Handle a failed attempt: wake or start the call's retry task, or fail the call."""
         if isinstance(error, OutcomeUnknown):
             call.maybe_appended = True
-        elif isinstance(error, DiskFull) and isinstance(call, PipelinedCall) and call.refuse_appends(error):
-            error = Busy(MISSING_PREDECESSOR, 0, 0)  # the rest is sent again at once, in its place
         is_out_of_order = isinstance(error, Busy) and error.what == MISSING_PREDECESSOR
         if isinstance(call, PipelinedCall):
+            if isinstance(error, DiskFull | PermissionDenied) and len(call.futures) > 1:
+                # The node has refused all commands for one of them, so each is sent by itself.
+                self.pipeline.failed(call, error)
+                self.pipeline.split(call, [range(at, at + 1) for at in range(len(call.futures))])
+                return
             if decide(error) is Retry.NO:  # the later batches need not be sent again for this
                 call.end(error)
                 return
@@ -136,7 +137,7 @@ class Attempts:
             call.end(error)
             return
         if isinstance(error, SessionExpired):
-            self._sessions.cluster_time = self.unordered_sessions.cluster_time = error.time
+            self._sessions.cluster_time = error.time
             if not call.renew_session():
                 call.end(error)
                 return
@@ -147,7 +148,7 @@ class Attempts:
                 self._read_target.failed(call.sent_to)
         elif isinstance(error, NotLeader):
             call.hinted = self._tracker.hinted(error.leader, error.address, by=call.sent_to)
-            may_hand_on = self._through_others or self._is_own_leader(error.leader)
+            may_hand_on = self.through_others or self._is_own_leader(error.leader)
             call.needs_forwarding = may_hand_on and error.leader is not None and not call.hinted
         else:
             call.hinted = is_out_of_order or isinstance(error, SessionExpired)
@@ -216,7 +217,7 @@ class Attempts:
                 call.open = False  # a caller who joined now would get only the remaining time
                 raise
             if call.size_bytes > _LARGE_BYTES and connection.is_to_follower:
-                call.needs_forwarding = self._through_others
+                call.needs_forwarding = self.through_others
             call.attempt = asyncio.get_running_loop().create_future()
             self._submit(call, connection)
             await call.attempt

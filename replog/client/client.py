@@ -141,6 +141,7 @@ class ReplogClient(ObjectAccess):
         self._open_proposals: dict[float | None, PipelinedCall | ShorterTimeout] = {}
         """The ways into the latest batch, by timeout. A command in an older one would overtake."""
         self._latest_proposal: PipelinedCall | None = None
+        self._for_renewals: ReplogClient | None = None
         self._replog_open_connects: dict[float | None, ConnectCall] = {}
         self._objects_ready = False
         self._spare_futures: list[asyncio.Future[bytes]] = []
@@ -183,49 +184,69 @@ class ReplogClient(ObjectAccess):
         if timeout is not None:
             check_seconds("timeout", timeout)
         call = self._open_proposals.get(timeout)
-        return await (call.add(command) if call is not None and call.open else self._propose_first(command, timeout))
+        if call is not None and call.open and not is_renewing.get():
+            return await call.add(command)
+        return await self._propose_first(command, timeout)
 
     def _replog_submit_within(self, command: bytes, timeout: float) -> asyncio.Future[bytes]:
         call = self._open_proposals.get(timeout)
-        return call.add(command) if call is not None and call.open else self._propose_first(command, timeout)
+        if call is not None and call.open and not is_renewing.get():
+            return call.add(command)
+        return self._propose_first(command, timeout)
 
     def submit(self, command: bytes) -> asyncio.Future[bytes]:
         """Start proposing `command`, and return a future for its result or error.
 
         This is cheaper than a task around `propose`; use it to keep thousands of commands in
-        flight. If the future is cancelled, the command may still be committed.
+        flight. If the future is cancelled, the command is not sent again. It may still be
+        committed, but not after a later one.
         """
         if type(command) is not bytes:
             if not isinstance(command, OrderedCommand):  # the `propose` of a subclass may pass one on
                 return asyncio.get_running_loop().create_task(self.propose(command))
             self._replog_require_order(command.filler)
         call = self._open_proposals.get(None)
-        return call.add(command) if call is not None and call.open else self._propose_first(command, None)
+        if call is not None and call.open and not is_renewing.get():
+            return call.add(command)
+        return self._propose_first(command, None)
 
     def _propose_first(self, command: bytes, timeout: float | None) -> asyncio.Future[bytes]:
         """Add the first command with this timeout to the latest batch, or else start a batch."""
         self._enter()
         seconds = self._timeout if timeout is None else timeout
-        if self._is_limited_to_one_batch and not is_renewing.get():
+        client = self._renewals_client() if is_renewing.get() else self
+        return client._propose_behind_others(command, timeout, seconds)
+
+    def _renewals_client(self) -> ReplogClient:
+        """A client with its own session and connections, so that a full link delays no renewal."""
+        if self._attempts.closed:
+            return self  # which fails the command
+        if self._for_renewals is None:
+            tracker, attempts = self._leader_tracker, self._attempts
+            self._for_renewals = other = ReplogClient(
+                [*dict.fromkeys([tracker.current, *tracker.configured])],
+                through_others=attempts.through_others,
+                tls=self._tls or "",
+            )
+            other._enter()
+            self._connections.lend_settings_to(other._connections)
+        return self._for_renewals
+
+    def _propose_behind_others(self, command: bytes, timeout: float | None, seconds: float) -> asyncio.Future[bytes]:
+        if self._is_limited_to_one_batch:
             return self._propose_alone(command, timeout, seconds)
-        # A full disk refuses a whole batch for one of its writes, and must still accept a renewal.
-        latest, is_renewal = self._latest_proposal, is_renewing.get()
-        if latest is not None and latest.open and seconds <= latest.timeout and not is_renewal:
+        latest = self._latest_proposal
+        if latest is not None and latest.open and seconds <= latest.timeout:
             shorter = self._open_proposals[timeout] = ShorterTimeout(latest, seconds)
             return shorter.add(command)
-        call: ProposeCall
-        if is_renewal and (self._attempts.pipeline.waiting_parts or self._is_limited_to_one_batch):
-            numbers = NumberedBatch(self._attempts.unordered_sessions)
-            call = ProposeCall(numbers, timeout=seconds, on_failure=self._attempts.on_failure)
-        else:
-            call = self._new_batch(seconds)
-            self._open_proposals, self._latest_proposal = {timeout: call}, None if is_renewal else call
+        call = self._latest_proposal = self._new_batch(seconds)
+        self._open_proposals = {timeout: call}
         future = call.add(command)
         self._attempts.begin(call)
         return future
 
     def _propose_alone(self, command: bytes, timeout: float | None, seconds: float) -> asyncio.Future[bytes]:
-        """As `_propose_first`, while only one batch may be in flight. See `PipelinedCall.filler`.
+        """The same while only one batch may be in flight. See `PipelinedCall.filler`.
 
         The latest batch collects commands until it is sent, so each has a timer of its own.
         """
@@ -274,6 +295,10 @@ class ReplogClient(ObjectAccess):
     def _replog_submit_many(self, commands: list[bytes], seconds: float) -> asyncio.Future[list[Result]]:
         """Start `propose_many`. The list must not change or be empty."""
         self._enter()
+        client = self._renewals_client() if is_renewing.get() else self
+        return client._submit_parts(commands, seconds)
+
+    def _submit_parts(self, commands: list[bytes], seconds: float) -> asyncio.Future[list[Result]]:
         calls, largest_bytes = list[PipelinedCall](), max(map(len, commands))
         for part in in_parts(commands):
             call = self._new_batch(seconds)
@@ -295,7 +320,10 @@ class ReplogClient(ObjectAccess):
         call.on_behalf_of = on_behalf_of.get()
         future = call.add_whole(list(commands))
         self._attempts.begin(call)
-        return await future
+        try:
+            return await future
+        finally:
+            call.give_up("the caller stopped waiting", Unavailable)
 
     async def query(
         self,
@@ -460,6 +488,8 @@ class ReplogClient(ObjectAccess):
             return  # it never connected, or its tasks ended with their loop
         await self._attempts.close()
         await self._connections.close()
+        if self._for_renewals is not None:
+            await self._for_renewals.close()
 
     async def __aenter__(self) -> Self:
         return self

@@ -85,6 +85,7 @@ class Connections:
         self._is_closed = False
         self._refresh = Refresh(self._stay_in_touch)
         self._stalls: StallWatch | None = None
+        self._for_renewals: Connections | None = None
 
     def stalls(self) -> StallWatch | None:
         """None if the client is closed, or is to stay with one node."""
@@ -270,6 +271,15 @@ class Connections:
         """This client forwards for `node`, and learns the leader from it."""
         self.own_node, self.own_welcome = node, welcome
 
+    def lend_settings_to(self, other: Connections) -> None:
+        """Make the connections of a client for renewals like these, and keep them informed."""
+        other._cluster_id, other._follow_leader, other.context = self._cluster_id, self._follow_leader, self.context
+        other.forwards_for, other.objection, other.is_wanted = self.forwards_for, self.objection, self.is_wanted
+        other.own_node, other.own_welcome = self.own_node, self.own_welcome
+        self._for_renewals = other
+        if self.own_welcome is not None:
+            other.follow_own_node()
+
     def follow_own_node(self) -> None:
         """Take the leader and the membership from the node that forwards through this client."""
         assert self.own_welcome is not None
@@ -279,6 +289,8 @@ class Connections:
         self._tracker.observe(welcome)
         self._tell_of_silent_nodes(welcome)
         self._move_to_leader(welcome)
+        if self._for_renewals is not None:
+            self._for_renewals.follow_own_node()
 
     def _take_welcome(self, welcome: pb.Welcome) -> None:
         self.checks_order = welcome.checks_order

@@ -5,6 +5,9 @@ A leader refuses a batch whose predecessor is not in its log (`replog.replica.se
 no loss or delay can reorder them. This module keeps those refusals rare, in the way of go-back-N:
 only the oldest batch retries by itself, and the others follow each of its attempts.
 
+A command whose caller has given up is not sent again. If it may be in a log already, its batch is
+split around it, so that the other commands keep their numbers.
+
 Before cluster version 16, a leader does not make that check. A client that needs its order there,
 as the event log does, has a window of one batch (`PipelinedCall.filler`).
 """
@@ -13,26 +16,25 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Iterator
-from itertools import compress, count
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Iterator, Sequence
+from contextvars import Context
+from itertools import groupby
+from typing import TYPE_CHECKING, Any, Final
 
 from replog.client.call import OnFailure
-from replog.client.futures import set_error
 from replog.client.requests import ProposeCall
 from replog.client.sessions import NumberedBatch
 from replog.errors import (
     Busy,
     ClientClosed,
     DeadlineExceeded,
-    DiskFull,
     OutcomeUnknown,
     ReplogError,
     SessionExpired,
     Unavailable,
 )
 from replog.rpc import client_pb2 as pb
-from replog.types import MISSING_PREDECESSOR, OrderedCommand
+from replog.types import MISSING_PREDECESSOR
 
 if TYPE_CHECKING:
     from replog.client.connection import NodeConnection
@@ -43,6 +45,8 @@ _WINDOW_AFTER_FAILURE: Final = 8
 Otherwise each refusal under backpressure would send the whole backlog again.
 """
 _ROUNDS_BETWEEN_QUESTIONS: Final = 64
+_SWEEP_SECONDS: Final = 0.25
+"""While no batch succeeds, the abandoned commands are dropped this often."""
 OPEN_PART: Final = 1 / 1000
 """Under backpressure, a waiting batch takes more commands for this part of their timeout."""
 
@@ -86,8 +90,8 @@ class PipelinedCall(ProposeCall):
         if self.filler is not None and self.maybe_appended and self.whole is None:
             pairs = zip(self.items, self.futures, strict=True)
             self.items = [self.filler if future.done() else item for item, future in pairs]
-        elif (self.is_overdue or self.filler is not None) and not self.maybe_appended:
-            self.drop_abandoned()
+        else:
+            self.end_abandoned()
         return not self.over and super().fits(welcome)
 
     def fill(self, request: pb.Request) -> None:
@@ -118,22 +122,45 @@ class PipelinedCall(ProposeCall):
             self.last_error = Unavailable(f"an earlier command waits: {cause}") if _is_doubt(cause) else cause
         return super().error_of_giving_up(reason, error)
 
-    def refuse_appends(self, error: DiskFull) -> bool:
-        """Fail each `OrderedCommand`, and return whether other commands are left to send again.
+    def end_abandoned(self) -> None:
+        """Stop keeping and sending the commands whose callers have stopped waiting."""
+        assert self.pipeline is not None
+        if self.filler is not None and (self.maybe_appended or self.in_flight):
+            return  # its numbers must be used up, since no leader can be told to skip them
+        futures: Sequence[asyncio.Future[Any]] = self.futures if self.whole is None else [self.whole]
+        if not any(map(asyncio.Future.done, futures)):
+            return
+        if all(map(asyncio.Future.done, futures)):
+            self.end(Unavailable("the caller has stopped waiting"))
+        elif not (self.maybe_appended or self.in_flight):
+            self.drop_abandoned()
+        elif not self.in_flight:
+            self.pipeline.split(self, _awaited_runs(self.futures))
 
-        A full disk refuses a whole batch for one append, and would accept a consumer's commit.
-        """
-        appends = [isinstance(each, OrderedCommand) for each in self.items]
-        if self.whole is not None or self.maybe_appended or all(appends) or not any(appends):
-            return False
-        for future in compress(self.futures, appends):
-            set_error(future, error)
-        return self._keep(lambda item, _: not isinstance(item, OrderedCommand))
+    def divide(self, runs: Sequence[range]) -> list[PipelinedCall]:
+        """Return a batch for each of `runs` of the commands, which this one gives up."""
+        if self.maybe_appended:
+            self._numbers.abandon()
+        parts = []
+        for run, numbers in zip(runs, self._numbers.divide(runs), strict=True):
+            part = PipelinedCall(numbers, timeout=self.timeout, on_failure=self._on_failure)
+            part.items, part.futures = self.items[run.start : run.stop], self.futures[run.start : run.stop]
+            part.size_bytes, part.deadline, part.open = sum(map(len, part.items)), self.deadline, False
+            part.maybe_appended, part.needs_forwarding = self.maybe_appended, self.needs_forwarding
+            part.filler = self.filler
+            parts.append(part)
+        # The timers of shorter timeouts go on, and cannot know whether a part has been sent.
+        self.timers, self.maybe_appended = None, True
+        return parts
 
     def client_closed(self) -> None:
         if self.filler is not None and not self.round:  # it has waited for an earlier batch
             self.end(ClientClosed())
         super().client_closed()
+
+    def finish_unanswered(self) -> None:
+        """End without an outcome for the callers, who now wait for the parts from `divide`."""
+        self._finish()
 
     def _finish(self) -> None:
         super()._finish()
@@ -142,6 +169,16 @@ class PipelinedCall(ProposeCall):
         if (pipeline := self.pipeline) is not None:
             self.pipeline = None
             pipeline.remove(self)
+
+
+def _awaited_runs(futures: Sequence[asyncio.Future[bytes]]) -> list[range]:
+    runs, start = [], 0
+    for is_done, run in groupby(futures, asyncio.Future.done):
+        stop = start + len([*run])
+        if not is_done:
+            runs.append(range(start, stop))
+        start = stop
+    return runs
 
 
 def _is_doubt(error: ReplogError) -> bool:
@@ -156,21 +193,24 @@ class Pipeline:
     """
 
     def __init__(
-        self, begin: Callable[[PipelinedCall], None], leader_connection: Callable[[], NodeConnection | None]
+        self,
+        begin: Callable[[PipelinedCall], None],
+        leader_connection: Callable[[], NodeConnection | None],
+        watch_deadline: Callable[[PipelinedCall], None],
     ) -> None:
         """`begin` starts the attempts of the oldest batch, and reports each one to `submit`."""
-        self._begin, self._leader_connection = begin, leader_connection
+        self._begin, self._leader_connection, self._watch_deadline = begin, leader_connection, watch_deadline
         self._first: PipelinedCall | None = None
         self._last: PipelinedCall | None = None
         self._unsent: PipelinedCall | None = None
         self._connection: NodeConnection | None = None
-        self._ranks = count()
         self._window = math.inf
         self._has_backpressure = False
-        self.waiting_parts = 0
-        """The number of batches with `is_part`. Those behind them may wait for a long time."""
         self._is_advancing_later = False
         self._drained: asyncio.Event | None = None
+        self._sweep_timer: asyncio.TimerHandle | None = None
+        self._has_progressed = False
+        """A batch has succeeded since the last sweep."""
         self.round = 0
         """Counts the attempts of the oldest batches."""
         self.last_error: ReplogError | None = None
@@ -195,20 +235,19 @@ class Pipeline:
 
     def add(self, call: PipelinedCall) -> None:
         """Queue a new batch, and send it now if all earlier ones are in flight."""
-        call.pipeline, call.rank, last = self, next(self._ranks), self._last
-        self._last, self.waiting_parts = call, self.waiting_parts + call.is_part
+        call.pipeline, last, self._last = self, self._last, call
+        if self._sweep_timer is None:
+            self._sweep_later()
         if last is None:
             self._first = self._unsent = call
             self.last_error, self._window, self._has_backpressure = None, math.inf, False
             self._begin(call)
             return
-        last.open, last.following, call.previous = False, call, last
+        last.open, last.following, call.previous, call.rank = False, call, last, last.rank + 1
         if self._unsent is None:
             self._unsent = call
             self._advance()
-        if self.waiting_parts and call.filler is None:
-            call.open = False  # a renewal must not join it
-        elif not call.is_submitted and call.filler is None:
+        if not call.is_submitted and call.filler is None:
             seconds = min(call.timeout, 10) * OPEN_PART if self._has_backpressure else 0
             asyncio.get_running_loop().call_later(seconds, _close, call)
 
@@ -235,7 +274,7 @@ class Pipeline:
         return False
 
     def succeeded(self) -> None:
-        self.last_error = None
+        self.last_error, self._has_progressed = None, True
         self._window += 1
 
     def failed(self, call: PipelinedCall, error: ReplogError) -> bool:
@@ -250,10 +289,40 @@ class Pipeline:
         self._advance_later()
         return False
 
+    def split(self, call: PipelinedCall, runs: Sequence[range]) -> None:
+        """Replace a batch that is not in flight by one for each of `runs` of its commands."""
+        if self._unsent is None or call.rank < self._unsent.rank:
+            self._unsent = call
+        last, following = call, call.following
+        for part in (parts := call.divide(runs)):
+            part.pipeline, part.previous, last.following, last = self, last, part, part
+        last.following = following
+        if following is None:
+            self._last = last
+        else:
+            following.previous = last
+        for rank, each in enumerate(self):
+            each.rank = rank
+        for part in parts:
+            self._watch_deadline(part)
+        call.finish_unanswered()
+
+    def _sweep_later(self) -> None:
+        self._sweep_timer = asyncio.get_running_loop().call_later(_SWEEP_SECONDS, self._sweep, context=Context())
+
+    def _sweep(self) -> None:
+        """A callback on each caller's future would cost more than the rest of its command."""
+        if not self._has_progressed:
+            for call in [*self]:
+                if not call.over:
+                    call.end_abandoned()
+        self._sweep_timer, self._has_progressed = None, False
+        if self:
+            self._sweep_later()
+
     def remove(self, call: PipelinedCall) -> None:
         previous, following = call.previous, call.following
         call.previous = call.following = None
-        self.waiting_parts -= call.is_part
         if previous is None:
             self._first = following
         else:

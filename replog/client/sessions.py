@@ -7,7 +7,7 @@ recognizes the number and returns the original result.
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from replog.rpc import client_pb2 as pb
@@ -60,6 +60,10 @@ class ClientSession:
         """Mark the batch that starts at `first` as no longer awaited."""
         self._unsettled.pop(first, None)
 
+    def divide(self, first: int, parts: Iterable[int]) -> None:
+        """Await the batches that start at `parts`, instead of the one that starts at `first`."""
+        self._unsettled = dict.fromkeys(sorted({*self._unsettled} - {first} | {*parts}))
+
 
 class SessionSource:
     """The client's current session, which is replaced when it is too old."""
@@ -84,6 +88,11 @@ class SessionSource:
         ):
             session = self._present = ClientSession(2**63 | self._new_id(), self.cluster_time, now)
         return session, session.take(count, now)
+
+    @property
+    def has_abandoned(self) -> bool:
+        """Whether a command that was given up could still take effect."""
+        return self._present is not None and bool(self._present.abandoned)
 
     def leave(self, session: ClientSession) -> None:
         """Abandon a session that the cluster has expired."""
@@ -152,6 +161,16 @@ class NumberedBatch:
             session.is_open = True
             if session.abandoned < self._first:
                 session.abandoned = 0
+
+    def divide(self, runs: Sequence[range]) -> list[NumberedBatch]:
+        """Hand the numbers of `runs` of the unanswered commands to new batches, and keep none."""
+        parts = [NumberedBatch(self._sessions) for _ in runs]
+        if (session := self._session) is not None:
+            for part, run in zip(parts, runs, strict=True):
+                part._session, part._first = session, self._first + self._answered + run.start
+            session.divide(self._first, (part._first for part in parts))
+            self._session = None
+        return parts
 
     def renew(self) -> bool:
         """Drop the numbers of an expired session. Returns False if they are not this client's."""

@@ -36,6 +36,6 @@ class ShorterTimeout:
         error = call.error_of_giving_up(f"no answer within {self._timeout:.3f} s", DeadlineExceeded)
         for future in self._futures:
             set_error(future, error)
-        call.is_overdue = True  # so that it drops these commands unless they may have been appended
+        call.is_overdue = True
         if call.filler is not None and not (call.in_flight or call.maybe_appended):
             call.drop_abandoned()  # the batch has no deadline that would free them

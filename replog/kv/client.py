@@ -43,6 +43,7 @@ from replog.kv.commands import (
     Transaction,
 )
 from replog.service.check import ExpectedService
+from replog.service.leases.renewals import renewing
 from replog.statemachine.kinds import MachineKind
 from replog.types import CommandError
 from replog.validation.arguments import NUMBER_MAX, WrongArgument, check_bytes, check_number, check_sequence, check_type
@@ -178,6 +179,9 @@ class KeyValueClient:
         payload = commands.encode_checked(command)
         if not self._replog_is_checked:
             timeout = await self._replog_check(timeout)
+        if type(command) is Renew:
+            with renewing():
+                return commands.decode_answer(await self.client.propose(payload, timeout=timeout))
         return commands.decode_answer(await self.client.propose(payload, timeout=timeout))
 
     # -- leases -----------------------------------------------------------------------------------
@@ -190,7 +194,10 @@ class KeyValueClient:
         return lease
 
     async def renew(self, lease: int, *, timeout: float | None = None) -> bool:
-        """Reset a lease to its full TTL. Returns False if the lease no longer exists."""
+        """Reset a lease to its full TTL. Returns False if the lease no longer exists.
+
+        A renewal does not wait for this client's other commands.
+        """
         _check_lease(lease)
         return _result(await self.ask(Renew(lease), timeout=timeout), Leased).ttl > 0
 

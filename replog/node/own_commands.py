@@ -34,6 +34,7 @@ from replog.types import NO_NUMBERS, CommandError, Numbers, Refusal
 
 _POLL_SECONDS: Final = 0.002
 """A leader that steps down returns its commands in the same turn, but after a write to its disk."""
+_WAITING_KEPT: Final = 8
 
 
 class Forwarding(Protocol):
@@ -119,6 +120,7 @@ class OwnCommands:
         self._refused: deque[_Request] = deque()
         """The replica has refused these, because it does not lead or is handing over."""
         self._waiting: deque[_Request] = deque()
+        self._waiting_max = _WAITING_KEPT
         self._passing_on: asyncio.Task[None] | None = None
         self._is_forwarding = False
         """The latest commands went to the forwarding client, and not to the inbox."""
@@ -133,7 +135,7 @@ class OwnCommands:
         if self._may_forward_now(owner) and not on_behalf_of.get():
             assert self._forwarding.client is not None
             return self._forwarding.client.submit(command)  # in a batch with those of other callers
-        if is_renewing.get() and not self._is_forwarding and _leads(owner):
+        if is_renewing.get() and _leads(owner):
             return owner.inbox.add(bytes(command))
         return self._start(owner, [command], is_single=True)
 
@@ -145,15 +147,24 @@ class OwnCommands:
 
     def _start(self, owner: Owner, commands: list[bytes], *, is_single: bool) -> asyncio.Future[Any]:
         request = _Request(commands, asyncio.get_running_loop().create_future(), self._take_back, is_single=is_single)
-        if self._may_forward_now(owner):
-            assert self._forwarding.client is not None
-            _forward(request, self._forwarding.client)
+        client, is_renewal = self._forwarding.client, is_renewing.get()
+        if is_renewal and _leads(owner):
+            request.enter(owner.inbox)
+        elif client is not None and (self._forwarding.may_forward if is_renewal else self._may_forward_now(owner)):
+            _forward(request, client)
         elif self._passing_on is None and not self._is_forwarding and _leads(owner) and not owner.inbox.is_full:
             request.enter(owner.inbox)
         else:
             self._waiting.append(request)
+            self._drop_abandoned()
             self._begin_passing_on()
         return request.future
+
+    def _drop_abandoned(self) -> None:
+        """Keep the memory in an outage proportional to the callers that still wait."""
+        if len(self._waiting) >= self._waiting_max:
+            self._waiting = deque(each for each in self._waiting if not each.done())
+            self._waiting_max = 2 * len(self._waiting) + _WAITING_KEPT
 
     def _may_forward_now(self, owner: Owner) -> bool:
         return self._is_forwarding and self._passing_on is None and self._forwarding.may_forward and not _leads(owner)
@@ -242,8 +253,14 @@ class OwnCommands:
                     _forward(queue.popleft(), client)
 
     async def _pass_to_inbox(self, owner: Owner) -> None:
-        if self._is_forwarding and (client := self._forwarding.client) is not None and client._attempts.pipeline:
+        client = self._forwarding.client
+        if self._is_forwarding and client is not None and client._attempts.pipeline:
             await client._attempts.pipeline.until_drained()
+            return
+        if self._is_forwarding and client is not None and client._sessions.has_abandoned:
+            # A command that was given up may be on its way to a node that leads again later. Only
+            # a later command of its own session makes every leader skip it.
+            _forward(self._waiting.popleft(), client)
             return
         self._is_forwarding = False
         while self._waiting and not owner.inbox.is_full:
@@ -304,11 +321,14 @@ def _has_own_commands(owner: Owner) -> bool:
 def _forward(request: _Request, client: ReplogClient) -> None:
     if request.done():
         return
+    forwarded: asyncio.Future[Any]
     if request.is_single and not request.context.get(on_behalf_of, ""):
-        request.context.run(client.submit, request.commands[0]).add_done_callback(request.take_outcome)
+        forwarded = request.context.run(client.submit, request.commands[0])
+        forwarded.add_done_callback(request.take_outcome)
     else:
         forwarded = request.context.run(client._replog_submit_many, list(request.commands), client.timeout)
         forwarded.add_done_callback(partial(_take_results, request))
+    request.future.add_done_callback(lambda _: forwarded.cancel())  # the client then stops sending it
 
 
 def _take_results(request: _Request, forwarded: asyncio.Future[list[Result]]) -> None:

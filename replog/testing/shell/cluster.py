@@ -74,10 +74,12 @@ class VirtualNode(Node):
             if not future.done():
                 future.set_exception(self._was_killed())
         # The forwarder retries such a call in its caller's context, which the crash does not stop.
-        if (forwarder := self._group.writes._client) is not None:
+        forwarder = self._group.writes._client
+        while forwarder is not None:
             forwarder._attempts.closed = True
             for retry in forwarder._attempts._calls:
                 retry.cancel()
+            forwarder = forwarder._for_renewals
 
     def _was_killed(self) -> NodeStopped:
         return NodeStopped(f"the process of {self.config.node_id} was killed")

@@ -25,6 +25,7 @@ from replog.kv.steps import draining, merge_sort
 from replog.net.streams import Refused, Stream
 from replog.node.driver.waiters import error_of
 from replog.rpc.etcd import api_pb2 as pb
+from replog.service.leases.renewals import renewing
 
 _RENEWALS_MAX: Final = 512
 """Pending renewals per stream at which reading pauses (backpressure)."""
@@ -67,7 +68,8 @@ class LeaseService(Handlers):
     async def _renew(self, stream: Stream, leases: list[int]) -> None:
         api = self._api
         commands = [encode_command(Renew(lease)) for lease in leases]
-        results = await api.node.propose_many(commands, timeout=api.request_seconds_max)
+        with renewing():
+            results = await api.node.propose_many(commands, timeout=api.request_seconds_max)
         answers = []
         for result in results:
             if not isinstance(result, bytes):
