@@ -330,11 +330,13 @@ class RaftCore:
         return transfer.best_target(self._s, among)
 
     def preference(self, node: NodeId) -> int:
-        """How much `node` is preferred as the next leader: its priority, or -1 if it is stuck."""
+        """How much `node` is preferred as the next leader: its priority, or -2 if it is stuck."""
         return transfer.preference(self._s, node)
 
     def set_priorities(self, priorities: Mapping[NodeId, int]) -> None:
         """Name the voters that could lead promptly and have a priority. All others have 0.
+
+        A voter that must first apply a long backlog has -1.
 
         Priorities choose the `successor`, and order the first attempts after a leader's failure.
         """

@@ -221,6 +221,7 @@ class LeaderPriority(PeerMessage, frozen=True, kw_only=True):
     """The sender's priority, or 0 if it cannot lead (`replog.replica.peers.priorities`)."""
 
     priority: int
+    has_backlog: bool = False
 
 
 class MemberIntent(PeerMessage, frozen=True, kw_only=True):

@@ -160,7 +160,7 @@ class Replica:
         self.rollout = Rollout(context, state, self._proposals)
         self.read_rounds = ReadRounds(core, state, peers.admission)
         self._preferred_leader = PreferredLeader(context, peers.newcomer, may_request=self._may_ask_to_lead)
-        self._priorities = Priorities(context, is_fit=self._is_fit_to_lead)
+        self._priorities = Priorities(context, self.state.applier, is_fit=self._is_fit_to_lead)
         if application.start.problem:
             self.repairs.report(RepairKind.STATE_REBUILT, f"{application.start.problem}.")
 
@@ -361,7 +361,7 @@ class Replica:
                 if self.corruption.files is not None:
                     yield from self.corruption.files.receive(message)
             case LeaderPriority():
-                self._priorities.receive(message.source, message.priority)
+                self._priorities.receive(message.source, message.priority, has_backlog=message.has_backlog)
             case LeadershipRequest():
                 self._priorities.receive(message.source, message.priority)  # older releases announce no other
                 self._preferred_leader.receive(message)
@@ -417,6 +417,8 @@ class Replica:
         core.set_stuck_voters(stuck, full=self.space.low_nodes() if stuck else ())
         if self.corruption.files is not None:
             yield from self.corruption.files.tick(inputs)
+        if state.applier.unapplied_entries:
+            self._priorities.watch_backlog()
         yield from self._agenda.on_tick.run(inputs)
         core.fresh_tick(self.applied_index)  # prunes completed rounds
         if not self._wants_commits:

@@ -423,10 +423,12 @@ class StandbyAccepted(_message.Message):
     def __init__(self) -> None: ...
 
 class LeaderPriority(_message.Message):
-    __slots__ = ("priority",)
+    __slots__ = ("priority", "has_backlog")
     PRIORITY_FIELD_NUMBER: _ClassVar[int]
+    HAS_BACKLOG_FIELD_NUMBER: _ClassVar[int]
     priority: int
-    def __init__(self, priority: _Optional[int] = ...) -> None: ...
+    has_backlog: bool
+    def __init__(self, priority: _Optional[int] = ..., has_backlog: bool = ...) -> None: ...
 
 class LeadershipRequest(_message.Message):
     __slots__ = ("priority",)

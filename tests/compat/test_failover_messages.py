@@ -37,6 +37,9 @@ def envelope(message):
             MemberIntent(**HEAD, expected_size=5, is_stopping=True), envelope, "1209 0803 920204 0805 1001", id="intent"
         ),
         pytest.param(LeaderPriority(**HEAD, priority=7), envelope, "1207 0803 a20202 0807", id="priority"),
+        pytest.param(
+            LeaderPriority(**HEAD, priority=0, has_backlog=True), envelope, "1207 0803 a20202 1001", id="backlog"
+        ),
         pytest.param(StandbyAccepted(**HEAD), envelope, "1205 0803 9a0200", id="standby"),
     ],
 )

@@ -41,7 +41,7 @@ def ask(state: State, target: NodeId | None) -> None:
 
 def preference(state: State, node: NodeId) -> int:
     """See `RaftCore.preference`."""
-    return -1 if node in state.stuck_voters else state.priorities.get(node, 0)
+    return -2 if node in state.stuck_voters else state.priorities.get(node, 0)
 
 
 def best_target(state: State, among: Collection[NodeId] | None = None) -> NodeId | None:
