@@ -17,7 +17,7 @@ class Echo(replog.StateMachine):
 async def main():
     with socket.create_server(("127.0.0.1", 0)) as probe:
         address = f"127.0.0.1:{probe.getsockname()[1]}"
-    config = replog.NodeConfig(node_id="n1", data_dir=sys.argv[1], bind_address=address)
+    config = replog.NodeConfig(node_id="n1", data_dir=sys.argv[1], bind_address=address, insecure=True)
     cluster = replog.ClusterConfig(initial_members={"n1": address})
     async with replog.Node(cluster, config, Echo()) as node:
         await node.propose(b"first")

@@ -423,7 +423,8 @@ def outcomes(version, *, restores=False):
         return ObjectMachine(objects(), announced=True)
 
     # The other limits of the sessions only say when a leader writes an entry.
-    limits = {name: value for name, value in Limits()._asdict().items() if not name.startswith("unrecorded_")}
+    of_leaders = ("unrecorded_", "keys")
+    limits = {name: value for name, value in Limits()._asdict().items() if not name.startswith(of_leaders)}
     found = {
         "key-value": replay(KeyValueStore, key_value_log(), key_value_state, version, restores=restores),
         "objects": replay(
