@@ -20,6 +20,7 @@ from replog.objects.execution.foreign_commands import NOT_ANNOUNCED, UPGRADE_PEN
 from replog.objects.moments import NEEDS_CLOCK
 from replog.objects.results import decode_with_gaps
 from replog.service.check import ExpectedService
+from replog.service.leases.renewals import is_renewing, renewing
 from replog.service.requests import Requests
 from replog.statemachine.kinds import MachineKind
 from replog.types import Consistency, LogIndex
@@ -63,6 +64,9 @@ class Caller:
     async def call(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
         """See `ObjectAccess.call`."""
         known = _method(method, "command", "read")
+        if known.renews and not is_renewing.get():
+            with renewing():
+                return await self.call(method, *args, **kwargs)
         access, payload, timeout = self._access, known.encode_exact(*args, **kwargs), self._timeout
         if not access._objects_ready:
             timeout = await access._replog_prepare_call(timeout)

@@ -37,6 +37,7 @@ from replog.errors import WrongClass
 _F = TypeVar("_F", bound=Callable[..., Any])
 MARK: Final = "__replog__"
 """The attribute of a method that holds its `Exported`."""
+RENEWS: Final = "_replog_renews"
 NEEDS_VERSION_4: Final = "_replog_needs_version_4"
 HOW_TO_REFER: Final = (
     "To use another object, keep it in an attribute of its own, and give both to the node:"
@@ -253,6 +254,12 @@ def query(function: _F, /) -> _F:
     """Mark a method that reads the state without changing it. Call it with `Node.read`."""
     _check_method("query", function)
     setattr(function, MARK, Exported("query", function))
+    return function
+
+
+def renews(function: _F, /) -> _F:
+    """Mark a built-in command that extends a lease, so that it waits for no other command."""
+    setattr(function, RENEWS, True)
     return function
 
 

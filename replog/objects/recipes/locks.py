@@ -19,7 +19,7 @@ import msgspec
 
 from replog.objects.recipes.expiries import Expiries
 from replog.objects.recipes.wakeups import keyed, notify
-from replog.objects.replicated import Replicated, command, query, since_version_4
+from replog.objects.replicated import Replicated, command, query, renews, since_version_4
 from replog.validation.arguments import WrongArgument
 
 LOCKS_NAME: Final = "replog_locks"
@@ -113,6 +113,7 @@ class Locks(Replicated):
         return contender.token
 
     @command(undo=False, frees_space=True)
+    @renews
     def renew(self, name: str, owner: str, ttl_ms: int) -> bool:
         """Extend a held lock to `ttl_ms` from now. Returns False if `owner` does not hold it."""
         if not self.token(name, owner) or owner not in self.queues[name].places:

@@ -18,7 +18,7 @@ from replog.objects.interface import ObjectCalls
 from replog.objects.recipes.expiries import Expiries
 from replog.objects.recipes.locks import TTL_MS_MAX, check_ttl
 from replog.objects.recipes.retry import RESPONSE_SECONDS, call_with_retries
-from replog.objects.replicated import Replicated, command, query, since_version_4
+from replog.objects.replicated import Replicated, command, query, renews, since_version_4
 from replog.objects.rollback.copying import Copier
 from replog.service.leases.blocks import Blocks
 from replog.service.leases.keeper import Lease, LeaseKeeper
@@ -131,6 +131,7 @@ class Queue(Replicated, Generic[_T]):
         return job
 
     @command(undo=False, frees_space=True)
+    @renews
     def extend(self, number: int, attempt: int, ttl_ms: int) -> bool:
         """Extend a claim to `ttl_ms` from now. Returns False if this attempt no longer holds it."""
         if not 0 < ttl_ms <= TTL_MS_MAX:

@@ -8,6 +8,8 @@ import pytest
 
 from replog.errors import DiskFull, ReplogError, Unavailable
 from replog.kv import KeyValueClient, KeyValueStore
+from replog.objects import Queue
+from replog.testing import virtual_time
 from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import VirtualCluster, run
 from tests.simulation.clients.test_pipelining import Deletes, applied, caller_of
@@ -43,6 +45,22 @@ async def renewals_during_an_import(*, in_one_call):
 @pytest.mark.parametrize("in_one_call", [True, False])
 def test_a_programs_own_renewals_do_not_wait_on_a_full_connection(in_one_call):
     run(renewals_during_an_import(in_one_call=in_one_call), seed=1)
+
+
+@virtual_time
+async def test_a_program_extends_its_claim_on_a_full_connection():
+    jobs = Queue[bytes]()
+    async with VirtualCluster(Queue[bytes], count=1) as cluster, cluster.client(timeout=120) as client:
+        await client.call(jobs.put, b"job")
+        for connection in cluster.network.connections():
+            connection.change(bytes_per_second=100_000)
+        importing = asyncio.gather(*(client.call(jobs.put, bytes(10_000)) for _ in range(100)))
+        await asyncio.sleep(0.1)
+
+        async with asyncio.timeout(1):
+            assert await client.call(jobs.extend, 1, 1, 1000) is False  # nobody has claimed it
+
+        await importing
 
 
 async def callers_that_give_up(kind, seed):
