@@ -32,10 +32,8 @@ class Flags(replog.Replicated):
 name, port, *members = sys.argv[1:]
 addresses = dict(member.split("=") for member in members)
 flags, app = Flags(), FastAPI()
-cluster = replog.ClusterConfig(cluster_id="flags", initial_members=addresses)
-# `insecure` lets every process on this machine in. In production, pass `certificates` instead.
 config = replog.NodeConfig(node_id=name, data_dir=name, bind_address=addresses[name], insecure=True)
-node = replog.Node(cluster, config, flags)
+node = replog.Node(replog.ClusterConfig(cluster_id="flags", initial_members=addresses), config, flags)
 PAGE = "<pre id=now></pre><script>new EventSource('live').onmessage = event => now.textContent = event.data</script>"
 app.get("/")(lambda: HTMLResponse(PAGE))
 

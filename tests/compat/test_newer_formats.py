@@ -33,7 +33,8 @@ U16 = NEWER.to_bytes(2, "little")
 
 def config_of(directory):
     """With such short ticks, a slow sync in a thread would count as a stalled disk."""
-    return NodeConfig(node_id="n1", data_dir=directory, preallocate=False, segment_bytes_max=4096, sync_mode="inline")
+    settings = {"preallocate": False, "segment_bytes_max": 4096, "sync_mode": "inline", "insecure": True}
+    return NodeConfig(node_id="n1", data_dir=directory, **settings)
 
 
 async def write(directory, make):

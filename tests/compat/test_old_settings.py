@@ -98,6 +98,7 @@ def one_node(tmp_path):
         "REPLOG_NODE_ID": "n1",
         "REPLOG_DATA_DIR": str(tmp_path / "n1"),
         "REPLOG_INITIAL_MEMBERS": f"n1=127.0.0.1:{free_ports(1)[0]}",
+        "REPLOG_INSECURE": "true",
     }
 
 
