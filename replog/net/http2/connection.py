@@ -431,11 +431,15 @@ class Http2(asyncio.Protocol):
             stream.receive_end()
 
     def _answer_too_large(self, flags: int, number: int, text: str) -> None:
-        """The kind of the request is unknown, so the response suits both HTTP and gRPC."""
+        """The kind of the request is unknown. A response without a body suits HTTP and gRPC."""
         stream = self._open_stream(number, RequestHead(method=""), "")
         stream.is_received = bool(flags & wire.END_STREAM)
-        fields = [("content-type", "text/plain"), ("grpc-status", str(RESOURCE_EXHAUSTED)), ("grpc-message", text)]
-        stream.answer(write_headers(431, fields), f"{text}\n".encode())
+        fields = [
+            ("content-type", "application/grpc"),
+            ("grpc-status", str(RESOURCE_EXHAUSTED)),
+            ("grpc-message", text),
+        ]
+        stream.finish(write_headers(431, fields))
 
     def _open_stream(self, number: int, head: RequestHead, timeout: str) -> Http2Stream:
         if len(self.streams) >= self._stream_limit.streams:

@@ -74,10 +74,10 @@ async def test_a_long_header_gets_status_431_with_the_limit(has_table: bool, has
 
     client.send(frame(HEADERS, END_HEADERS | (0 if has_body else END_STREAM), 1, head))
     await client.settle()
-    response, body = (each.data for each in client.frames() if each.type in (HEADERS, DATA))
+    (response,) = (dict(hpack.Decoder().decode(each.data)) for each in client.frames() if each.type in (HEADERS, DATA))
 
-    assert dict(hpack.Decoder().decode(response))[":status"] == "431"
-    assert body == b"request headers too large: at most 16384 bytes\n"
+    assert response[":status"] == "431"
+    assert response["grpc-message"] == "request headers too large: at most 16384 bytes"
     assert client.wire.is_over == has_table
 
 
@@ -89,7 +89,7 @@ async def test_too_many_headers_cost_their_own_request_only() -> None:
     await client.settle()
     found = client.frames()
 
-    assert [frame.stream_id for frame in found if frame.type == DATA and b"headers too large" in frame.data] == [3]
+    assert [frame.stream_id for frame in found if frame.type == HEADERS and b"headers too large" in frame.data] == [3]
     assert any(frame.type == HEADERS and frame.stream_id == 5 for frame in found)
 
 
