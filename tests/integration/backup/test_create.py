@@ -177,7 +177,7 @@ async def test_it_needs_the_admin_role_and_is_audited(tmp_path, caplog):
 async def test_downloads_are_limited_and_an_abandoned_one_gives_way(tmp_path, monkeypatch):
     async with nodes(1) as cluster, AsyncExitStack() as stack:
         admin = await stack.enter_async_context(AdminClient((await cluster.leader()).bound_address))
-        begin = partial(download, partial(admin._ask, harmless=True), fresh=False)
+        begin = partial(download, partial(admin._ask, harmless=True), needs_recipients=False, fresh=False)
         abandoned = [await stack.enter_async_context(begin()) for _ in range(backups.DOWNLOADS_MAX)]
         with pytest.raises(Busy):
             await admin.create_backup(tmp_path / "b.rbk")

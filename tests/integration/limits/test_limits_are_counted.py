@@ -93,7 +93,7 @@ LIMITS: Final[dict[str, tuple[dict[str, object], bytes, bytes, str]]] = {
         b"at most",
         REFUSED,
     ),
-    "headers of HTTP/2": ({}, HELLO + request(1, POST, ("x", "x" * 17_000)), frame(RST, 0, 1, u32(11)), REFUSED),
+    "headers of HTTP/2": ({}, HELLO + request(1, POST, ("x", "x" * 17_000)), b"request headers too large", REFUSED),
 }
 """Limits that are lowered, what is sent, what comes back, and the metric that counts it."""
 

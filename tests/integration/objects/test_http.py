@@ -18,6 +18,7 @@ from replog.net.dial import fetch
 from replog.replica.sessions.table import Limits, Sessions
 from replog.security.identity import ClientRole
 from replog.testing import virtual_time
+from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell.cluster import PORT
 from replog.types import Numbers
 from tests.integration.objects.single_node import alone_in
@@ -169,9 +170,9 @@ async def test_a_key_makes_a_retry_safe_at_any_node_and_after_restarts():
 
 
 @virtual_time
-async def test_a_table_that_ignores_the_fingerprint_is_noticed(monkeypatch):
-    monkeypatch.setattr(Sessions, "key_conflict", lambda *_: None)
-    with pytest.raises(AssertionError, match="accepted for another call"):
+async def test_a_table_that_ignores_the_fingerprint_is_noticed():
+    mutant = Edit("replog.replica.sessions.table", "Sessions.first_result", "key.number != number", "False")
+    with edited(mutant), pytest.raises(AssertionError, match="accepted for another call"):
         await retries_run_once()
 
 

@@ -141,7 +141,7 @@ async def test_a_message_that_no_correct_member_can_send_is_dropped_and_noted(
     )
     beat = rpb.Envelope(messages=[rpb.Message(term=5, heartbeat=rpb.Heartbeat())]).SerializeToString()
     async with (
-        Node(cluster, NodeConfig(node_id="b", data_dir=str(tmp_path)), KeyValueStore()) as node,
+        Node(cluster, NodeConfig(node_id="b", data_dir=str(tmp_path), insecure=True), KeyValueStore()) as node,
         AsyncExitStack() as stack,
     ):
         for source in ("a", "c"):

@@ -84,6 +84,7 @@ def test_the_leader_does_not_run_a_rehearsed_write_again(node, auto, monkeypatch
 
 @pytest.mark.parametrize("level", [None, "DEFERRED"])
 def test_a_digest_neither_waits_for_a_long_write_nor_discards_it(level, node, auto, connect, monkeypatch):
+    wait_until(lambda: node.state_machine._cluster_version == NEWEST_VERSION)  # a raise ends a rehearsal
     started, may_end, run = threading.Event(), threading.Event(), commands.run
 
     def slowly(db, statement):

@@ -61,7 +61,7 @@ def test_nothing_that_is_there_is_replaced_by_mistake(cert: Replog, tmp_path: Pa
     before = {path: path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()}
 
     wrong = cert("client", "anna", "--role", "writter").err
-    assert wrong.startswith("replog: Invalid value for '--role': found 'writter', allowed: one of reader, ")
+    assert wrong.startswith("replog: Invalid value for '--role': found 'writter', allowed: one of monitor, ")
     for again in (("ca",), ("node", "n1"), ("client", "n1"), ("client", "authority")):
         assert cert(*again).code == 2
     for again in (("ca",), ("node", "n1")):
