@@ -152,6 +152,12 @@ class ReplicatedState:
             yield from self.restore(meta)
         if self.applier.membership.epoch and self._is_recovery_uncovered():
             yield from snapshots.take_soon()
+        if self._has_only_copy() and snapshots.schedule.has_rested:
+            yield from snapshots.cover(self.applier.applied_index)
+
+    def _has_only_copy(self) -> bool:
+        """In a dispute, neither a peer nor a replay may reproduce what the decider has returned."""
+        return self.auditor.verdicts.disputes.since is not None and self.trust.yielding.is_decider
 
     def _is_recovery_uncovered(self) -> bool:
         """Corruption before a quorum recovery can be repaired only once a snapshot covers both."""

@@ -35,7 +35,8 @@ The last digest shows whether the state differs. Earlier ones only narrow down t
 _REMEDY: Final = (
     "Nothing was changed. Start the previous version, stop it cleanly or take a snapshot, and upgrade again, with a new"
     " `code_version` if the fingerprint has missed the change. If the code is unchanged, it is not deterministic; to"
-    " continue with the state of one node, run `replog accept DATA_DIR` there, and start all nodes"
+    " continue with the state of one node, run `replog accept DATA_DIR` there, and start all nodes. Results that"
+    " callers have got may then change"
 )
 
 

@@ -130,13 +130,22 @@ class SnapshotSchedule:
             and (application.disk_machine is not None or not application.is_durable)
         )
 
+    @property
+    def has_rested(self) -> bool:
+        """Whether automatic snapshots are on, and a further one keeps their share of time small."""
+        is_enabled = bool(self._config.snapshot_entries or self._config.snapshot_bytes)
+        return is_enabled and self._now_ticks >= max(self._pause_ends, self._ended_tick + 1 / self._tick_seconds)
+
+    @property
+    def _pause_ends(self) -> int:
+        return self._ended_tick + _PAUSE_DURATIONS * (self._ended_tick - self._began_tick)
+
     def is_cheap_now(self, *, is_full: bool) -> bool:
         """Whether a snapshot that nothing else requires would barely disturb the node."""
         application = self._application
-        pause_ends = self._ended_tick + _PAUSE_DURATIONS * (self._ended_tick - self._began_tick)
         blocked_seconds = application.saver.snapshot_seconds if is_full else 0
         return (
-            self._now_ticks >= max(pause_ends, self._not_before_ticks)
+            self._now_ticks >= max(self._pause_ends, self._not_before_ticks)
             and max(blocked_seconds, application.commands.paused_seconds) <= _DELAY_SECONDS_MAX
             and not (self._stored.is_writing or self._is_restarting)
         )

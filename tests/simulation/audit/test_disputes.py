@@ -98,6 +98,32 @@ def test_the_failover_finds_a_mutant(edit):
         run(a_failover(as_custom, restarts=True), seed=1)
 
 
+async def a_crash_of_the_decider(kind):
+    async with differing(kind) as cluster:
+        (decider, *_), _ = await disputed(cluster)
+        await cluster.add(7)
+        total = await cluster.total(decider)
+        await asyncio.sleep(3)
+
+        cluster.kill(decider)
+        cluster.rules[decider] = by_node(9)
+        await cluster.start(decider)
+
+        assert await served_totals(cluster, 10) == {total}
+
+
+@pytest.mark.parametrize("kind", [as_object, as_custom])
+def test_results_that_no_replay_reproduces_survive_a_crash_of_the_decider(kind):
+    run(a_crash_of_the_decider(kind), seed=1)
+
+
+@pytest.mark.long
+def test_the_crash_finds_a_decider_that_takes_no_snapshot():
+    edit = Edit("replog.replica.state", "ReplicatedState.tick", "self._has_only_copy()", "False")
+    with edited(edit), pytest.raises((AssertionError, ReplogError)):
+        run(a_crash_of_the_decider(as_custom), seed=1)
+
+
 @pytest.mark.parametrize("kind", [as_object, as_custom])
 @virtual_time
 async def test_a_leader_that_dies_before_any_comparison_leaves_no_node_serving(kind):
