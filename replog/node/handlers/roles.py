@@ -46,12 +46,12 @@ NEEDS: Final[Mapping[str, Need]] = {
     STATUS_PAGE: "to be here",
     # Protocol upgrades
     PEER_PROTOCOL: "to be a node",
-    CLIENT_PROTOCOL: ClientRole.READER,
+    CLIENT_PROTOCOL: ClientRole.MONITOR,  # so that the refusal of each request can name the role
     CLOCK_PROTOCOL: ClientRole.READER,
     SERVICE_PORT: ClientRole.READER,
     # Calls
-    SESSION: ClientRole.READER,
-    in_session("hello"): ClientRole.READER,
+    SESSION: ClientRole.MONITOR,
+    in_session("hello"): ClientRole.MONITOR,
     in_session("query"): ClientRole.READER,
     in_session("barrier"): ClientRole.READER,
     in_session("follow"): ClientRole.WRITER,  # a command can have arguments that no query reveals

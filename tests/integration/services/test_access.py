@@ -157,6 +157,15 @@ async def test_only_clients_and_members_get_a_session(authority: Authority, tmp_
                     pass
 
 
+async def test_a_monitor_learns_at_once_that_its_role_is_too_weak(authority: Authority) -> None:
+    files = authority.client("prometheus", ClientRole.MONITOR)
+    async with unharmed(authority) as node, ReplogClient([node.bound_address], tls=files, timeout=3) as monitor:
+        with pytest.raises(PermissionDenied, match="needs the role reader"):
+            await monitor.query(b"last")
+        with pytest.raises(PermissionDenied, match="needs the role writer"):
+            await monitor.propose(b"by a monitor")
+
+
 async def test_a_reader_reads_and_a_writer_writes(authority: Authority) -> None:
     async with unharmed(authority) as node:
         async with ReplogClient([node.bound_address], tls=authority.client("eve", ClientRole.READER)) as reader:

@@ -33,10 +33,10 @@ ALLOWED = """
 /                                           trusted          monitor reader writer admin member
 /metrics                                    trusted          monitor reader writer admin member
 replog-peer                                 trusted                                      member node
-replog-client                               trusted                  reader writer admin member
+replog-client                               trusted          monitor reader writer admin member
 replog-clock                                trusted                  reader writer admin member
-/replog.client.v1.Client/Session            trusted                  reader writer admin member
-/replog.client.v1.Client/Session: hello     trusted                  reader writer admin member
+/replog.client.v1.Client/Session            trusted          monitor reader writer admin member
+/replog.client.v1.Client/Session: hello     trusted          monitor reader writer admin member
 /replog.client.v1.Client/Session: query     trusted                  reader writer admin member
 /replog.client.v1.Client/Session: barrier   trusted                  reader writer admin member
 /replog.client.v1.Client/Session: follow    trusted                         writer admin member
