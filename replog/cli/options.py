@@ -162,7 +162,8 @@ class ClusterOptions:
             raise ambiguity(found)
         if not found:
             # A directory from `replog cert ca` names no nodes. It only supplies a certificate.
-            is_useless = "directory" in self.typed and not Path(self.directory, "certificates").is_dir()
+            is_certified = any(Path(self.directory, "certificates", each).is_dir() for each in ("authority", "client"))
+            is_useless = "directory" in self.typed and not is_certified
             if is_useless and endpoints is not None:
                 allowed = f"a directory that holds a cluster; or omit it to use REPLOG_ENDPOINTS={endpoints}"
                 raise ConfigError("--dir", self.directory, allowed)

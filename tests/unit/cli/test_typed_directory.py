@@ -56,7 +56,7 @@ def test_a_plaintext_cluster_is_reached_without_the_certificate(rehearsal, targe
     assert target("status", "--dir", "plain") == (plain.addresses, "local", "")
 
 
-@pytest.mark.parametrize("directory", ["missing", "empty"])
+@pytest.mark.parametrize("directory", ["missing", "empty", "rehearsal/n1"])
 def test_a_directory_without_a_cluster_or_certificates_is_an_error(rehearsal, replog, directory):
     Path("empty").mkdir()
 
