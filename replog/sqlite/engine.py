@@ -76,7 +76,7 @@ _KEY_WITH_DEFAULT: Final = "Cannot add a REFERENCES column with non-NULL default
 """Newer versions of SQLite raise this error only when the statement runs."""
 _DROP_ADVICE: Final = (
     "DROP TABLE {table} runs no ON DELETE action, so create the table again with its rows in the same command,"
-    " or run DELETE FROM {table} before you drop it"
+    " or, to run those actions, which may delete rows of other tables, run DELETE FROM {table} before you drop it"
 )
 
 
