@@ -99,6 +99,7 @@ class PydanticReader:
     def __init__(self, adapter: Any, validator_class: Callable[..., Any]) -> None:
         """The arguments are a `TypeAdapter`, and `pydantic_core.SchemaValidator`."""
         self._adapter, self._validator_class = adapter, validator_class
+        self.has_decimals = any(each.get("type") == "decimal" for each in schemas.walk(adapter.core_schema))
         self._copies: dict[tuple[bool, bool], _Copy] = {}
         """The copies of the schema, by whether the JSON has `$type` and whether it is large."""
 

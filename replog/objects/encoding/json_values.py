@@ -202,7 +202,18 @@ def _without_name(hint: Any, tree: Any) -> Any:
 
 def _pydantic(hint: Any, cls: Any, tree: Any, reading: _Reading, *, strict: bool | None = None) -> Any:
     reading.work = reading.work or Work()
-    return _reader(hint).read(_encode(_for_pydantic(hint, cls, tree)), reading.work, strict=strict)
+    reader = _reader(hint)
+    if reader.has_decimals:
+        _check_digits(tree)
+    return reader.read(_encode(_for_pydantic(hint, cls, tree)), reading.work, strict=strict)
+
+
+def _check_digits(tree: Any) -> None:
+    """Refuse a number that would be rounded, because pydantic reads it as a `float` first."""
+    if type(tree) is Decimal and Decimal(repr(float(tree))) != tree:
+        raise Undecided(f"pydantic would round the number {str(tree)[:80]}; send it as a string")
+    for each in tree.values() if type(tree) is dict else tree if type(tree) is list else ():
+        _check_digits(each)
 
 
 def _for_pydantic(hint: Any, cls: Any, tree: Any) -> Any:

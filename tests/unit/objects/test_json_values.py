@@ -150,3 +150,17 @@ def test_an_error_leads_to_the_wrong_part(hint, text, path, problem):
     with pytest.raises(NotJson, match=problem) as caught:
         read(hint, text)
     assert caught.value.path == path
+
+
+class Payment(pydantic.BaseModel):
+    amounts: list[Decimal]
+
+
+def test_a_model_gets_no_rounded_decimal():
+    digits = "12345678901234567.89"
+    with pytest.raises(NotJson, match=f"{digits}.* as a string"):
+        from_json(Payment, parse(f'{{"amounts": [{digits}]}}'))
+
+    payment = from_json(Payment, parse(f'{{"amounts": ["{digits}", 19.99]}}'))
+
+    assert payment.amounts == [Decimal(digits), Decimal("19.99")]
