@@ -13,6 +13,7 @@ from typing import Final
 
 from replog.config import KIB, MIB
 from replog.errors import Busy
+from replog.net.backlogs import BacklogGuard
 from replog.net.quotas import Quota
 
 UNCHECKED_BYTES: Final = 16 * KIB
@@ -33,6 +34,7 @@ class BurstGuard:
         """The part of their usage that is not for messages."""
         self.unsent: Callable[[], Iterable[int]] = tuple
         """The sizes of all write buffers, which are in no quota."""
+        self.backlogs = BacklogGuard()
         self._unmeasured_bytes = 0
         self._recent_bytes = 0
         """Within `_BURST_SECONDS`. These messages may be on their way between two quotas."""

@@ -420,6 +420,8 @@ class FrameStream:
         """
         self._queue: deque[bytes] = deque()
         self._queued_bytes = 0
+        self._backlog_bytes = 0
+        """The part of the queue that arrived while nobody was reading."""
         self._slot = slot
         self._counted_bytes = 0
         """Charged to the slot: the size of the queue when it became full."""
@@ -433,6 +435,11 @@ class FrameStream:
     def open_fast_path(self, take: Callable[[bytes], bool]) -> None:
         self.take_at_once = take
 
+    def add_backlog(self, size: int) -> None:
+        """See `ConnectionSlot.add_backlog`."""
+        if self._slot is not None:
+            self._slot.add_backlog(size)
+
     async def read(self) -> bytes | None:
         while not self._queue:
             if self._is_over:
@@ -443,6 +450,9 @@ class FrameStream:
             await self._reader
         payload = self._queue.popleft()
         self._queued_bytes -= len(payload)
+        if self._backlog_bytes > self._queued_bytes:
+            self.add_backlog(self._queued_bytes - self._backlog_bytes)
+            self._backlog_bytes = self._queued_bytes
         if self._is_paused and not self._queue:
             self._is_paused = False
             self._count(0)
@@ -497,7 +507,10 @@ class FrameStream:
         ):
             return
         self._queue += payloads
-        self._queued_bytes += sum(map(len, payloads))
+        self._queued_bytes += (size := sum(map(len, payloads)))
+        if reader is None or reader.done():  # otherwise the input does not wait
+            self._backlog_bytes += size
+            self.add_backlog(size)
         if (self._queued_bytes > _QUEUED_BYTES_MAX or len(self._queue) > _QUEUED_MAX) and not self._is_paused:
             self._is_paused = True
             self.frames.pause_reading()

@@ -76,6 +76,10 @@ class Quota:
         if self.used and self.used + more > self.limit:
             raise Busy(f"{self.what} of all clients", self.used, self.limit)
 
+    def is_full(self, client: str, limit: int) -> bool:
+        """Whether `client` has used half of `limit`, or all clients the whole of it."""
+        return self.used >= limit or self.by_client.get(client, 0) >= limit // 2
+
     def grow(self, client: str, held: int, more: int) -> None:
         """Add `more` to a request that already holds `held`, or raise `Busy`.
 

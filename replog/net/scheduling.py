@@ -5,6 +5,7 @@ timeout. So each kind of work shares one budget per loop iteration:
 
 - `DecodeBudget`: protocols, which decode in callbacks.
 - `TaskBudget`: tasks that serve requests.
+- `QueryTurns`: chooses among three such budgets for a connection's queries.
 - `BackgroundBudget`: low-priority tasks, which also pause between their slices.
 - `HandshakeQueue` and `ConnectPermit`: TLS handshakes and outgoing connections.
 - `CancellationQueue`: the tasks of clients that have disconnected.
@@ -40,8 +41,12 @@ _READ_BYTES_MIN: Final = 1024
 """Each read counts as at least this many bytes."""
 TASKS_SECONDS_MAX: Final = 0.005
 """The time per iteration for all tasks that share a `TaskBudget`."""
+_TASKS_BYTES_MAX: Final = 1024 * 1024
+"""The size of their results per iteration. Those are in memory until a later one has sent them."""
+_SMALL_RESULT_BYTES_MAX: Final = 64 * 1024
 _POLLING_MAX: Final = 64
 """This many waiting tasks poll in each iteration; the others queue behind them."""
+_TWO_ENDED_POLLING_MAX: Final = 16
 HANDSHAKES_SECONDS_MAX: Final = 0.002
 """The time for handshakes per iteration."""
 _PAUSE_SECONDS: Final = 0.002
@@ -121,12 +126,47 @@ class DecodeBudget:
                 queue.pop(next(iter(queue)))()
 
 
+class _TwoEndedSemaphore:
+    """Admits the oldest and the newest waiter alternately."""
+
+    def __init__(self, count: int) -> None:
+        self._free = count
+        self._waiters: deque[asyncio.Future[None]] = deque()
+        self._is_newest_next = False
+
+    async def __aenter__(self) -> None:
+        if self._free:
+            self._free -= 1
+            return
+        self._waiters.append(waiter := asyncio.get_running_loop().create_future())
+        try:
+            await waiter
+        except asyncio.CancelledError:
+            if not waiter.cancelled():
+                self._release()
+            raise
+
+    async def __aexit__(self, *_: object) -> None:
+        self._release()
+
+    def _release(self) -> None:
+        self._is_newest_next = not self._is_newest_next
+        while self._waiters:
+            waiter = self._waiters.pop() if self._is_newest_next else self._waiters.popleft()
+            if not waiter.done():
+                waiter.set_result(None)
+                return
+        self._free += 1
+
+
 class TaskBudget:
     """The time that a set of tasks shares in one loop iteration."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_two_ended: bool = False) -> None:
+        """`is_two_ended`: a task that arrives after a thousand others does not wait for all."""
         self._ends = 0.0
-        self._polling = asyncio.Semaphore(_POLLING_MAX)
+        self._spent_bytes = 0
+        self._polling = _TwoEndedSemaphore(_TWO_ENDED_POLLING_MAX) if is_two_ended else asyncio.Semaphore(_POLLING_MAX)
         self._queue: deque[object] = deque()
         """The polling tasks in FIFO order. Otherwise the first to run would take every slice."""
 
@@ -141,6 +181,11 @@ class TaskBudget:
                     await asyncio.sleep(0)
             finally:
                 self._queue.remove(ticket)
+
+    def spend_bytes(self, size_bytes: int) -> None:
+        """Count a result. Large ones use up the budget, however quickly they were produced."""
+        if self._ends:
+            self._spent_bytes += size_bytes
 
     async def finish(self, steps: Generator[object, None, _T]) -> _T:
         """Run a generator of short steps to completion, within the budget.
@@ -165,14 +210,40 @@ class TaskBudget:
         if not self._ends:
             self._ends = loop.time() + TASKS_SECONDS_MAX
             loop.call_soon(self._next_iteration)
-        return loop.time() < self._ends
+        return loop.time() < self._ends and self._spent_bytes < _TASKS_BYTES_MAX
 
     @property
     def is_left(self) -> bool:
-        return asyncio.get_running_loop().time() < self._ends
+        return asyncio.get_running_loop().time() < self._ends and self._spent_bytes < _TASKS_BYTES_MAX
 
     def _next_iteration(self) -> None:
-        self._ends = 0.0
+        self._ends, self._spent_bytes = 0.0, 0
+
+
+class QueryTurns:
+    """The time for one connection's queries, in a queue that suits the size of its last result.
+
+    Large results take long, and a new connection may ask for them. So neither of these shares a
+    queue with the connections whose results are small.
+    """
+
+    def __init__(self, *, for_new: TaskBudget, for_small: TaskBudget, for_large: TaskBudget) -> None:
+        self._for_small, self._for_large = for_small, for_large
+        self.time = for_new
+        """The budget of the next query."""
+
+    @property
+    def has_small_results(self) -> bool:
+        return self.time is self._for_small
+
+    async def wait(self) -> None:
+        await (time := self.time).wait()
+        if self.time is not time:  # an earlier query has run meanwhile
+            await self.time.wait()
+
+    def spend_bytes(self, result_bytes: int) -> None:
+        self.time.spend_bytes(result_bytes)
+        self.time = self._for_large if result_bytes > _SMALL_RESULT_BYTES_MAX else self._for_small
 
 
 class HandshakeQueue:

@@ -19,7 +19,7 @@ from replog.config import CALLER_BYTES_DEFAULT, MIB
 from replog.errors import Busy
 from replog.net.bursts import UNCHECKED_BYTES, BurstGuard
 from replog.net.quotas import CONNECTION_PART, Quota, bytes_for
-from replog.net.scheduling import CancellationQueue, DecodeBudget, TaskBudget
+from replog.net.scheduling import CancellationQueue, DecodeBudget, QueryTurns, TaskBudget
 from replog.security.audit import AuditLog
 from replog.security.callers import TRUSTED, Principal
 from replog.security.trust import Credential, TrustStore
@@ -57,17 +57,28 @@ class ConnectionSlot:
     """The connection speaks HTTP/1.1 or HTTP/2, and has neither ended nor been upgraded."""
     drain: Callable[[], None] | None = None
     """Starts a graceful shutdown, and may be called again. None: it can only be aborted."""
+    drop_input: Callable[[], None] | None = None
+    """Frees the input of a shed connection at once, since one iteration may read hundreds."""
+    _query_turns: QueryTurns | None = None
+    """Set at the first query, and shared by all requests of the connection."""
     is_open: bool = True
     """False once the slot was freed. Nothing is charged to it from then on."""
     unfinished_bytes: int = 0
+    _backlog_bytes: int = 0
     _reserved_bytes: int = 0
     _is_held: bool = False
+    _is_shed: bool = False
     is_anonymous: bool = field(init=False)
     _is_node: bool = field(init=False)
     _client: str = field(init=False)
 
     def __post_init__(self) -> None:
         self.set_caller(self.caller)
+
+    @property
+    def client(self) -> str:
+        """The key under which quotas count this connection."""
+        return self._client
 
     def set_caller(self, caller: Principal) -> None:
         """Record who the client is. This must precede its first request."""
@@ -123,6 +134,33 @@ class ConnectionSlot:
             self.count_busy()
             raise
 
+    def add_backlog(self, size: int) -> None:
+        """Count unread responses or waiting requests; see `replog.net.backlogs`.
+
+        A negative size releases them. A positive one may abort this or any other connection.
+        """
+        self._backlog_bytes += size
+        if size > 0:
+            self.check_backlogs(size)
+
+    def check_backlogs(self, written_bytes: int) -> None:
+        """Like `add_backlog`, for data in the transport's write buffer, which counts by itself."""
+        self._slots.bursts.backlogs.check(written_bytes)
+
+    def backlog_bytes(self) -> int:
+        """0 if the connection must not be shed, or has been."""
+        if self.carries_raft or self._is_shed:
+            return 0
+        unsent_bytes = self.transport.get_write_buffer_size()
+        return unsent_bytes if self.transport.is_closing() else unsent_bytes + self._backlog_bytes
+
+    def shed(self) -> None:
+        self._is_shed = True
+        self._slots.refused += 1
+        self.transport.abort()
+        if self.drop_input is not None:
+            self.drop_input()
+
     def enqueue(self, waiting_bytes: int, resume: Callable[[], None]) -> None:
         """Call `resume` when the exhausted `decode_budget` has time for this connection again."""
         self.decode_budget.enqueue(self._client, self, waiting_bytes, resume)
@@ -131,12 +169,20 @@ class ConnectionSlot:
         """Cancel a task whose client has gone. Mass cancellations span several loop iterations."""
         self._slots.cancellations.add(task)
 
+    def drop_input_with(self, drop_input: Callable[[], None]) -> None:
+        self.drop_input = drop_input
+
+    def query_turns(self, make: Callable[[], QueryTurns]) -> QueryTurns:
+        if self._query_turns is None:
+            self._query_turns = make()
+        return self._query_turns
+
     def drain_with(self, drain: Callable[[], None]) -> None:
         self.drain = drain
 
     def drained(self) -> None:
-        """Drop the `drain` callback, so that it does not keep a finished protocol in memory."""
-        self.drain = lambda: None
+        """Drop the callbacks, so that they do not keep a finished protocol in memory."""
+        self.drain, self.drop_input = lambda: None, None
         self.serves_http = False
 
     def end(self, grace_seconds: float) -> None:
@@ -222,7 +268,7 @@ class ConnectionSlots:
         self._anonymous: dict[ConnectionSlot, None] = {}
         """The oldest first."""
         self.refused = 0
-        """Connections evicted or rejected at the limit."""
+        """Connections evicted or rejected at the limit, or shed for their backlog."""
         self.requests_refused = 0
         """Requests rejected as `Busy`."""
         self.deadlines_missed = 0

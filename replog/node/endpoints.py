@@ -252,7 +252,13 @@ class Endpoints:
         )
         for listener in listeners:
             listener.slots.guard_with(bursts)
-        shared.proposals.set_limit(fitted_bytes("proposals", shared.proposals.limit, memory.limit_bytes))
+        shared.fit_to(limit_bytes := memory.limit_bytes)
+        if limit_bytes:
+            bursts.backlogs.begin_guarding(
+                fitted_bytes("backlogs", limit_bytes, limit_bytes),
+                is_short=lambda: not memory.can_grow(fitted_bytes("short", limit_bytes, limit_bytes)),
+                connections=lambda: (slot for listener in listeners for slot in listener.slots),
+            )
 
     async def _bind(self) -> str:
         """Returns the address for peers."""

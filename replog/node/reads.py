@@ -89,6 +89,16 @@ class Reads:
         assert self.queries is not None
         return answer if isinstance(answer, bytes) else await self.queries.finish(answer)
 
+    async def query_here(self, request: bytes, timeout: float | None) -> bytes:
+        """Run a query that the caller has confirmed, once the local state may be read."""
+        if (gate := self._group.running().gate).refusal() is not None:
+            await gate.wait()
+        answer = run_query(timeout, start_answers, self._group.state_machine, [request])[0]
+        if isinstance(answer, Exception):
+            raise answer
+        assert self.queries is not None
+        return answer if isinstance(answer, bytes) else await self.queries.finish(answer)
+
     async def confirm_state(self) -> None:
         """Wait until the local state is up to date, and may be read."""
         await self.read_barrier()

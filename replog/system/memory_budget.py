@@ -13,13 +13,16 @@ from __future__ import annotations
 import math
 from typing import Final, Literal
 
-Part = Literal["margin", "entry cache", "read cache", "proposals"]
+Part = Literal["margin", "entry cache", "read cache", "proposals", "pipelines", "backlogs", "short"]
 
 _DIVISORS: Final[dict[Part, int]] = {
     "margin": 6,  # kept free for requests in flight, reads and deletions
     "entry cache": 32,
     "read cache": 16,  # of the store's disk engine
     "proposals": 8,  # an appended command must be applied, so those in flight must fit the margin
+    "pipelines": 16,  # requests that connections have begun without waiting for earlier responses
+    "backlogs": 16,  # unread responses
+    "short": 3,  # with less free, backlogs are cut back, before they cause writes to be refused
 }
 
 

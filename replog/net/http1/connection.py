@@ -77,6 +77,8 @@ class Http1(asyncio.Protocol):
         """None before the connection is made and after it has ended."""
         self._received = bytearray()
         """Input that has not been fed to `h11`."""
+        self._backlog_bytes = 0
+        """The size of `_received` when it was last counted."""
         self._is_queued = False
         """Queued for the decode budget."""
         self._head: h11.Request | None = None
@@ -101,6 +103,7 @@ class Http1(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)  # uvloop's transports are not subclasses
         self._slot.drain, self._slot.serves_http = self._drain, True
+        self._slot.drop_input_with(self._received.clear)
         self._end_within(REQUEST_SECONDS_MAX)
 
     def connection_lost(self, error: Exception | None) -> None:  # noqa: ARG002 - asyncio's interface
@@ -110,6 +113,7 @@ class Http1(asyncio.Protocol):
         self._forget_body()
         if self._answering is not None:
             self._answering.cancel()
+            self._answering = None  # break the cycle with its traceback, which holds the response
 
     def data_received(self, data: bytes) -> None:
         if self._transport is None:
@@ -123,6 +127,7 @@ class Http1(asyncio.Protocol):
             self._received.clear()
             self._is_draining = True
         self._process_input()
+        self._count_backlog()
 
     def eof_received(self) -> bool:
         self._has_ended = True
@@ -172,6 +177,13 @@ class Http1(asyncio.Protocol):
         self._is_queued = False
         self._update_reading()
         self._process_input()
+        self._count_backlog()
+
+    def _count_backlog(self) -> None:
+        change = len(self._received) - self._backlog_bytes
+        if change and self._transport is not None:
+            self._backlog_bytes += change
+            self._slot.add_backlog(change)
 
     def _take_event(self) -> bool:
         """Handle one `h11` event. Returns False if more input is needed."""
@@ -286,6 +298,8 @@ class Http1(asyncio.Protocol):
             else:
                 self._answer(response)
             self._process_input()
+            self._count_backlog()
+            self._slot.check_backlogs(len(response.body))
 
     async def _stream(self, response: Response) -> None:
         """Send the headers and all parts of a streamed response, but not its end."""
@@ -300,6 +314,7 @@ class Http1(asyncio.Protocol):
             async with aclosing(parts):
                 async for part in parts:
                     transport.write(connection.send(h11.Data(data=part)))
+                    self._slot.check_backlogs(len(part))
                     if self._is_blocked:
                         await self._until_unblocked()
         except Exception:
@@ -405,7 +420,8 @@ class Http1(asyncio.Protocol):
         rest = self._connection.trailing_data[0] + self._received
         self._end_within(None)
         self._transport = None
-        self._slot.drain, self._slot.serves_http = None, False
+        self._slot.drain, self._slot.drop_input, self._slot.serves_http = None, None, False
+        self._slot.add_backlog(-self._backlog_bytes)
         switch_protocol(transport, protocol, rest)
 
     def _send(self, event: h11.InformationalResponse) -> None:

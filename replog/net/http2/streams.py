@@ -321,6 +321,7 @@ class Http2Stream:
             except Busy:
                 return False
             self._counted_bytes += change
+            self.slot.add_backlog(change)
         return True
 
     def _send_trailers(self) -> None:

@@ -7,18 +7,34 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from functools import partial
 
+from replog.client.requests import CONSISTENCIES, READ_ATTEMPT_SECONDS_MAX
+from replog.config import check_choice
 from replog.errors import PermissionDenied, Unavailable
+from replog.net.slots import ConnectionSlot
 from replog.node.handlers.session import Shared
 from replog.node.service_context import FORWARDED_POLL_SECONDS, NodeCalls
 from replog.node.staleness import has_caught_up
 from replog.security.callers import Principal
+from replog.service.deadlines import within
 from replog.types import Consistency
+from replog.validation.arguments import check_bytes, check_seconds, check_timeout
 
 
 class ClientAccess:
     """Applies the checks of the native protocol, so a service cannot exceed its client's rights."""
 
-    def __init__(self, node: NodeCalls, shared: Shared, caller: Principal, peer: str) -> None:
+    def __init__(
+        self,
+        node: NodeCalls,
+        shared: Shared,
+        caller: Principal,
+        peer: str,
+        slot: ConnectionSlot | None,
+        until_room: Callable[[], Awaitable[bool]] | None = None,
+    ) -> None:
+        """`until_room` waits while the client is not reading, and returns whether it waited."""
+        self._until_room = until_room
+        self._turns = slot.query_turns(shared.query_turns) if slot is not None else shared.query_turns()
         self._node, self._shared, self._roles = node, shared, shared.roles
         self._caller, self._peer = caller, peer
 
@@ -40,21 +56,55 @@ class ClientAccess:
     async def query(
         self, request: bytes, consistency: Consistency, max_age: float | None, timeout: float | None = None
     ) -> bytes:
-        await self._before_reading(request)
-        return await self._answered(partial(self._node.query, request, consistency, max_age, timeout))
+        if consistency not in CONSISTENCIES:
+            check_choice("consistency", consistency, CONSISTENCIES)
+        if timeout is not None:
+            check_timeout(timeout)
+        if max_age is not None:
+            check_seconds("max_age", max_age)
+        self._before_reading(request)
+        read = partial(self._read, request, consistency, max_age, timeout)
+        return await (self._answered(read) if timeout is None else within(timeout, self._answered(read), reads=True))
 
     async def long_poll(self, request: bytes) -> bytes:
-        await self._before_reading(request)
+        self._before_reading(request)
         if self._shared.group.forwarded_reads.are_needed():
             await asyncio.sleep(FORWARDED_POLL_SECONDS)
-        return await self._answered(partial(self._node.long_poll, request))
+        else:
+            await self._shared.query_time.wait()
+            await self._shared.group.reads.long_polls.wait(request, READ_ATTEMPT_SECONDS_MAX)
+        return await self._answered(partial(self._read, request, "linearizable", None, None))
 
-    async def _before_reading(self, request: bytes) -> None:
+    def _before_reading(self, request: bytes) -> None:
+        if type(request) is not bytes:
+            check_bytes("request", request)
         if refusal := self._roles.refusal_to_query(self._caller, self._peer, [request]):
             raise PermissionDenied(refusal)
         if not self._shared.group.forwarded_reads.are_needed():
             self._shared.group.gate.admit()  # the client would rather try another node than wait
-        await self._shared.query_time.wait()
+
+    async def _read(
+        self, request: bytes, consistency: Consistency, max_age: float | None, timeout: float | None
+    ) -> bytes:
+        """Run the query once there is time and room for its result.
+
+        `Node.query` runs all queries of one confirmation together, however large the results. That
+        is a third cheaper, so it serves connections with small results unless memory is limited.
+        """
+        group, turns = self._shared.group, self._turns
+        is_batched = turns.has_small_results and not self._shared.memory_limit_bytes
+        is_confirmed = not is_batched and consistency != "stale" and not group.forwarded_reads.are_needed()
+        if is_confirmed:
+            await group.reads.read_barrier(by_lease=consistency == "lease")
+        await turns.wait()
+        while self._until_room is not None and await self._until_room():
+            await turns.wait()  # time and room must be available at the same moment
+        if is_confirmed and not group.forwarded_reads.are_needed():
+            response = await group.reads.query_here(request, timeout)
+        else:
+            response = await self._node.query(request, consistency, max_age, timeout)
+        turns.spend_bytes(len(response))
+        return response
 
     async def _answered(self, read: Callable[[], Awaitable[bytes]]) -> bytes:
         """Check the permissions in the state that has produced the response."""

@@ -17,7 +17,7 @@ from typing import Final
 from replog.client.client import ReplogClient
 from replog.config import KIB, MIB
 from replog.errors import CallerError, DeadlineExceeded, QueryFailed, RepairPending, ReplogError, UnknownCall
-from replog.net.scheduling import TaskBudget
+from replog.net.scheduling import QueryTurns
 from replog.node.group import Group
 from replog.node.handlers.replies import REPLIES_BYTES_TARGET
 from replog.node.staleness import bound_age
@@ -35,6 +35,8 @@ GATE_SECONDS_MAX: Final = 0.5
 """How long a read waits for a node that is catching up. The client then tries another."""
 _WITHDRAWN_MAX: Final = 1_024
 """As many as a session can have in flight."""
+_HELD_BYTES_MAX: Final = 64 * KIB
+"""Results are charged only once they are queued, so a request keeps few between two portions."""
 _ONLY_BYTES: Final = {bytes}
 _ERROR_BYTES: Final = 8 * KIB
 """An error counts as this many bytes, because it takes as long to encode."""
@@ -43,13 +45,13 @@ _ERROR_BYTES: Final = 8 * KIB
 class SessionQueries:
     """The queries of one session."""
 
-    def __init__(self, group: Group, time: TaskBudget, until_drained: Callable[[], Awaitable[bool]]) -> None:
+    def __init__(self, group: Group, turns: QueryTurns, until_drained: Callable[[], Awaitable[bool]]) -> None:
         """`until_drained` waits while the client is not reading, and returns whether it waited."""
         self.link = ClientLink()
         self._group = group
         self._pass_gate = partial(group.gate.enter, GATE_SECONDS_MAX)
         self._clock = asyncio.get_running_loop().time
-        self._time = time
+        self._turns = turns
         self._until_drained = until_drained
         self._answer_bytes = MIB
         """The recent mean size of a result. It starts high, to be conservative."""
@@ -80,7 +82,7 @@ class SessionQueries:
         overdue: bytes | Exception | None = None
         position = answers_bytes = 0
         while True:
-            await self._time.wait()
+            await self._turns.wait()
             if (clock() >= deadline or request_id in self._withdrawn) and overdue is None:
                 raise DeadlineExceeded(f"the client's deadline passed after {position} of {len(requests)} queries")
             if query.consistency == pb.STALE and query.staleness_max_ms and overdue is None:
@@ -97,13 +99,15 @@ class SessionQueries:
                 portion = [overdue] * min(count, len(requests) - position)
                 portion_bytes = _bytes_of(portion)
             self._answer_bytes = portion_bytes // (len(portion) or 1) + 1
+            self._turns.spend_bytes(portion_bytes)
             position += len(portion)
             answers += portion
             answers_bytes += portion_bytes
+            del portion  # nothing counts it while the next one waits
             if position >= len(requests):
                 yield answers, False
                 return
-            if answers_bytes >= REPLIES_BYTES_TARGET:
+            if answers_bytes >= _HELD_BYTES_MAX:
                 yield answers, True
                 answers, answers_bytes = [], 0
 
@@ -151,7 +155,7 @@ class SessionQueries:
                 len(answers) == len(requests)
                 or size >= REPLIES_BYTES_TARGET
                 or done is not some
-                or not self._time.is_left
+                or not self._turns.time.is_left
             ):
                 return answers, size
 
@@ -160,7 +164,7 @@ class SessionQueries:
         request instead, so that the client tries another node.
         """
         try:
-            return await self._time.finish(steps)
+            return await self._turns.time.finish(steps)
         except Exception as error:
             if isinstance(error, ReplogError) and not isinstance(error, CallerError | QueryOverdue):
                 raise

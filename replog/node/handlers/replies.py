@@ -66,7 +66,7 @@ class ReplyWriter:
         self._client = stream.caller.quota_key(stream.peer)
         self._answers = answers
         self._requests = requests
-        self._answers_bytes = 0
+        self.answers_bytes = 0
         """The part of `bytes_open` that is answers."""
         self._reply_bytes_max = WireLimits.of(group.cluster).envelope_bytes_max - REPLIES_BYTES_TARGET - 64 * KIB
         """Limit on one result, so that it fits in a message that is already at the target size."""
@@ -82,6 +82,10 @@ class ReplyWriter:
         self._has_written.clear()
         await self._has_written.wait()
 
+    def wake_waiters(self) -> None:
+        """End `until_written` early, because another condition of its callers has changed."""
+        self._has_written.set()
+
     def end(self, *, is_broken: bool) -> None:
         """No more requests follow. If `is_broken`, unsent replies are discarded."""
         self.ended = True
@@ -95,7 +99,8 @@ class ReplyWriter:
         self.ended = True
         self._is_over = True
         self._requests.close()
-        self._answers.add(self._client, -self._answers_bytes)
+        self._outgoing.clear()
+        self._answers.add(self._client, -self.answers_bytes)
 
     # -- replies ----------------------------------------------------------------------------------
 
@@ -127,8 +132,7 @@ class ReplyWriter:
         if self.ended and (self._is_over or self.requests_open <= 0):
             return
         self.bytes_open += answer_bytes
-        self._answers_bytes += answer_bytes
-        self._answers.add(self._client, answer_bytes)
+        self._charge(answer_bytes)
         self._outgoing.append((reply, request_bytes, answer_bytes, not more))
         waiter = self._waiter
         if waiter is None or waiter.done():
@@ -190,6 +194,7 @@ class ReplyWriter:
                 continue
             data, leaving = self._take()
             await self._stream.write(data)
+            del data  # an idle session keeps no message
             self._written(*leaving)
 
     def _take(self) -> tuple[bytes, tuple[int, int, int]]:
@@ -211,9 +216,14 @@ class ReplyWriter:
     def _written(self, finished: int, requests_bytes: int, answers_bytes: int) -> None:
         self.requests_open -= finished
         self.bytes_open -= requests_bytes + answers_bytes
-        self._answers_bytes -= answers_bytes
-        self._answers.add(self._client, -answers_bytes)
+        self._charge(-answers_bytes)
         self._has_written.set()
+
+    def _charge(self, answer_bytes: int) -> None:
+        self.answers_bytes += answer_bytes
+        self._answers.add(self._client, answer_bytes)
+        if self._frames is not None:
+            self._frames.add_backlog(answer_bytes)
 
 
 def _in_parts(results: Results, limit_bytes: int, error: ErrorClass) -> list[tuple[Fields, int]]:

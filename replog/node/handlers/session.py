@@ -18,8 +18,8 @@ from replog.errors import Busy, MalformedMessage, PermissionDenied, QueryFailed,
 from replog.net.bursts import UNCHECKED_BYTES
 from replog.net.frames import FrameStream
 from replog.net.quotas import Quota, bytes_for
-from replog.net.scheduling import TaskBudget, cancel_and_wait
-from replog.net.streams import DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, Refused, Stream
+from replog.net.scheduling import QueryTurns, TaskBudget, cancel_and_wait
+from replog.net.streams import DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, Refused, Stream, StreamBroken, drop_traceback
 from replog.node.group import Group
 from replog.node.handlers.chunked_parsing import PIECE_BYTES_TARGET, parse, pieces_of
 from replog.node.handlers.open_requests import OpenRequests
@@ -32,6 +32,7 @@ from replog.rpc import client_pb2 as pb
 from replog.rpc.methods import PROTOCOL_VERSION, describe_versions, is_understood
 from replog.service.deadlines import within
 from replog.statemachine.hooks import hooks_of
+from replog.system.memory_budget import fitted_bytes
 from replog.text.loggers import named_logger
 from replog.tracing import spans
 from replog.transport.limits import WireLimits
@@ -60,6 +61,8 @@ _UNCOUNTED_READS_MAX: Final = 4
 """Small reads bypass the quota while the session has fewer requests in flight."""
 _TASK_BYTES: Final = 8 * KIB
 """The memory charged for a read."""
+_PIPELINE_BYTES_MIN: Final = 32 * KIB
+"""What a connection may have in flight however much the others have."""
 _ITEM_BYTES: Final = 32
 """The memory charged for each query or name in it."""
 _QUERY_COPIES: Final = 4
@@ -86,6 +89,7 @@ class Shared:
         self.roles = roles
         self.requests = RequestCounts()
         self.query_time = TaskBudget()
+        self._first_query_time, self._large_query_time = TaskBudget(is_two_ended=True), TaskBudget()
         self.reading_time = TaskBudget()
         bytes_max = group.config.caller_bytes_max
         self.proposals = Quota("bytes of proposals", bytes_for("proposals", bytes_max))
@@ -94,11 +98,37 @@ class Shared:
         self.reads = Quota("bytes of pending reads", bytes_for("reads", bytes_max))
         self.large_reads_bytes = 0
         """The part of `reads` that is for requests above `UNCHECKED_BYTES`."""
+        self.pipelines = Quota("bytes of pipelined requests", self.reads.limit)
+        """It refuses nothing. Connections wait for their own requests while it is full."""
+        self.memory_limit_bytes = 0
+        """0 without a limit."""
         self.node_id = group.config.node_id
         self.query_bytes_max = limits.frames_bytes_max
         self.election_timeout_ms = cluster.election_timeout_ticks_max * cluster.tick_ms
         self.follow_age_max = 2 * self.election_timeout_ms / 1000
         """Seconds. If the state is older, readers of the change feed are sent to another node."""
+
+    def query_turns(self) -> QueryTurns:
+        """For one connection."""
+        return QueryTurns(for_new=self._first_query_time, for_small=self.query_time, for_large=self._large_query_time)
+
+    def fit_to(self, memory_limit_bytes: int) -> None:
+        self.memory_limit_bytes = memory_limit_bytes
+        self.proposals.set_limit(fitted_bytes("proposals", self.proposals.limit, memory_limit_bytes))
+        self.pipelines.set_limit(fitted_bytes("pipelines", self.pipelines.limit, memory_limit_bytes))
+
+    def is_pipeline_full(self, client: str, own_bytes: int) -> bool:
+        """Whether a connection whose requests take `own_bytes` must wait for one of them to end."""
+        return own_bytes >= _PIPELINE_BYTES_MIN and self.pipelines.is_full(client, self.pipelines.limit)
+
+    @property
+    def unread_bytes_max(self) -> int:
+        """Backpressure begins at half of the quota, so that it comes before `Busy`."""
+        return fitted_bytes("backlogs", self.answers.limit // 2, self.memory_limit_bytes)
+
+    def has_many_unread(self, client: str) -> bool:
+        """Whether each connection of `client` must read its responses before it gets more."""
+        return self.answers.is_full(client, self.unread_bytes_max)
 
     def check_read(self, client: str, size_bytes: int) -> None:
         """Raise `Busy` beyond the quota, or if large queries would take half of the free memory."""
@@ -108,6 +138,11 @@ class Shared:
         weight_bytes = min(held_bytes + 2 * size_bytes, 10 * size_bytes)  # larger ones must not starve it
         if (can_grow := self.group.bursts.can_grow) and not can_grow(_QUERY_COPIES * weight_bytes):
             raise Busy("memory is short, and the size of large queries in flight", held_bytes, MIB)
+
+    def check_long_poll(self) -> None:
+        """Raise `Busy` if memory is short. Backpressure cannot bound reads that keep waiting."""
+        if self.reads.used > self.pipelines.limit and self.group.bursts.backlogs.is_short():
+            raise Busy("memory is short, and the size of pending reads", self.reads.used, self.pipelines.limit)
 
     def charge_read(self, client: str, size_bytes: int) -> None:
         """A negative size releases it."""
@@ -127,10 +162,12 @@ class ServedStream:
         self._requests = OpenRequests(shared.group, shared.requests)
         self._replies = ReplyWriter(shared.group, stream, shared.answers, self._requests)
         self._proposals = SessionProposals(shared.group, shared.proposals, shared.roles, stream, self._replies)
-        self._queries = SessionQueries(shared.group, shared.query_time, self._until_bytes_free)
+        self._queries = SessionQueries(shared.group, shared.query_turns(), self._until_bytes_free)
         self._long_polls = 0
         self._queries_bytes = 0
         """Bytes of queries in flight, which are held until a quorum confirms them."""
+        self._pipeline_bytes = 0
+        """What queries and barriers are charged to `Shared.pipelines`."""
         self._is_bound = shared.roles.is_bound(stream.caller)
         self._always_allowed = shared.roles.always_allowed(stream.caller)
         self._is_greeted = False
@@ -166,8 +203,10 @@ class ServedStream:
             for task in (reading, writing):
                 if not task.cancelled() and task.exception() is not None:
                     logger.debug("session of %s: %r", self._stream.peer, task.exception())
+                    if isinstance(error := task.exception(), StreamBroken):
+                        drop_traceback(error)  # its frames hold a message
             # Break reference cycles, which would otherwise wait for the garbage collector.
-            self._reading = broken = None
+            self._reading = broken = error = None
             del self._queries, reading, writing, leftover, task
 
     @property
@@ -223,6 +262,10 @@ class ServedStream:
                 or self._replies.bytes_open >= SESSION_BYTES_MAX
                 or self._queries_bytes >= SESSION_BYTES_MAX
                 or (self._replies.bytes_open > proposed_bytes_max and request.HasField("propose"))
+                or (
+                    self._shared.is_pipeline_full(self._client, self._pipeline_bytes)
+                    and not request.HasField("propose")
+                )
             ):
                 await self._replies.until_written()
             self._begin(request, share)
@@ -246,11 +289,16 @@ class ServedStream:
     async def _until_bytes_free(self) -> bool:
         """Wait for buffer space, and return whether it had to. Raises `Busy` over the quota."""
         has_waited = False
-        while self._replies.bytes_open >= SESSION_BYTES_MAX:
+        while self._is_congested():
             has_waited = True
             await self._replies.until_written()
         self._shared.answers.check(self._client)
         return has_waited
+
+    def _is_congested(self) -> bool:
+        return self._replies.bytes_open >= SESSION_BYTES_MAX or (
+            self._replies.answers_bytes > UNCHECKED_BYTES and self._shared.has_many_unread(self._client)
+        )
 
     def _greet(self, first: pb.Request) -> None:
         """Answer the hello."""
@@ -353,11 +401,13 @@ class ServedStream:
                 if self._admits(request.id, kept, waits=False):
                     self._queries_bytes += kept or size
                     deadline = self._queries.deadline_of(request.query)
-                    self._spawn(request.id, self._query(request.id, request.query, kept or size, deadline), kept)
+                    self._spawn_pipelined(
+                        request.id, self._query(request.id, request.query, kept or size, deadline), kept
+                    )
             case "barrier":
                 kept = _TASK_BYTES if self._replies.requests_open >= _UNCOUNTED_READS_MAX else 0
                 if self._admits(request.id, kept, waits=False):
-                    self._spawn(request.id, self._barrier(request.id, request.barrier.timeout_ms), kept)
+                    self._spawn_pipelined(request.id, self._barrier(request.id, request.barrier.timeout_ms), kept)
             case "follow":
                 count = _count(request.follow.objects, "follow.objects")
                 kept = _TASK_BYTES + request.follow.ByteSize() + count * _ITEM_BYTES
@@ -377,6 +427,7 @@ class ServedStream:
             if kept_bytes:
                 self._shared.check_read(self._client, kept_bytes)
             if waits:
+                self._shared.check_long_poll()
                 self._begin_long_poll()
             else:
                 self._replies.open(0)
@@ -455,6 +506,7 @@ class ServedStream:
                     raise PermissionDenied(refusal)
             index = self._group.applied_index if query.wants_index else 0
             self._replies.reply_results(request_id, answers, QueryFailed, 0, more=more, index=index)
+            del answers  # nothing counts them while the next portion waits
 
     async def _follow(self, request_id: int, follow: pb.Follow) -> None:
         try:
@@ -478,7 +530,7 @@ class ServedStream:
         read = self._group.feed.own_applied_page if follow.is_forwarded else self._group.feed.applied_page
         while True:
             page = await read(follow.since, min(follow.wait_ms / 1000, WAIT_SECONDS_MAX))
-            if self._replies.bytes_open < SESSION_BYTES_MAX:
+            if not self._is_congested():
                 break
             del page  # free it while waiting; it is read again
             await self._until_bytes_free()
@@ -486,12 +538,25 @@ class ServedStream:
             raise Unavailable(f"{self._shared.node_id} has no leader, so it receives no changes; use another node")
         return page
 
-    def _spawn(self, request_id: int, work: Coroutine[Any, Any, None], kept_bytes: int = 0) -> None:
+    def _spawn(self, request_id: int, work: Coroutine[Any, Any, None], kept_bytes: int = 0) -> asyncio.Task[None]:
         if kept_bytes:
             self._shared.charge_read(self._client, kept_bytes)
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(partial(self._worked, request_id, kept_bytes))
+        return task
+
+    def _spawn_pipelined(self, request_id: int, work: Coroutine[Any, Any, None], kept_bytes: int) -> None:
+        task = self._spawn(request_id, work, kept_bytes)
+        if kept_bytes:
+            self._charge_pipeline(_TASK_BYTES)
+            task.add_done_callback(lambda _: self._charge_pipeline(-_TASK_BYTES))
+
+    def _charge_pipeline(self, size_bytes: int) -> None:
+        self._pipeline_bytes += size_bytes
+        self._shared.pipelines.add(self._client, size_bytes)
+        if size_bytes < 0:
+            self._replies.wake_waiters()  # the reply may have been written before its task ended
 
     def _worked(self, request_id: int, kept_bytes: int, task: asyncio.Task[None]) -> None:
         if kept_bytes:

@@ -83,7 +83,7 @@ class ServedRequest(Request):
         self._unanswered: dict[bytes, list[int]] = {}
         self._has_committed = False
         self._node, self._shared = node, shared
-        self._access = ClientAccess(node, shared, http.caller, http.peer)
+        self._access = ClientAccess(node, shared, http.caller, http.peer, http.slot)
 
     @property
     def parameters(self) -> dict[str, str]:

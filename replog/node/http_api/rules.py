@@ -175,11 +175,15 @@ class HttpApi:
     async def _in_parts(self, request: HttpRequest, body: bytes) -> AsyncGenerator[bytes, None]:
         answers, client = self._shared.answers, request.caller.quota_key(request.peer)
         answers.add(client, len(body))
+        if request.slot is not None:
+            request.slot.add_backlog(len(body))
         try:
             for start in range(0, len(body), _PART_BYTES):
                 yield body[start : start + _PART_BYTES]
         finally:
             answers.add(client, -len(body))
+            if request.slot is not None:
+                request.slot.add_backlog(-len(body))
 
 
 def _no_route(request: ServedRequest) -> NoReturn:

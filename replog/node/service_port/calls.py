@@ -32,7 +32,7 @@ _LONG_POLL: Final = "long poll"
 _CALL_BYTES: Final = 1024
 """The memory charged for a call besides its request."""
 _QUERIES_MAX: Final = 128
-"""This many run at once. It bounds their responses, whose size is known only afterwards."""
+"""This many are in flight at once, so that other connections get their turns."""
 _TIMEOUT_SECONDS: Final = 25.0
 """A command or query fails after this time, as on a route. A long poll has no limit."""
 
@@ -51,11 +51,20 @@ class Call:
 class OrderedCalls:
     """Create a call with one of the first three methods, and then `add` it."""
 
-    def __init__(self, node: NodeCalls, shared: Shared, slot: ConnectionSlot) -> None:
+    def __init__(
+        self,
+        node: NodeCalls,
+        shared: Shared,
+        slot: ConnectionSlot,
+        until_room: Callable[[], Awaitable[bool]],
+        on_ended: Callable[[], None],
+    ) -> None:
+        """`until_room` is as for `ClientAccess`. `on_ended` follows the end of each call."""
+        self._on_ended = on_ended
         self.size_bytes = 0
         """Of the calls that are waiting or in flight."""
         self._node, self._shared = node, shared
-        self._access = ClientAccess(node, shared, slot.caller, slot.peer)
+        self._access = ClientAccess(node, shared, slot.caller, slot.peer, slot, until_room)
         self._client = slot.caller.quota_key(slot.peer)
         self._loop = asyncio.get_running_loop()
         self._waiting: deque[Call] = deque()
@@ -90,6 +99,11 @@ class OrderedCalls:
         self._waiting.append(call)
         self._begin_due()
 
+    def has_older_query(self) -> bool:
+        """Whether the current task's query has begun after another that is still in flight."""
+        works, task = self._in_flight.values(), asyncio.current_task(self._loop)
+        return task is not next(iter(works), None) and task in works
+
     def close(self) -> None:
         """Cancel all but the commands in flight, which end by themselves and are still audited."""
         self._is_closed = True
@@ -111,6 +125,7 @@ class OrderedCalls:
     def _charge(self, call: Call, size_bytes: int) -> None:
         self.size_bytes += size_bytes
         self._quota(call).add(self._client, size_bytes)
+        self._shared.pipelines.add(self._client, size_bytes)
 
     def _is_due(self, call: Call) -> bool:
         if not self._in_flight:
@@ -167,6 +182,7 @@ class OrderedCalls:
             del self._in_flight[call]
             self._begin_due()
             self._release_timer()
+        self._on_ended()
 
     def _release_timer(self) -> None:
         """The timer would keep a closed connection in memory."""

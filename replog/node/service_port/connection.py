@@ -10,8 +10,8 @@ from inspect import isawaitable
 from typing import Final
 
 from replog.client.requests import CONSISTENCIES
-from replog.config import MIB, check_choice
-from replog.errors import PermissionDenied
+from replog.config import KIB, MIB, check_choice
+from replog.errors import Busy, PermissionDenied
 from replog.net.scheduling import Tasks
 from replog.net.slots import ConnectionSlot
 from replog.node.attachment.containment import OUTAGES, is_cancelling, reraise_unless_failure
@@ -27,6 +27,11 @@ from replog.validation.arguments import check_bytes
 _REPLIES_MAX: Final = 1024
 _PENDING_BYTES_MAX: Final = 8 * MIB
 """Beyond these numbers of unfinished replies, and of bytes in them and in calls, `send` waits."""
+_READY_BYTES_MAX: Final = 4 * MIB
+"""With more in replies that wait for their turn, queries run one at a time, and in order."""
+_PILED_UP_MAX: Final = 8
+_REPLY_BYTES: Final = 6 * KIB
+"""The memory charged for an unfinished reply, besides its expected size."""
 _NO_FAILURES: Final = (*OUTAGES, PermissionDenied, EOFError)
 """These end a connection without a fault of the service."""
 
@@ -45,14 +50,18 @@ class ServedConnection(Connection):
         self.closed: asyncio.Future[None] = self._loop.create_future()
         self._service, self._slot, self._tasks = service, slot, tasks
         self._failures = shared.group.services.failures
-        self._calls = OrderedCalls(node, shared, slot)
+        self._room = asyncio.Event()
+        self._calls = OrderedCalls(node, shared, slot, self._until_room, self._room.set)
         self._serving: asyncio.Task[None] | None = None
         self._replies: deque[bytes | asyncio.Task[bytes | None]] = deque()
         """A task's result is None if its reply has failed."""
         self._ready_bytes = 0
         """The size of the finished replies that still wait for their turn."""
-        self._answers, self._client = shared.answers, slot.caller.quota_key(slot.peer)
-        self._room = asyncio.Event()
+        self._expected_bytes = MIB
+        """The size of recent replies. It starts high, to be conservative, and falls quickly."""
+        self._shared, self._client = shared, slot.caller.quota_key(slot.peer)
+        self._piled_up = 0
+        """Queries that have run beyond `_READY_BYTES_MAX` since a reply was last sent."""
         self._will_flush = False
 
     # -- for the service --------------------------------------------------------------------------
@@ -69,13 +78,13 @@ class ServedConnection(Connection):
             await asyncio.sleep(0)  # a loop that swallows the error must not starve the node
             raise EOFError("the connection is closed")
         if isawaitable(reply):
-            self._replies.append(task := self._loop.create_task(self._finish(reply)))
-            task.add_done_callback(partial(self._finished, reply))
+            self._begin_reply(reply)
         else:
             check_bytes("reply", reply)
             self._replies.append(bytes(reply))
             self._charge(len(reply))
             self._flush_soon()
+        del reply  # nothing counts it while this waits
         self._slot.hold()
         while self._is_congested():
             self._room.clear()
@@ -116,6 +125,9 @@ class ServedConnection(Connection):
     def on_room(self) -> None:
         self._room.set()
 
+    def is_unread(self) -> bool:
+        return self.stream.is_blocked and self._shared.has_many_unread(self._client)
+
     def on_lost(self) -> None:
         if self.closed.done():
             return
@@ -143,9 +155,17 @@ class ServedConnection(Connection):
         except BaseException as error:  # noqa: BLE001 - it must end only this connection
             self._record(error)
 
+    def _begin_reply(self, reply: Awaitable[bytes]) -> None:
+        # A connection's only reply may be a long poll, which must not take the others' room.
+        reserved_bytes = _REPLY_BYTES + (self._expected_bytes if self._replies else 0)
+        self._shared.pipelines.add(self._client, reserved_bytes)
+        self._replies.append(task := self._loop.create_task(self._finish(reply)))
+        task.add_done_callback(partial(self._finished, reply, reserved_bytes))
+
     async def _finish(self, reply: Awaitable[object]) -> bytes | None:
         try:
             if isinstance(data := await reply, bytes):
+                self._expected_bytes = max(len(data), self._expected_bytes // 2)
                 if not self.closed.done():
                     self._charge(len(data))
                 return data
@@ -159,18 +179,47 @@ class ServedConnection(Connection):
         if not isinstance(error, _NO_FAILURES) and not is_cancelling():
             self._failures.add("serve", None, error)
 
-    def _finished(self, reply: Awaitable[bytes], task: asyncio.Task[bytes | None]) -> None:
+    def _finished(self, reply: Awaitable[bytes], reserved_bytes: int, task: asyncio.Task[bytes | None]) -> None:
+        self._shared.pipelines.add(self._client, -reserved_bytes)
         if task.cancelled():
             _discard(reply)
         self._flush_soon()
 
     def _charge(self, size: int) -> None:
         self._ready_bytes += size
-        self._answers.add(self._client, size)
+        self._shared.answers.add(self._client, size)
+        self._slot.add_backlog(size)
 
     def _is_congested(self) -> bool:
-        is_large = self._calls.size_bytes + self._ready_bytes >= _PENDING_BYTES_MAX
-        return self.stream.is_full or len(self._replies) >= (1 if is_large else _REPLIES_MAX)
+        """Whether `send` must wait. It waits only for this connection's own replies."""
+        if self.is_unread():
+            return True
+        count, pending_bytes = len(self._replies), self._calls.size_bytes + self._ready_bytes
+        return count > 0 and (
+            count >= _REPLIES_MAX
+            or pending_bytes >= _PENDING_BYTES_MAX
+            or self._shared.is_pipeline_full(
+                self._client, pending_bytes + count * (_REPLY_BYTES + self._expected_bytes)
+            )
+        )
+
+    async def _until_room(self) -> bool:
+        """Wait until a query may run, and return whether it had to. Raises `Busy`.
+
+        The oldest query never waits for the first reply, which may need it. If several have run
+        and that reply is still unfinished, further results must not pile up behind it.
+        """
+        has_waited = False
+        while self.is_unread() or (self._ready_bytes > _READY_BYTES_MAX and self._calls.has_older_query()):
+            has_waited = True
+            self._room.clear()
+            await self._room.wait()
+        if self._ready_bytes > _READY_BYTES_MAX:
+            self._piled_up += 1
+            if self._piled_up > _PILED_UP_MAX and self._ready_bytes > (bytes_max := self._shared.unread_bytes_max):
+                self._shared.answers.count_refused()
+                raise Busy("bytes of replies behind an unfinished one", self._ready_bytes, bytes_max)
+        return has_waited
 
     def _flush_soon(self) -> None:
         """The replies that end in one iteration of the loop share one write."""
@@ -194,6 +243,7 @@ class ServedConnection(Connection):
                 parts.append(data)
             self._replies.popleft()
         if parts:
+            self._piled_up = 0
             self._charge(-len(output := b"".join(parts)))
             self.stream.write(output)
         self._room.set()

@@ -17,11 +17,8 @@ logger = named_logger("replog.node")
 
 _READ_AHEAD_BYTES: Final = 64 * KIB
 _LINE_BYTES_MAX: Final = 64 * KIB
-_UNSENT_PART: Final = 4
-"""A connection may hold 1/n of the quota for unread responses, which is half its client's share.
-
-That is large because many clients write a whole pipeline before they read the first reply.
-"""
+_PIECE_BYTES: Final = 128 * KIB
+"""The transport keeps all of a write until its last byte is sent, and no quota counts that."""
 _STALL_SECONDS_MAX: Final = 60.0
 _LINGER_SECONDS: Final = 5.0
 
@@ -33,6 +30,9 @@ class StreamEvents(Protocol):
         """The client has read some of the unsent output."""
 
     def on_lost(self) -> None: ...
+
+    def is_unread(self) -> bool:
+        """Whether the connection waits for the client to read."""
 
 
 class ByteStream(asyncio.Protocol):
@@ -59,6 +59,7 @@ class ByteStream(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)  # uvloop's transports are not subclasses
+        self._slot.drop_input_with(self.end_input)
         self._events.on_open()
 
     def data_received(self, data: bytes) -> None:
@@ -83,10 +84,10 @@ class ByteStream(asyncio.Protocol):
         return True  # the replies follow
 
     def connection_lost(self, error: Exception | None) -> None:  # noqa: ARG002 - asyncio's interface
-        if self.is_full:
+        if self._events.is_unread():
             logger.warning(
                 "%s has left %d bytes of replies unread on the service's port, so its further requests were not read;"
-                " send shorter pipelines, or raise caller_bytes_max",
+                " send shorter pipelines, or raise caller_bytes_max or the memory limit",
                 self._slot.peer,
                 self._unsent_bytes,
             )
@@ -163,25 +164,30 @@ class ByteStream(asyncio.Protocol):
 
     def _charge_input(self) -> None:
         """Raises `Busy`. Each read does not settle the charge, since that would be slow."""
-        self._slot.grow(len(self._input) - self._charged_bytes)
-        self._charged_bytes = len(self._input)
+        self._slot.grow(change := len(self._input) - self._charged_bytes)
+        self._charged_bytes += change
+        self._slot.add_backlog(change)
 
     # -- output -----------------------------------------------------------------------------------
 
     @property
-    def is_full(self) -> bool:
-        return self._unsent_bytes >= self._answers.limit // _UNSENT_PART
+    def is_blocked(self) -> bool:
+        """Whether output is waiting for the client to read."""
+        return self._stall_check is not None
 
     def write(self, data: bytes) -> None:
-        if self._stall_check is None:
-            self._write_now(data)
-        else:
-            self._unsent.append(data)
-            self._charge_output(len(data))
+        for start in range(0, len(data), _PIECE_BYTES):
+            piece = data[start : start + _PIECE_BYTES]
+            if self.is_blocked:
+                self._unsent.append(piece)
+                self._charge_output(len(piece))
+            else:
+                self._write_now(piece)
 
     def close(self) -> None:
         """Close after the output has been sent. No further event follows."""
-        self._write_now(b"".join(self._unsent))
+        while self._unsent:
+            self._write_now(self._unsent.popleft())
         self._release()
         close_gracefully(self._transport, _LINGER_SECONDS, self._slot)
 
@@ -192,6 +198,7 @@ class ByteStream(asyncio.Protocol):
     def _charge_output(self, size: int) -> None:
         self._unsent_bytes += size
         self._answers.add(self._client, size)
+        self._slot.add_backlog(size)
 
     def _end_stall_check(self) -> None:
         if self._stall_check is not None:

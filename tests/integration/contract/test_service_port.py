@@ -6,7 +6,7 @@ import json
 import logging
 import socket
 import ssl
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 
 import pytest
@@ -123,7 +123,7 @@ def audited(caplog, kind):
 
 def charges(node):
     shared, slots = node._endpoints._client_service.shared, node._host.listeners[0].slots
-    return [each.used for each in (shared.proposals, shared.reads, shared.answers, slots.unfinished)]
+    return [each.used for each in (shared.proposals, shared.reads, shared.answers, slots.unfinished, shared.pipelines)]
 
 
 # -- order ----------------------------------------------------------------------------------------
@@ -297,6 +297,52 @@ async def test_replies_behind_an_unfinished_one_count_as_unsent():
             assert len(node.state_machine.lines) == 1
             await node.stop()
         assert node._endpoints._client_service.shared.answers.used == 0
+
+
+def limit_memory(node, limit_bytes):
+    node._endpoints._client_service.shared.fit_to(limit_bytes)
+
+
+@pytest.mark.parametrize("request_line", ["query", "propose a"])
+async def test_the_pipelines_of_all_connections_share_one_budget(request_line):
+    async with talking() as cluster, AsyncExitStack() as stack:
+        limit_memory(node := cluster.nodes["n1"], 2**24)
+        clients = [await stack.enter_async_context(connected(node)) for _ in range(20)]
+        asking, most_tasks = asyncio.gather(*(each.ask(*[request_line] * 200) for each in clients)), 0
+        while not asking.done():
+            most_tasks = max(most_tasks, len(asyncio.all_tasks()))
+            await asyncio.sleep(0)
+
+        assert all(reply.isdigit() for replies in await asking for reply in replies)
+        assert most_tasks < 800
+        await until(lambda: not any(charges(node)))
+
+
+async def test_large_results_after_small_ones_wait_for_their_reader(monkeypatch):
+    sizes = []
+    monkeypatch.setattr(Lines, "query", lambda _, request: sizes.append(int(request)) or b"x" * int(request))
+    async with talking() as cluster, connected(node := cluster.nodes["n1"]) as client, connected(node) as modest:
+        limit_memory(node, 2**27)
+        await client.ask(*["query 1"] * 50)
+        client.write(*["query 1000000"] * 100)
+        await until(lambda: charges(node)[2] >= 2**22)
+        for _ in range(20):
+            assert await modest.ask("query 2", "query 1") == ["xx", "x"]
+
+        assert sizes.count(1_000_000) < 40
+        for _ in range(100):
+            assert (await client.reader.readexactly(1_000_001)).endswith(b"x\n")
+
+
+async def test_results_behind_an_unfinished_reply_are_bounded(monkeypatch):
+    monkeypatch.setattr(Lines, "query", lambda _, request: b"x" * int(request))
+    async with talking() as cluster, connected(node := cluster.nodes["n1"]) as client:
+        limit_memory(node, 2**27)
+        await client.ask(*["query 1"] * 50)
+        client.write("never", *["query 1000000"] * 100)
+        await until(lambda: node._endpoints._client_service.refused_for_room)
+
+        assert charges(node)[2] < 2**24
 
 
 async def test_a_client_that_stops_reading_is_disconnected(monkeypatch):
