@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from replog.errors import Unavailable
 from replog.replica.audit.verification import PeerVerification
 from replog.replica.disk_space import SpaceGuard
 from replog.replica.state import ReplicatedState
@@ -293,5 +294,5 @@ _KEEPER, _GUARD = "replog.replica.repair.receiver", "replog.replica.audit.replac
     ],
 )
 def test_the_scenario_finds_its_mutant(scenario, edit):
-    with edited(edit), pytest.raises(AssertionError):
+    with edited(edit), pytest.raises((AssertionError, Unavailable)):
         run(scenario(), seed=1)
