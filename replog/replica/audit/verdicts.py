@@ -39,6 +39,7 @@ class Verdicts:
     def tick(self, now_ticks: int) -> None:
         if self.disputes and (verdict := self.disputes.tick(now_ticks)) is not None:
             self.report(verdict)
+            self._stand_by(verdict, now_ticks)
         if self._yielding or self._yielding.since:
             if self._core.membership.all_voters == {self._node_id}:  # an operator has recovered it
                 self._yielding.settled(INDEX_MAX)
@@ -124,6 +125,13 @@ class Verdicts:
                 yielding.sides_with_decider(part)
         elif verdict.wrong and not allies and (deciders or not yielding.is_backed(part)):
             yielding.differs(part, verdict.index, self._verification.now_ticks, is_complete=is_complete)
+
+    def _stand_by(self, dispute: PartVerdict, now_ticks: int) -> None:
+        """Yield in a dispute between other nodes, until this node's own digest takes a side."""
+        yielding = self._yielding
+        has_side = self._node_id in dispute.wrong or yielding.is_decider or yielding.is_backed(dispute.part)
+        if not has_side and self._trust.application.cluster_version >= VERSION_17:
+            yielding.differs(dispute.part, dispute.index, now_ticks, is_complete=True)
 
     def report(self, verdict: PartVerdict) -> None:
         event = StateDiverged(index=verdict.index, right=verdict.right, wrong=verdict.wrong, part=verdict.part)

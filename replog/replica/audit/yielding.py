@@ -56,9 +56,11 @@ class Yielding:
         return bool(self._records.decided_term) and not self._differences
 
     def commands_begin(self, term: Term, *, is_leader: bool) -> None:
-        """The node applies the first command of `term`, or the first since its start."""
-        if is_leader or term > self._records.decided_term:
-            self._records.store_decided_term(term if is_leader else 0)
+        """The node applies the first command of `term`, or the first since its start.
+
+        A replay ends the decider's role, because it need not give the results that were returned.
+        """
+        self._records.store_decided_term(term if is_leader else 0)
 
     def differs(self, part: str, index: Index, now_ticks: int, *, is_complete: bool) -> None:
         """Note a disputed part. Unless `is_complete`, a connected voter may yet settle it."""

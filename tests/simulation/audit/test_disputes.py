@@ -6,10 +6,12 @@ from contextlib import suppress
 import pytest
 
 from replog.errors import ReplogError, Unavailable
+from replog.replica.audit.digester import Digester
 from replog.storage.acceptance import AcceptanceFile
 from replog.testing import virtual_time
 from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
+from replog.testing.shell.hosts import HOST
 from tests.simulation.audit.support import KINDS, Counters, as_custom, as_object, as_sqlite, same
 from tests.simulation.disks.support import until, whole, wipe
 
@@ -122,6 +124,73 @@ def test_the_crash_finds_a_decider_that_takes_no_snapshot():
     edit = Edit("replog.replica.state", "ReplicatedState.tick", "self._has_only_copy()", "False")
     with edited(edit), pytest.raises((AssertionError, ReplogError)):
         run(a_crash_of_the_decider(as_custom), seed=1)
+
+
+@pytest.fixture
+def busy(monkeypatch):
+    """The names of the nodes that can afford no digest for now, as with a large state."""
+    names = set()
+
+    def unless_busy(method, result):
+        return lambda *args, **more: result if HOST.get().name in names else method(*args, **more)
+
+    for name, result in {"is_due": False, "is_spare": False, "interval_seconds": 3600}.items():
+        monkeypatch.setattr(Digester, name, unless_busy(getattr(Digester, name), result))
+    return names
+
+
+async def a_replay_without_a_digest(busy):
+    async with differing(as_object) as cluster:
+        leader, *_ = await whole(cluster)
+        await asyncio.sleep(1)
+        busy.add(leader)
+        await cluster.add(7)
+        cluster.kill(leader)
+        busy.clear()
+        await asyncio.sleep(5)
+        cluster.rules[leader] = by_node(9)
+
+        await cluster.start(leader)
+
+        assert not await served_totals(cluster, 5), "the replay has changed a result"
+
+
+async def a_dispute_between_the_others(busy):
+    async with differing(as_object) as cluster:
+        leader, late, _ = await whole(cluster)
+        await asyncio.sleep(1)
+        busy.add(late)
+        await cluster.add(7)
+        await asyncio.sleep(8)
+
+        cluster.kill(leader)
+
+        assert not await served_totals(cluster, 5), "a node serves a state that it has not compared"
+        busy.clear()
+        AcceptanceFile(cluster.disks[late], "data").create()
+        await until(lambda: serving(cluster) == set(cluster.nodes), "both serve", seconds=20)
+
+
+@pytest.mark.parametrize("scenario", [a_replay_without_a_digest, a_dispute_between_the_others])
+def test_a_late_digest_lets_no_node_serve_other_results(scenario, busy):
+    run(scenario(busy), seed=1)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("scenario", "edit"),
+    [
+        (
+            a_replay_without_a_digest,
+            Edit(f"{_AUDIT}.yielding", "Yielding.commands_begin", "else 0", "else self._records.decided_term"),
+        ),
+        (a_dispute_between_the_others, Edit(f"{_AUDIT}.verdicts", "Verdicts.tick", "self._stand_by(", "print(")),
+    ],
+    ids=["a replay decides", "a bystander serves"],
+)
+def test_a_late_digest_finds_a_mutant(scenario, edit, busy):
+    with edited(edit), pytest.raises(AssertionError):
+        run(scenario(busy), seed=1)
 
 
 @pytest.mark.parametrize("kind", [as_object, as_custom])
