@@ -47,7 +47,9 @@ def accept(
     waits; after the timeout it withdraws the request, and exits with 1, as it does for a learner.
     """
     if not hard_state.exists(OS_FILE_SYSTEM, directory):
-        raise ConfigError("DATA_DIR", directory, "the data directory of a node, with a file hard_state")
+        raise ConfigError(
+            "DATA_DIR", directory, "the data directory of a node, with a file hard_state, such as data/n1/data"
+        )
     if node := _learner_in(directory):
         raise NegativeAnswer(
             f"{directory}: {node} is a learner, and the cluster adopts only a voter's state. Nothing was changed. Run"
