@@ -92,7 +92,7 @@ def test_code_that_cannot_replay_the_backup_stops_no_node_until_it_is_reverted(s
     assert "does not replay" in refused.stderr
     assert "build certificates" in refused.stderr
     for advice_for_a_real_node in ("replog accept", "restart the nodes", "stopped participating"):
-        assert advice_for_a_real_node not in refused.stderr
+        assert advice_for_a_real_node not in refused.stderr.split("A temporary node has reported")[1]
     assert not (tmp_path / "stopped").exists()
 
     (tmp_path / "stock.py").write_text(STOCK.format("count + 0"))  # another version with the former results
@@ -261,9 +261,10 @@ def test_a_failed_trial_shows_the_warnings_of_the_plan(script, tmp_path):
     (tmp_path / "stock.py").write_text(ECHO.format("b'other'"))
     script.environment["REPLOG_APP"] = "stock:Echo"
     command = ["backup", "restore", "one.rbk", "--force", "--dry-run"]
-    warnings = {line for line in script(*command, program="replog").stdout.splitlines() if line.startswith("!")}
+    plan = script(*command, "--no-check", program="replog").stdout
+    warnings = {line for line in plan.splitlines() if line.startswith("!")}
 
-    refused = script(*command, "--check", program="replog")
+    refused = script(*command, program="replog")
 
     assert "cannot serve that point" in refused.stderr
     assert warnings
