@@ -313,7 +313,8 @@ async def late_nodes_lose_power():
 
         assert not await cluster.deploy(same, leader)
 
-        assert await cluster.total(leader) == 8
+        assert cluster.direct_total(leader) == 8
+        assert cluster.nodes[leader].status().disputed_since
 
 
 @pytest.mark.parametrize("seed", range(3))
