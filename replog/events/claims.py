@@ -40,6 +40,7 @@ class Claim:
     answers: int = 0
     """How often the program has called `commit` or `retry`, with or without success."""
     is_finished: bool = False
+    has_outlived_loop: bool = False
     rank: int = 0
     """How many records the worker held once it had received this one."""
     record_id: int = 0
@@ -150,6 +151,15 @@ class Claims:
         """Leave out a time in which the program had to wait for the worker or the cluster."""
         for claim in self.held.values():
             claim.renewed_at += seconds
+
+    def loop_ends(self, idle_seconds: float) -> None:
+        """Leave out the idle time, in which a loop that collects a batch could not commit.
+
+        Each claim gains that once, or a program that repeats its loop would hold a hung job forever.
+        """
+        for claim in self.held.values():
+            if not claim.has_outlived_loop:
+                claim.has_outlived_loop, claim.renewed_at = True, claim.renewed_at + idle_seconds
 
     def seconds_left(self, now: float) -> float:
         """The time until the first claim expires, unless it is renewed; 0 if none is held."""

@@ -262,7 +262,7 @@ class Worker(Consumer):
             if only_passes and self._seconds_until_idle(began) == 0 and await self._is_idle(began):
                 break
             offer = await self._until_offer(began)
-        self._claims.postpone(_now() - began)  # a loop that collects a batch could not commit meanwhile
+        self._claims.loop_ends(_now() - began)
         return None
 
     def _seconds_until_idle(self, began: float) -> float | None:

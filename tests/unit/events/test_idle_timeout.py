@@ -50,3 +50,14 @@ def test_a_loop_that_commits_after_its_end_ends_and_keeps_its_claims(steps, seco
             return await log.version("invoices")
 
     assert run(main(), seed=1) == 2
+
+
+def test_the_claim_of_a_hung_job_expires_although_the_loop_begins_again_and_again():
+    async def main():
+        async with worker(1, idle_timeout=1, ttl=5) as (_, consumer), asyncio.timeout(30):
+            attempts = []
+            while 2 not in attempts:
+                attempts += [consumer.attempt(record) async for record in consumer]
+            return attempts
+
+    assert run(main(), seed=1)[:3] == [1, 1, 2]
