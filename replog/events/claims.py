@@ -155,7 +155,7 @@ class Claims:
     def loop_ends(self, idle_seconds: float) -> None:
         """Leave out the idle time, in which a loop that collects a batch could not commit.
 
-        Each claim gains that once, or a program that repeats its loop would hold a hung job forever.
+        Each claim gains that once, or a repeated loop would hold a hung job forever.
         """
         for claim in self.held.values():
             if not claim.has_outlived_loop:
