@@ -15,10 +15,11 @@ import resource
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import nullcontext
+from contextlib import contextmanager, nullcontext
 from dataclasses import asdict, dataclass
 from itertools import cycle
 from typing import Any
+from unittest.mock import patch
 
 from cluster.bench.load import LoadResult, Operation, closed_loop
 from cluster.bench.pairs import Pairs
@@ -29,10 +30,10 @@ from replog.errors import OperatorError
 from replog.kv import commands
 from replog.node.node import Node
 from replog.objects.binding import method_of
+from replog.replica.proposals import Proposals
 from replog.server.local import LocalCluster
 from replog.server.process import quieten_garbage_collection
-from replog.testing.mutants.planting import Edit, Mutant, planted
-from replog.types import NodeId
+from replog.types import NO_NUMBERS, EntryKind, NodeId, Numbers
 
 VIAS = ("embedded", "client")
 OPERATIONS = ("write", "read")
@@ -41,15 +42,22 @@ APPS = {"kv": "kv", "counter": "cluster.bench.counter:CommandCounter", "objects"
 KEYS = 10_000
 """Distinct keys of the key-value load: too many for a cache, but the state stays small."""
 _SETTLE_SECONDS = 1.0
-WITHOUT_SESSIONS = Mutant(
-    name="commands without a session",
-    breaks="a command that is sent again is applied again",
-    edits=(
-        Edit("replog.replica.proposals", "Proposals._append_own", "COMMAND, payloads, numbers)", "COMMAND, payloads)"),
-    ),
-    kills=(),
-)
 _RSS_UNITS_PER_MIB = 1 << 20 if sys.platform == "darwin" else 1 << 10
+
+
+@contextmanager
+def without_sessions() -> Iterator[None]:
+    """Let a leader append commands without session numbers, in order to measure what they cost.
+
+    A command that is sent again is then applied again, so no node has a setting for this.
+    """
+    append = Proposals._append  # noqa: SLF001
+
+    def unnumbered(self: Proposals, kind: EntryKind, payloads: Sequence[bytes], numbers: Numbers = NO_NUMBERS) -> Any:
+        return append(self, kind, payloads, NO_NUMBERS if numbers.session == self._core.term else numbers)
+
+    with patch.object(Proposals, "_append", unnumbered):
+        yield
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -121,7 +129,7 @@ async def run_in_node(node: Node, line: str) -> None:
             await node.propose_many(load_commands(options))  # something to read
         operation, arguments = load_of(options, node)
         persists = _persists(node)
-        with nullcontext() if options.sessions else planted(WITHOUT_SESSIONS):
+        with nullcontext() if options.sessions else without_sessions():
             result = await closed_loop(operation, arguments, in_flight=options.in_flight, seconds=options.seconds)
         response = row(options, result)
         response["entries_per_write"] = round(response["operations_all"] / max(1, _persists(node) - persists), 1)

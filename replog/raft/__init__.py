@@ -58,8 +58,8 @@ snapshot. "Paper" refers to the extended Raft paper, and "thesis" to Ongaro's di
 | `ConfChange` | `change_membership`; takes effect when appended, not when applied |
 | `Advance` | `persisted` and `applied` |
 
-`replog.testing.cores.cluster` is a minimal driver for a whole cluster, and
-`replog.testing.cores.script` runs one from a script.
+`tests.machinery.cores.cluster` is a minimal driver for a whole cluster, and
+`tests.machinery.cores.script` runs one from a script.
 """
 
 from replog.raft.config import CoreConfig

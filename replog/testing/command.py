@@ -1,4 +1,4 @@
-"""Check a state machine or a history, or run the cluster simulator.
+"""Check a state machine or a history.
 
 Exit codes: 0 success; 1 a rule is violated; 2 invalid arguments or input; 3 undecided; 4 replog
 itself violated a guarantee to the state machine.
@@ -11,15 +11,13 @@ import json
 import sys
 from argparse import ArgumentTypeError
 from collections.abc import Callable, Sequence
-from contextlib import closing, nullcontext
 from pathlib import Path
 from random import Random
 from typing import Any, Final, TextIO
 
-from replog.deprecated import testing as old_names
 from replog.testing.histories import CheckResult, HistoryMalformed, KeyResult, Operation, Verdict
 from replog.testing.histories.formats import parse
-from replog.testing.histories.history import dump, operation_to_json
+from replog.testing.histories.history import operation_to_json
 from replog.testing.histories.linearizability import CONFIGURATIONS_MAX, check
 from replog.testing.histories.models import MODELS, Model, RegisterModel
 from replog.testing.histories.store_model import StoreModel, complete
@@ -28,13 +26,6 @@ from replog.testing.machines.determinism import ZONES, compare_processes
 from replog.testing.machines.hooks import StateMachineFault
 from replog.testing.machines.loading import NotAStateMachine, load
 from replog.testing.machines.suite import COMMANDS_GENERATED, Commands, ReplogFault, check_state_machine
-from replog.testing.mutants import ALL, Mutant, detect, planted
-from replog.testing.shrink import shrink
-from replog.testing.simulator.profiles import ALL_PROFILES
-from replog.testing.simulator.run import run
-from replog.testing.simulator.simulator import Plan
-from replog.testing.sweep import Sweep, SweepTotals, sweep
-from replog.testing.workers import Stopped, stopped_by_signals
 
 EXIT_UNUSABLE: Final = 2
 EXIT_REPLOG: Final = 4
@@ -64,7 +55,6 @@ def _parser() -> argparse.ArgumentParser:
     )
     commands = parser.add_subparsers(dest="command", metavar="COMMAND", required=True)
     _add_check(commands)
-    _add_simulation_commands(commands)
     machine = commands.add_parser(
         "machine", help="check a state machine against replog's rules (docs/state-machines.md)"
     )
@@ -74,7 +64,7 @@ def _parser() -> argparse.ArgumentParser:
         "--seeds", type=whole(0), default=10, help="number of simulated clusters; 0 skips them (default %(default)s)"
     )
     machine.add_argument("--seed", type=int, default=1, help="seed of all random choices (default %(default)s)")
-    machine.add_argument("--no-malformed", "--no-rubbish", action="store_true", help="do not apply malformed commands")
+    machine.add_argument("--no-malformed", action="store_true", help="do not apply malformed commands")
     machine.add_argument(
         "--any-snapshot-bytes", action="store_true", help="allow equal states to serialize differently"
     )
@@ -289,140 +279,6 @@ def _model(chosen: argparse.Namespace, history: list[Operation]) -> tuple[list[O
     return history, MODELS[name]
 
 
-# --- run, sweep and mutants
-
-_REPORTED_RUNS: Final = 200
-"""A sweep prints its progress at this interval."""
-
-
-def _add_simulation_commands(commands: Any) -> None:
-    _add_run(commands.add_parser("run", help="simulate a cluster from a seed and check all properties"))
-    _add_sweep(commands.add_parser("sweep", help="run a seed sweep over the fault profiles and print its coverage"))
-    _add_sweep(commands.add_parser("hunt"))  # the former name; without `help` it is not described
-    listing = commands.add_parser("mutants", help="list the mutants (injected bugs) and the runs that detect them")
-    listing.add_argument("names", nargs="*", help="mutant names (default: all)")
-    listing.add_argument(
-        "--check", "--judge", action="store_true", help="check that each is detected; exit code 1 if one survives"
-    )
-    listing.set_defaults(run=_mutants)
-
-
-def _add_run(once: argparse.ArgumentParser) -> None:
-    once.add_argument("--seed", type=int, required=True, help="any integer; determines the whole run")
-    once.add_argument("--seeds", type=whole(1), default=1, help="number of seeds, starting at --seed (default 1)")
-    once.add_argument("--profile", choices=sorted(ALL_PROFILES), default="swarm", help="fault profile (default swarm)")
-    _add_fault_seconds(once, 8.0)
-    once.add_argument("--trace", action="store_true", help="print events as they happen")
-    once.add_argument("--mutant", help="inject this bug (see the mutants command)")
-    once.add_argument("--shrink", action="store_true", help="reduce a failure to a minimal run")
-    once.add_argument("--history", metavar="OUT", help="write the history of the (last) run as JSON lines")
-    once.set_defaults(run=_run)
-
-
-def _add_sweep(many: argparse.ArgumentParser) -> None:
-    many.add_argument("--first-seed", type=int, default=1, help="first seed (default %(default)s)")
-    many.add_argument("--seeds", type=whole(1), help="seeds per profile (default: no limit)")
-    many.add_argument("--minutes", type=positive, help="wall-clock limit (default: no limit)")
-    many.add_argument(
-        "--profile", action="append", choices=sorted(ALL_PROFILES), help="fault profile; may be repeated (default: all)"
-    )
-    _add_fault_seconds(many, 6.0)
-    many.add_argument("--processes", type=whole(1), default=1, help="number of worker processes (default %(default)s)")
-    many.add_argument("--mutant", help="inject this bug, to find seeds that detect it")
-    many.add_argument("--json", metavar="OUT", help="also write the totals to this file, periodically and at the end")
-    many.set_defaults(run=_sweep)
-
-
-def _add_fault_seconds(parser: argparse.ArgumentParser, default: float) -> None:
-    parser.add_argument(
-        "--fault-seconds", type=positive, default=default, help="virtual seconds of faults (default %(default)s)"
-    )
-    parser.add_argument("--storm-seconds", dest="fault_seconds", type=positive, help=argparse.SUPPRESS)  # former name
-
-
-def _mutant(name: str) -> Mutant:
-    for mutant in ALL:
-        if mutant.name == old_names.MUTANTS.get(name, name):
-            return mutant
-    raise _UsageError(f"no mutant {name!r}; see replog.testing mutants")
-
-
-def _run(chosen: argparse.Namespace, out: TextIO) -> int:
-    options = (f" --mutant {chosen.mutant!r}" if chosen.mutant else "") + " --shrink" * chosen.shrink
-    failed = 0
-    with planted(_mutant(chosen.mutant)) if chosen.mutant is not None else nullcontext():
-        for seed in range(chosen.seed, chosen.seed + chosen.seeds):
-            history: list[Operation] = []
-            plan = Plan(seed=seed, profile=chosen.profile, fault_seconds=chosen.fault_seconds)
-            report = run(plan, on_trace=(lambda line: print(line, file=out)) if chosen.trace else None, history=history)
-            if chosen.shrink and report.broken is not None:
-                shrunk = shrink(report, run)
-                report = shrunk.report
-                out.write(f"shrunk in {shrunk.runs} runs: {', '.join(shrunk.steps) or 'nothing could be removed'}\n")
-            out.write(report.describe(options) + "\n")
-            if chosen.seeds == 1:
-                out.writelines(line + "\n" for line in report.coverage.lines())
-            failed += report.broken is not None
-            if chosen.history:
-                keyed = [one for one in history if one.kind not in ("poison", "hold")]
-                Path(chosen.history).write_text("".join(dump(keyed)), encoding="utf-8")
-    return 1 if failed else 0
-
-
-def _sweep(chosen: argparse.Namespace, out: TextIO) -> int:
-    if chosen.seeds is None and chosen.minutes is None:
-        raise _UsageError("a limit is required: pass --seeds or --minutes")
-    plan = Sweep(
-        profiles=tuple(chosen.profile or ALL_PROFILES),
-        first_seed=chosen.first_seed,
-        fault_seconds=chosen.fault_seconds,
-        seeds_max=chosen.seeds,
-        seconds_max=chosen.minutes * 60 if chosen.minutes is not None else None,
-        processes=chosen.processes,
-        mutant=_mutant(chosen.mutant) if chosen.mutant is not None else None,
-    )
-    totals, stopped = SweepTotals(), None
-    try:
-        with stopped_by_signals(), closing(sweep(plan)) as results:
-            for report, cpu_seconds in results:
-                totals.add(report, cpu_seconds)
-                if report.broken is not None:
-                    out.write(report.describe(f" --mutant {chosen.mutant!r}" if chosen.mutant else "") + "\n")
-                if totals.runs % _REPORTED_RUNS == 0:
-                    print(totals.lines()[0], file=out, flush=True)
-                    _write_json(chosen.json, totals)
-    except Stopped as signalled:
-        stopped = signalled
-        out.write(f"stopped by {stopped}; totals so far:\n")
-    _write_json(chosen.json, totals)
-    out.writelines(line + "\n" for line in totals.lines())
-    out.writelines(f"FAILED {one.profile} {one.seed} {one.fault_seconds:g} {name}\n" for one, name in totals.failures)
-    if totals.failures:
-        return 1
-    return stopped.exit_code if stopped is not None else 0
-
-
-def _write_json(path: str | None, totals: SweepTotals) -> None:
-    if path is not None:
-        Path(path).write_text(json.dumps(totals.as_json(), indent=1) + "\n", encoding="utf-8")
-
-
-def _mutants(chosen: argparse.Namespace, out: TextIO) -> int:
-    mutants = [*map(_mutant, chosen.names)] or ALL
-    survivors = 0
-    for mutant in mutants:
-        if chosen.check:
-            verdict = detect(mutant)
-            survivors += not verdict.is_killed
-            out.write(verdict.describe() + "\n")
-        else:
-            runs = "; ".join(f"{kill.describe()}: {' or '.join(kill.breaks)}" for kill in mutant.kills)
-            out.write(f"{mutant.name}: {mutant.breaks} [{runs}]\n")
-    if chosen.check:
-        out.write(f"{len(mutants) - survivors} of {len(mutants)} mutants detected\n")
-    return 1 if survivors else 0
-
-
 # --- Argument types. They reject 0 where it would let a check pass without checking anything.
 
 
@@ -439,14 +295,3 @@ def whole(least: int) -> Callable[[str], int]:
         return found
 
     return parse
-
-
-def positive(text: str) -> float:
-    """For argparse: a finite number above 0."""
-    try:
-        found = float(text)
-    except ValueError:
-        found = 0.0
-    if not 0 < found < float("inf"):
-        raise ArgumentTypeError(f"found {text!r}, allowed: a number above 0")
-    return found

@@ -41,7 +41,7 @@ from replog.sqlite import SQLService
 from replog.testing import command as testing_cli
 from replog.testing.shell import VirtualCluster, run
 from replog.wal.metrics import WalMetrics
-from tests.compat.breaks import BREAKS
+from tests.compat.breaks import is_announced
 
 LIST = Path(__file__).with_name("surface.txt")
 PUBLIC_PACKAGES = (
@@ -64,7 +64,7 @@ _SOURCE = Path(replog.__file__).parent
 
 
 def listed():
-    return set(LIST.read_text(encoding="utf-8").splitlines()) - BREAKS.keys()
+    return {line for line in LIST.read_text(encoding="utf-8").splitlines() if not is_announced(line)}
 
 
 def collect():

@@ -10,9 +10,9 @@ from replog.storage.old_interface import as_write, changes_in
 from replog.storage.process_runs import PeerRun, Run
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
 from replog.testing.disks.memory_files import MemoryFileSystem
-from replog.testing.disks.storage_samples import VOTERS, frames_of
-from replog.testing.disks.storage_script import open_storage
 from replog.types import EntryId, HardState, SnapshotMeta
+from tests.machinery.disks.storage_samples import VOTERS, frames_of
+from tests.machinery.disks.storage_script import open_storage
 from tests.simulation.disks.support import cluster_of, virtual, whole
 
 HISTORY, RUN, MARK = HistoryRecord(epoch=2), Run(1, (5,)), AppliedMark(EntryId(1, 2))

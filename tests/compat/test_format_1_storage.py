@@ -23,12 +23,12 @@ from replog.errors import (
 )
 from replog.storage import format_1
 from replog.storage.data_directory import DiskStorage
-from replog.testing.disks.enumerator import CrashFault, enumerate_crashes
 from replog.testing.disks.memory_files import MemoryFileSystem
-from replog.testing.mutants.planting import Edit, Mutant, planted
 from replog.wal.format import codec_of
 from replog.wal.format.header import HEADER_BYTES, Header, encode_header
 from tests.compat.format_1 import CLUSTER_ID, copy, files_of
+from tests.machinery.disks.enumerator import CrashFault, enumerate_crashes
+from tests.machinery.mutants.planting import Edit, Mutant, planted
 
 CLUSTER = ClusterConfig(cluster_id=CLUSTER_ID)
 NODE = NodeConfig(node_id="n1", data_dir="data", segment_bytes_max=4096)

@@ -4,7 +4,7 @@ import pytest
 
 import replog
 from tests import ROOT
-from tests.compat.breaks import BREAKS
+from tests.compat.breaks import is_announced
 from tests.compat.python_api import breakages, load
 from tests.compat.releases import RELEASES, extract
 
@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(600), pytest.mark.xdist_grou
 def unannounced_breaks(tmp_path_factory):
     tree = extract(RELEASES[-1], tmp_path_factory.mktemp("released"))
     released, present = load(tree), load(ROOT)
-    return lambda: {path: why for path, why in breakages(released, tree, present).items() if path not in BREAKS}
+    return lambda: {path: why for path, why in breakages(released, tree, present).items() if not is_announced(path)}
 
 
 def test_the_api_of_the_latest_release_is_still_there(unannounced_breaks):

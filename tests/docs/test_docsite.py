@@ -73,8 +73,7 @@ def test_every_command_and_option_is_described():
 
     for flag in released("flag"):
         command, _, name = flag.rpartition(" ")
-        is_former_name = command == "python -m replog.testing hunt" or name == "--storm-seconds"
-        if not command.startswith("python -m cluster") and not is_former_name:
+        if not command.startswith("python -m cluster"):
             assert name in sections[command], flag
 
 

@@ -64,7 +64,7 @@ def test_a_sweep_that_is_stopped_takes_its_workers_along(number: signal.Signals,
     output = tmp_path / "output"
     arguments = [
         "-m",
-        "replog.testing",
+        "tests.machinery",
         "sweep",
         "--minutes",
         "5",

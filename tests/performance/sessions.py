@@ -18,9 +18,8 @@ from contextlib import nullcontext
 from unittest.mock import patch
 
 from cluster.bench.counter import CommandCounter
-from cluster.bench.run import WITHOUT_SESSIONS
+from cluster.bench.run import without_sessions
 from replog.replica.inputs import Inputs
-from replog.testing.mutants.planting import planted
 from tests.performance import paths
 
 BATCHES, BATCH = 64, 100
@@ -30,7 +29,7 @@ def main(rounds: int, *, sessions: bool) -> None:
     """Take `rounds` times 64 batches of 100 commands. They cost the application next to nothing."""
     batches = [paths.puts(BATCH) for _ in range(BATCHES)]
     with (
-        nullcontext() if sessions else planted(WITHOUT_SESSIONS),
+        nullcontext() if sessions else without_sessions(),
         patch.multiple("replog.replica.application.commands", _TURN_SECONDS=3600.0, _CALL_SECONDS=3600.0),
     ):
         group = paths.Group(CommandCounter)

@@ -15,8 +15,8 @@ from typing import Any
 from replog.errors import NotLeader, ReplogError
 from replog.raft import AddLearner, AddVoter, CoreConfig, MembershipChange, RemoveNode
 from replog.raft.messages import InstallSnapshot
-from replog.testing.cores.cluster import CoreCluster, CoreNode, members
 from replog.types import Index, Membership, NodeId
+from tests.machinery.cores.cluster import CoreCluster, CoreNode, members
 from tests.property.steps_forward import StepsForward
 
 SMALL: dict[str, Any] = {

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from replog.testing.cores.cluster import CoreNode
 from replog.types import Index, NodeId, Term
+from tests.machinery.cores.cluster import CoreNode
 
 
 class StepsForward:

@@ -19,7 +19,7 @@ from replog.raft import CoreConfig
 from replog.raft.messages import PreVoteRequest, VoteRequest
 from replog.raft.rules import election
 from replog.raft.state import State
-from replog.testing.cores.cluster import CoreCluster, members
+from tests.machinery.cores.cluster import CoreCluster, members
 from tests.support.sweeps import sweep
 from tests.unit.raft.support import CONFIG, TIMEOUT, stabilize
 

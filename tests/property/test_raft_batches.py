@@ -15,8 +15,8 @@ import pytest
 from replog.errors import ReplogError
 from replog.raft import AddLearner, AddVoter, CoreConfig, RemoveNode
 from replog.raft.messages import InstallSnapshot
-from replog.testing.cores.cluster import CoreCluster, CoreNode, members
 from replog.types import Membership, NodeId
+from tests.machinery.cores.cluster import CoreCluster, CoreNode, members
 from tests.property.schedule import SMALL
 from tests.support.sweeps import fresh_seeds
 

@@ -16,8 +16,8 @@ import pytest
 from replog.errors import ReplogError
 from replog.raft import CoreConfig
 from replog.raft.messages import AppendEntries, CoreMessage, HeartbeatReply
-from replog.testing.cores.cluster import CoreCluster, CoreNode, members
 from replog.types import Index, NodeId
+from tests.machinery.cores.cluster import CoreCluster, CoreNode, members
 from tests.support.sweeps import fresh_seeds
 
 NAMES = ("1", "2", "3")

@@ -5,10 +5,10 @@ from __future__ import annotations
 import inspect
 import re
 
-from replog.testing.mutants import ALL
 from replog.testing.properties import safety
 from replog.testing.simulator.profiles import ALL_PROFILES
 from tests import ROOT
+from tests.machinery.mutants import ALL
 
 TEXT = (ROOT / "docs" / "internals" / "verification.md").read_text(encoding="utf-8")
 SAFETY = sorted({*re.findall(r'[Bb]roken\(\s*"(S\d+)"', inspect.getsource(safety))}, key=lambda name: int(name[1:]))

@@ -17,6 +17,7 @@ from replog.testing.simulator.coverage import Coverage
 from replog.testing.simulator.profiles import ALL_PROFILES
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Report
+from tests import ROOT
 from tests.support.sweeps import fresh_seeds
 
 SEEDS = int(os.environ.get("REPLOG_SIM_SEEDS", "2"))
@@ -133,9 +134,10 @@ def test_sweep_for_a_seed_that_breaks_a_property() -> None:
 def test_a_seed_is_the_same_run_under_any_hash_seed() -> None:
     digests: set[str] = set()
     for hash_seed in ("1", "2"):
-        command = [sys.executable, "-m", "replog.testing", "run", "--seed", "11", "--fault-seconds", "3"]
+        command = [sys.executable, "-m", "tests.machinery", "run", "--seed", "11", "--fault-seconds", "3"]
         done = subprocess.run(
             command,
+            cwd=ROOT,
             env={**os.environ, "PYTHONHASHSEED": hash_seed},
             capture_output=True,
             text=True,

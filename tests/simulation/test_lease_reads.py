@@ -7,6 +7,7 @@ from contextlib import suppress
 
 import pytest
 
+from cluster.chaos.stores import ChannelFailed
 from replog.kv.etcd.api import EtcdApi
 from replog.kv.etcd.options import EtcdOptions
 from replog.kv.store import KeyValueStore
@@ -14,7 +15,6 @@ from replog.rpc.etcd import api_pb2 as pb
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.cluster import PORT
 from replog.testing.shell.running import virtual_loop
-from replog.testing.stores import ChannelFailed
 from tests.simulation.end_to_end.grpc_client import GrpcClient
 
 GET = pb.RangeRequest(key=b"k")

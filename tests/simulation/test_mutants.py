@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import os
 import subprocess
 import sys
 from dataclasses import replace
@@ -12,9 +11,10 @@ from pkgutil import resolve_name
 import pytest
 
 from replog.raft import quorum
-from replog.testing.command import main
-from replog.testing.mutants import ALL, CannotPlant, Edit, Mutant, detect, planted
-from replog.testing.mutants.kills import CRASHES, Scenario, Seed
+from tests import ROOT
+from tests.machinery.command import main
+from tests.machinery.mutants import ALL, CannotPlant, Edit, Mutant, detect, planted
+from tests.machinery.mutants.kills import CRASHES, Scenario, Seed
 from tests.simulation.test_documentation import SAFETY
 from tests.support.sweeps import sweep
 
@@ -113,7 +113,7 @@ def test_the_command_line_reports_a_failure_with_seed_profile_and_last_events() 
     command = [
         sys.executable,
         "-m",
-        "replog.testing",
+        "tests.machinery",
         "run",
         "--profile",
         "crash-loop",
@@ -123,10 +123,10 @@ def test_the_command_line_reports_a_failure_with_seed_profile_and_last_events() 
         "2",
     ]
 
-    clean = subprocess.run(command, env=os.environ, capture_output=True, text=True, check=False)
+    clean = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     failed = subprocess.run(
         [*command, "--mutant", "vote reply before sync"],
-        env=os.environ,
+        cwd=ROOT,
         capture_output=True,
         text=True,
         check=False,
@@ -135,7 +135,7 @@ def test_the_command_line_reports_a_failure_with_seed_profile_and_last_events() 
     assert clean.returncode == 0, clean.stdout + clean.stderr
     assert failed.returncode == 1, failed.stdout + failed.stderr
     assert "seed 7, profile crash-loop: BROKEN S8" in failed.stdout
-    assert "reproduce: python -m replog.testing run --profile crash-loop --seed 7 --fault-seconds 2" in failed.stdout
+    assert "reproduce: python -m tests.machinery run --profile crash-loop --seed 7 --fault-seconds 2" in failed.stdout
     assert "is pre-candidate in term 0: election timeout" in failed.stdout.partition("last events:")[2]
 
 
@@ -143,7 +143,7 @@ def test_the_command_line_reports_a_failure_with_seed_profile_and_last_events() 
 @pytest.mark.long
 def test_the_check_on_the_command_line_fails_if_one_lives(monkeypatch: pytest.MonkeyPatch) -> None:
     found = BY_NAME["second vote in a term"]
-    monkeypatch.setattr("replog.testing.command.ALL", (found, HARMLESS))
+    monkeypatch.setattr("tests.machinery.command.ALL", (found, HARMLESS))
     alone, both, listing = io.StringIO(), io.StringIO(), io.StringIO()
 
     assert main(["mutants", "--judge", found.name], alone) == 0

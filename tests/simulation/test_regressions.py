@@ -18,14 +18,14 @@ from replog.replica.sessions.format import SessionChange, SessionOperation
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, Limits, Sessions
 from replog.storage.interface import Write
 from replog.testing.disks.virtual import PowerCut, VirtualDisk
-from replog.testing.mutants import Edit, edited
-from replog.testing.mutants import log as log_scenarios
 from replog.testing.simulator import liveness
 from replog.testing.simulator.profiles import FaultProfile
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Simulator
 from replog.types import HardState
 from replog.wal.options import LengthEncoding
+from tests.machinery.mutants import Edit, edited
+from tests.machinery.mutants import log as log_scenarios
 from tests.simulation import test_killed_between_rename_and_sync as rename
 from tests.simulation import test_length_across_sectors as length
 from tests.simulation import test_snapshot_of_a_node_that_joins as joining

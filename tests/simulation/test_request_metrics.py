@@ -12,6 +12,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind, StatusCode, get_current_span
 
+from cluster.chaos.stores import ChannelFailed
 from replog import tracing
 from replog.blocking.calls import SubmittedCall
 from replog.errors import CommandFailed, ConfigError, ReplogError
@@ -21,7 +22,6 @@ from replog.kv.commands import encode_get, encode_put
 from replog.rpc.etcd import api_pb2 as pb
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.cluster import PORT
-from replog.testing.stores import ChannelFailed
 from tests.simulation.end_to_end.grpc_client import GrpcClient
 
 

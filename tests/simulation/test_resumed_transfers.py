@@ -8,8 +8,8 @@ import pytest
 
 from replog.replica.snapshots.resumption import Resumption
 from replog.replica.snapshots.transfer import SnapshotStreams
-from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import edit, edited
 from tests.simulation.disks.support import cluster_of, until, whole
 
 STATE_BYTES, CHUNK_BYTES = 600_000, 10_000

@@ -8,6 +8,7 @@ from typing import BinaryIO
 
 import pytest
 
+from cluster.chaos.stores import ChannelFailed
 from replog.client import ReplogClient
 from replog.errors import Busy, OutcomeUnknown, PermissionDenied, ProposalTooLarge, ReplogError, Unavailable
 from replog.kv import EtcdApi, commands
@@ -18,7 +19,6 @@ from replog.rpc.etcd import api_pb2 as pb
 from replog.statemachine import BytesSnapshot, StateMachine
 from replog.testing.shell import Connection, VirtualCluster, network, run
 from replog.testing.shell.cluster import PORT
-from replog.testing.stores import ChannelFailed
 from replog.types import NO_NUMBERS, CommandError, Entry, SnapshotWriter
 from tests.simulation.end_to_end.grpc_client import GrpcClient
 from tests.support.sweeps import sweep

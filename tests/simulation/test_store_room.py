@@ -10,6 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from cluster.chaos.stores.etcd import ChannelFailed
 from replog.client.cluster_report import report_of
 from replog.config import KIB, MIB
 from replog.kv.commands import Alarm, Delete, Keep, encode_command
@@ -21,7 +22,6 @@ from replog.node import local_state
 from replog.rpc.etcd import api_pb2 as pb
 from replog.testing.shell import VirtualCluster
 from replog.testing.shell.cluster import PORT
-from replog.testing.stores.etcd import ChannelFailed
 from tests.simulation.disks.support import until, virtual
 from tests.simulation.end_to_end.grpc_client import GrpcClient
 

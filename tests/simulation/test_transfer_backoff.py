@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from replog.errors import DiskFull, SnapshotCorrupt
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.disks.support import cluster_of, until, whole
 
 

@@ -10,9 +10,9 @@ from replog.replica.replica import Replica
 from replog.replica.snapshots.transfer import SnapshotStreams
 from replog.testing.disks.memory_files import MemoryFile
 from replog.testing.disks.virtual import VirtualDisk
-from replog.testing.mutants.planting import edit, edited
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan
+from tests.machinery.mutants.planting import edit, edited
 
 pytestmark = pytest.mark.long
 

@@ -21,8 +21,8 @@ from typing import Final, assert_never
 from replog import wal
 from replog.errors import WalDamaged, WalMissing
 from replog.filesystem import FileSystem
-from replog.testing.disks.enumerator import Image, Mark
 from replog.wal import Log, SyncPolicy, WalOptions
+from tests.machinery.disks.enumerator import Image, Mark
 
 DIRECTORY: Final = "log"
 _PROBE: Final = b"appended behind what was recovered; "

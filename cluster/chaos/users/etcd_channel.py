@@ -9,7 +9,7 @@ from typing import Any, Final
 import grpc
 import grpc.aio
 
-from replog.testing.stores import ChannelFailed
+from cluster.chaos.stores import ChannelFailed
 
 _OPTIONS: Final = (
     ("grpc.keepalive_time_ms", 1_000),
@@ -24,7 +24,7 @@ _GONE: Final = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
 
 
 class GrpcTalk:
-    """See `replog.testing.stores.CallStream`."""
+    """See `cluster.chaos.stores.CallStream`."""
 
     def __init__(self, call: Any, failed: Callable[[grpc.aio.AioRpcError], ChannelFailed]) -> None:
         self._call, self._failed = call, failed
@@ -49,7 +49,7 @@ class GrpcTalk:
 
 
 class GrpcChannel:
-    """See `replog.testing.stores.Channel`. After a failure the next of `addresses` is tried."""
+    """See `cluster.chaos.stores.Channel`. After a failure the next of `addresses` is tried."""
 
     def __init__(self, addresses: Callable[[], list[str]]) -> None:
         self._addresses = addresses

@@ -14,12 +14,12 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
+from cluster.chaos.stores import EtcdStore, NativeStore, SharedKeys, Store
 from cluster.chaos.users.etcd_channel import GrpcChannel
 from replog.client.client import ReplogClient
 from replog.errors import ReplogError
 from replog.kv.client import KeyValueClient
 from replog.testing.histories.history import Operation, dump
-from replog.testing.stores import EtcdStore, NativeStore, SharedKeys, Store
 
 HISTORY_OPERATIONS: Final = 500
 """Operations per history, excluding watch events. It is checked in a few seconds."""

@@ -1,6 +1,5 @@
-"""Fake disks, and tests of what a program recovers from them.
+"""Fake disks.
 
-`memory_files` is the one in-memory filesystem. `virtual` adds random crashes and faults for
-simulated clusters, and `enumerator` every crash of one recorded run. `storage_suite` is the
-conformance suite for implementations of `Storage`.
+`memory_files` is the one in-memory filesystem, and `virtual` adds random crashes and faults to it
+for simulated clusters. `memory_storage` is a `Storage` without any files.
 """

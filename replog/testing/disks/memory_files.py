@@ -4,7 +4,7 @@ As on a real disk, a name points to an inode and an open file holds its inode, s
 usable after a rename or a remove.
 
 It loses nothing. Subclasses see each change as a `FileOperation`, and derive what a crash
-leaves: `replog.testing.disks.virtual` one random outcome, `replog.testing.disks.enumerator` all of
+leaves: `replog.testing.disks.virtual` one random outcome, `tests.machinery.disks.enumerator` all of
 them. A sync makes earlier operations durable: `sync` those on the contents of its file, `sync_dir`
 those on the names in its directory. Until then an operation is *pending*, and a crash may lose it,
 or any sector of it::

@@ -1,7 +1,7 @@
 """An in-memory `Storage` for tests, with the same behaviour and errors as the one on disk.
 
 A `MemoryDisk` holds what survives a restart, and `MemoryStorage.open` opens it. Both storages pass
-`replog.testing.disks.storage_suite`.
+`tests.machinery.disks.storage_suite`.
 """
 
 from __future__ import annotations

@@ -97,7 +97,7 @@ class Report:
         if self.broken is not None:
             if self.plan.faults is None or options:
                 lines.append(
-                    f"  reproduce: python -m replog.testing run --profile {self.plan.profile} --seed {self.plan.seed}"
+                    f"  reproduce: python -m tests.machinery run --profile {self.plan.profile} --seed {self.plan.seed}"
                     f" --fault-seconds {self.plan.fault_seconds:g}{options}"
                 )
             lines += ["  last events:", *("    " + line for line in self.trace)]

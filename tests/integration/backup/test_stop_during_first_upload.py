@@ -13,11 +13,11 @@ from replog.events import EventLog
 from replog.node.backup import shipper
 from replog.node.backup.watched_store import WatchedStore
 from replog.replica.snapshots import pins
-from replog.testing.mutants.planting import edit, edited
 from tests.integration.backup.support import NEVER, Writer, commands_at, corrupt_snapshot, real_node
 from tests.integration.backup.test_shared_files import node_in
 from tests.integration.cluster_of_nodes import nodes, until
 from tests.integration.test_event_log_copies import restored_records
+from tests.machinery.mutants.planting import edit, edited
 from tests.unit.replica.harness import Register
 
 

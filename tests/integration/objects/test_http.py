@@ -18,10 +18,10 @@ from replog.net.dial import fetch
 from replog.replica.sessions.table import Limits, Sessions
 from replog.security.identity import ClientRole
 from replog.testing import virtual_time
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell.cluster import PORT
 from replog.types import Numbers
 from tests.integration.objects.single_node import alone_in
+from tests.machinery.mutants.planting import Edit, edited
 from tests.support.certificates import Authority
 from tests.unit.objects.releases import Fleet, NewSale, release_1, release_2
 

@@ -15,8 +15,8 @@ from replog.sqlite import SQLService, protocol
 from replog.sqlite.engine import Engine
 from replog.sqlite.service import commands, inline, jobs, read_jobs
 from replog.sqlite.transaction import OpenTransaction
-from replog.testing.mutants.planting import edit, edited
 from tests.integration.sql.conftest import AMPLE_SECONDS, column, states, wait_until
+from tests.machinery.mutants.planting import edit, edited
 
 
 @pytest.mark.parametrize(("ending", "seen"), [("COMMIT", [1]), ("ROLLBACK", [])])

@@ -14,8 +14,8 @@ from replog.replica.messages import Doubt, Point
 from replog.replica.state import ReplicatedState
 from replog.sqlite import digest as sqlite_digest
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.audit.support import (
     COUNTER,
     KINDS,

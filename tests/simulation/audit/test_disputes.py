@@ -9,9 +9,9 @@ from replog.errors import ReplogError, Unavailable
 from replog.replica.audit.digester import Digester
 from replog.storage.acceptance import AcceptanceFile
 from replog.testing import virtual_time
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
 from replog.testing.shell.hosts import HOST
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.audit.support import KINDS, Counters, as_custom, as_object, as_sqlite, same
 from tests.simulation.disks.support import until, whole, wipe
 

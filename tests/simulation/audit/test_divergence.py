@@ -10,10 +10,10 @@ import replog
 from replog.kv import commands
 from replog.kv.store import KeyValueStore
 from replog.replica.audit.digester import Digester
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.hosts import HOST
 from replog.testing.shell.running import virtual_loop
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.audit.support import (
     KINDS,
     Counters,

@@ -15,8 +15,8 @@ from replog.replica.state import ReplicatedState
 from replog.restore import plan_restore, restore_node
 from replog.sqlite import digest as sqlite_digest
 from replog.storage.replaced import ReplacedStates
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.audit.support import SHORT_LOG, Counters, as_object, as_sqlite, doubles_seven, same
 from tests.simulation.audit.test_late_states import compact, continue_without_the_leader
 from tests.simulation.disks.support import until, virtual, whole

@@ -11,8 +11,8 @@ from replog.replica.replica import Replica
 from replog.replica.state import ReplicatedState
 from replog.storage.outcomes import OutcomesFile
 from replog.testing.disks.virtual import VirtualDisk
-from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import edit, edited
 from tests.simulation.audit.support import Counters, as_custom, as_object
 from tests.simulation.disks.support import FAST, until, virtual, whole
 

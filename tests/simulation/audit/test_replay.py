@@ -11,8 +11,8 @@ import replog
 from replog import BytesSnapshot, Unavailable
 from replog.errors import IncompatibleSchema, ReplayDiverged
 from replog.replica.audit.digester import Digester
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.audit.support import (
     KINDS,
     Counters,

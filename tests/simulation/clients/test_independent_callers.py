@@ -10,8 +10,8 @@ from replog.errors import DiskFull, ReplogError, Unavailable
 from replog.kv import KeyValueClient, KeyValueStore
 from replog.objects import Queue
 from replog.testing import virtual_time
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import VirtualCluster, run
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.clients.test_pipelining import Deletes, applied, caller_of
 from tests.simulation.test_order import Journal
 from tests.support.sweeps import sweep

@@ -6,8 +6,8 @@ from contextlib import suppress
 import pytest
 
 from replog.errors import NodeStopped, OutcomeUnknown
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import VirtualCluster, run
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.disks.support import virtual
 from tests.simulation.test_shell_faults import Log
 

@@ -9,8 +9,8 @@ import pytest
 
 import replog
 from replog.kv.client import KeyValueClient
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import VirtualCluster, run
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.disks.support import virtual
 from tests.simulation.test_failover import PUT, now, settled, writer
 

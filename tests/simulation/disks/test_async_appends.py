@@ -5,10 +5,10 @@ from functools import partial
 
 import pytest
 
-from replog.testing.mutants.appends import replace_unsynced_entries
-from replog.testing.mutants.replica import idle_cluster
 from replog.testing.simulator.profiles import FaultProfile
 from replog.testing.simulator.simulator import Plan, Simulator
+from tests.machinery.mutants.appends import replace_unsynced_entries
+from tests.machinery.mutants.replica import idle_cluster
 from tests.simulation.disks.support import virtual, whole
 from tests.simulation.disks.test_slow_syncs import running
 

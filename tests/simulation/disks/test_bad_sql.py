@@ -6,9 +6,9 @@ from contextlib import closing, suppress
 import pytest
 
 from replog.errors import CommandFailed, QueryFailed
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
 from tests.compat.test_sql_rules_13 import HINDERED, OFF, SCHEMA, STATE, local_copy
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.disks.support import cluster_of, whole
 from tests.unit.sqlite.test_containment import BAD_COMMANDS, SEARCH, STALE_INDEX, Sql, shrink_limits
 from tests.unit.sqlite.test_recursion import INDEX, RUNAWAYS, TOO_LARGE

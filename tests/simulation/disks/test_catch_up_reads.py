@@ -9,10 +9,10 @@ import pytest
 from replog.node.driver.snapshot_threads import SnapshotThreads
 from replog.replica.flow_control import SendWindows
 from replog.testing.disks.memory_files import MemoryFile
-from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell import run
 from replog.testing.shell.hosts import HOST
 from replog.testing.shell.tasks import VirtualExecutors
+from tests.machinery.mutants.planting import edit, edited
 from tests.simulation.disks.support import cluster_of, until, virtual, whole
 
 COMPACTING = {"trailing_entries": 0, "trailing_bytes": 0, "snapshots_retained": 1}

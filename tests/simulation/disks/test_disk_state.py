@@ -15,9 +15,9 @@ from replog import LocalFailure, StateCorrupt
 from replog.errors import CommittedEntriesLost, Unavailable
 from replog.replica.sessions.table import CLIENT_SESSION_MIN
 from replog.sqlite import SQLiteStateMachine
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
 from replog.types import Numbers
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.disks.support import cluster_of, repairs, until, virtual, whole, wipe
 from tests.simulation.disks.test_local_failures import Durable
 

@@ -6,8 +6,8 @@ import pytest
 
 from replog.storage.data_directory import DiskStorage
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
-from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import edit, edited
 from tests.simulation.disks.support import cluster_of, repairs, until, whole
 
 

@@ -21,8 +21,8 @@ from replog.sqlite.protocol import SQLStep, Statement, StepKind
 from replog.sqlite.service import deferred, dispatcher, handover, jobs, lock, read_jobs, snapshots, speculator
 from replog.sqlite.service import machine as service
 from replog.sqlite.transaction import OpenTransaction
-from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import edit, edited
 from tests.simulation.disks.support import cluster_of, repairs, run_with_seeds, until, virtual, whole
 from tests.simulation.disks.test_disk_state import SMALL, Journal, counts, fill
 from tests.simulation.disks.test_sql_rehearsals import Writer

@@ -7,8 +7,8 @@ import pytest
 from replog import DiskFull
 from replog.config import KIB, MIB
 from replog.kv import KeyValueClient, KeyValueStore, Put
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.disks.support import cluster_of, whole
 from tests.simulation.disks.test_full_disks import small
 

@@ -8,9 +8,9 @@ import pytest
 
 import replog
 from replog import CommandFailed, LocalFailure, NodeStopped, OutcomeUnknown, Unavailable
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import VirtualCluster, run
 from replog.types import CommandError
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.disks.support import FAST, Pairs, cluster_of, local_failure, repairs, until, virtual, whole
 
 

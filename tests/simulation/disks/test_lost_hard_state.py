@@ -10,8 +10,8 @@ import pytest
 
 from replog.errors import HardStateDamaged
 from replog.testing.disks.memory_files import MemoryFile
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.disks.support import lose_hard_state, repairs, virtual, whole
 from tests.simulation.repair.scene import CORRUPTIONS, scene_with
 

@@ -12,8 +12,8 @@ from unittest.mock import patch
 import pytest
 
 from replog.errors import ReplogError
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.disks.support import cluster_of, until, whole, wipe
 from tests.simulation.disks.test_one_history import fenced, images_of, pairs, write
 from tests.support.sweeps import sweep

@@ -21,8 +21,8 @@ from replog.raft.rules.membership import AddLearner, RemoveNode
 from replog.replica.admission import table
 from replog.storage import hard_state
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.disks.support import (
     cluster_of,
     image_of,

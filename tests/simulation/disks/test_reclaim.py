@@ -7,9 +7,9 @@ import asyncio
 import pytest
 
 from replog.raft.rules.membership import AddLearner
-from replog.testing.mutants.planting import Edit, edited
-from replog.testing.mutants.repair import WITHOUT_COMMIT_FLOOR
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import Edit, edited
+from tests.machinery.mutants.repair import WITHOUT_COMMIT_FLOOR
 from tests.simulation.disks.support import (
     cluster_of,
     image_of,

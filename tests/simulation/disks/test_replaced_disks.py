@@ -11,8 +11,8 @@ from replog import Node
 from replog.errors import HardStateDamaged
 from replog.raft.events import MembershipCommitted
 from replog.raft.rules.membership import AddLearner, RemoveNode
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import VirtualCluster, run
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.disks.support import (
     FAST,
     Pairs,

@@ -7,8 +7,8 @@ import pytest
 
 from replog.raft.rules.membership import AddLearner, RemoveNode
 from replog.replica.admission import table
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.disks.support import (
     cluster_of,
     image_of,

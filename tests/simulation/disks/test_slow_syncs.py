@@ -13,10 +13,10 @@ from replog.node.driver.disk_monitor import DiskMonitor
 from replog.node.driver.persist_thread import Persister
 from replog.raft.rules.busy import on_peer_busy, wait_for_slow_voter
 from replog.testing.disks.memory_files import DirectorySynced, Synced
-from replog.testing.mutants import Mutant, planted
-from replog.testing.mutants.planting import edit
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.hosts import HOST
+from tests.machinery.mutants import Mutant, planted
+from tests.machinery.mutants.planting import edit
 from tests.simulation.disks.support import Pairs, until, virtual, whole
 
 HUNG_SECONDS = 30.0

@@ -5,8 +5,8 @@ from contextlib import suppress
 import pytest
 
 from replog.errors import CommandFailed
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.disks.support import cluster_of, whole
 from tests.simulation.disks.test_bad_sql import Synchronous
 from tests.unit.sqlite.test_planner import CHANGES, FIRST_FOUND, ORDERS

@@ -20,8 +20,8 @@ from replog.sqlite.service import deferred, dispatcher, handover, jobs, lock, re
 from replog.sqlite.service import machine as service
 from replog.sqlite.service.speculation import Rehearsal, Speculation
 from replog.sqlite.transaction import OpenTransaction
-from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import edit, edited
 from tests.simulation.disks.support import cluster_of, run_with_seeds, whole
 
 SCHEMA = [

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from replog.errors import PeerRefused
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
 from replog.transport.handshake import ReplicaHandshake
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.disks.support import cluster_of, run_with_seeds, virtual, whole
 from tests.simulation.disks.test_one_history import images_of, pairs, write
 

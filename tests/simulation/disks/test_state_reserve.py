@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 from replog.config import KIB, MIB
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.disks.support import cluster_of, until, virtual
 from tests.simulation.disks.test_disk_state import Journal
 from tests.simulation.disks.test_full_disks import fill, small

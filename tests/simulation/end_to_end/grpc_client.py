@@ -13,7 +13,7 @@ import h2.errors
 import h2.events
 import h2.exceptions
 
-from replog.testing.stores import ChannelFailed
+from cluster.chaos.stores import ChannelFailed
 
 UNAVAILABLE, DEADLINE = 14, 4
 KEEPALIVE_SECONDS = 1.0
@@ -138,7 +138,7 @@ class Connection(asyncio.Protocol):
 
 
 class GrpcClient:
-    """A `replog.testing.stores.Channel`. When a connection is lost, the next node is tried."""
+    """A `cluster.chaos.stores.Channel`. When a connection is lost, the next node is tried."""
 
     def __init__(self, hosts: Sequence[str], port: int) -> None:
         self._hosts, self._port = [*hosts], port

@@ -10,6 +10,7 @@ from random import Random
 from typing import Final
 from unittest.mock import patch
 
+from cluster.chaos.stores import EtcdStore, NativeStore, SharedKeys, Store
 from replog.kv import watch
 from replog.kv.client import KeyValueClient
 from replog.kv.disk.store import DiskKeyValueStore
@@ -20,7 +21,6 @@ from replog.testing.histories import check_store
 from replog.testing.shell.cluster import PORT
 from replog.testing.shell.hosts import HOST
 from replog.testing.shell.running import virtual_loop
-from replog.testing.stores import EtcdStore, NativeStore, SharedKeys, Store
 from tests.simulation.end_to_end.faults import HEALING_SECONDS_MAX, ClusterFaults, end, random_cluster
 from tests.simulation.end_to_end.grpc_client import GrpcClient
 from tests.simulation.end_to_end.ledger import Recorder

@@ -11,8 +11,8 @@ from replog.errors import Unavailable
 from replog.events.store import Store
 from replog.events.view import View
 from replog.replica.snapshots.purge import Purge
-from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import edit, edited
 from tests.simulation.events.support import event_log, flip, shrink
 from tests.simulation.events.test_file_crashes import crash_points, restart_alone_and_change_the_leader
 from tests.unit.events.support import holders_of

@@ -11,8 +11,8 @@ from replog.filesystem import OsFile, OsFileSystem
 from replog.replica.application.start_progress import StartPhase
 from replog.replica.repair.receiver import IncomingSnapshots
 from replog.storage.file_pool import FilePool
-from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import edit, edited
 from tests.simulation.events.support import event_log, flip, shrink
 from tests.simulation.events.test_state_files import absence
 

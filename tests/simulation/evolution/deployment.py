@@ -23,9 +23,9 @@ from random import Random
 from typing import NamedTuple
 
 from replog.errors import ApplicationOutdated, DeadlineExceeded, LocalFailure, NodeStopped, ReplayDiverged, Unavailable
-from replog.testing.mutants.planting import Edit, Mutant, planted
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.hosts import HOST
+from tests.machinery.mutants.planting import Edit, Mutant, planted
 
 FAILED = "the command failed"
 WORDS = ("", "a", "bc", "déf", "ghij")

@@ -5,7 +5,7 @@
 
 import pytest
 
-from replog.testing.mutants.planting import Edit, Mutant
+from tests.machinery.mutants.planting import Edit, Mutant
 from tests.simulation.evolution.classes import ObjectCase
 from tests.simulation.evolution.deployment import MUTANTS, Ending, check, check_all, is_found
 

@@ -16,6 +16,7 @@ from functools import partial
 from google.protobuf.json_format import MessageToJson
 from grpc_health.v1 import health_pb2
 
+from cluster.chaos.stores import ChannelFailed
 from replog.kv.commands import Changes, encode_get, encode_query
 from replog.node.handlers.health import CHECK, WATCH
 from replog.objects.caller import query_of
@@ -24,7 +25,6 @@ from replog.rpc.etcd import api_pb2 as pb
 from replog.rpc.failures import error_of
 from replog.rpc.methods import BACKUP_BEGIN, HEALTH, PROTOCOL_VERSION, SESSION, admin_method
 from replog.testing.shell.cluster import PORT
-from replog.testing.stores import ChannelFailed
 from replog.types import LogIndex
 from tests.simulation.end_to_end.grpc_client import UNAVAILABLE, Connection
 from tests.simulation.gate.states import COUNTER, KEY, LOCKS

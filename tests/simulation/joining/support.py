@@ -8,9 +8,9 @@ from unittest import mock
 
 from replog import NodeConfig
 from replog.raft.events import MembershipChanged
-from replog.testing.mutants.planting import Edit
 from replog.testing.shell import VirtualCluster
 from replog.testing.shell import cluster as shell
+from tests.machinery.mutants.planting import Edit
 from tests.simulation.disks.support import FAST, Pairs, until
 
 LONG_ENOUGH = 10

@@ -11,8 +11,8 @@ from replog.node.writes import Writes
 from replog.raft.rules.membership import UpdateMember
 from replog.replica.admission.routes import Routes
 from replog.storage.quorum_recovery import record_move
-from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import edit, edited
 from tests.simulation.disks.support import until, virtual, wipe
 from tests.simulation.joining.support import SeededCluster
 

@@ -11,8 +11,8 @@ from replog.cluster_version import VERSION_13
 from replog.node import operations
 from replog.raft.rules.membership import AddLearner, AddVoter
 from replog.replica.peers.replacement import Replacement
-from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import edit, edited
 from tests.simulation.disks.support import Pairs, until, virtual
 from tests.simulation.joining.test_joining import THREE
 from tests.simulation.joining.test_replacement import DEAD, GONE, Fleet

@@ -17,8 +17,8 @@ from replog.storage import hard_state
 from replog.storage.copies import confirm_copy
 from replog.storage.new_cluster import make_new_cluster
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery, record_move
-from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import edit, edited
 from tests.simulation.disks.support import image_of, until, virtual
 from tests.simulation.joining.support import SeededCluster
 from tests.simulation.sequences.machines import file_number, files_of

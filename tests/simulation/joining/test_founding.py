@@ -10,8 +10,8 @@ import pytest
 
 from replog.rpc import methods
 from replog.testing.disks.virtual import PowerCut
-from replog.testing.mutants.planting import edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import edited
 from tests.simulation.disks.support import run_with_seeds, until, virtual, wipe
 from tests.simulation.joining.support import LONG_ENOUGH, SeededCluster, mutant
 from tests.support.sweeps import sweep

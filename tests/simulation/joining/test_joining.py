@@ -8,8 +8,8 @@ import pytest
 
 from replog.node.joining import service
 from replog.raft.rules.membership import AddLearner, RemoveNode, UpdateMember
-from replog.testing.mutants.planting import edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import edited
 from tests.simulation.disks.support import Pairs, until, virtual, wipe
 from tests.simulation.joining.support import LONG_ENOUGH, SeededCluster, mutant
 from tests.support.sweeps import sweep

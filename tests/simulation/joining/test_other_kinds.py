@@ -15,8 +15,8 @@ from replog.objects.machine import ObjectMachine
 from replog.raft.rules import reconfiguration
 from replog.raft.rules.membership import AddLearner, AddVoter, RemoveNode
 from replog.replica.peers.fitness import Fitness
-from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import edit, edited
 from tests.simulation.disks.support import Pairs, until, virtual, wipe
 from tests.simulation.joining.test_joining import THREE, Running
 

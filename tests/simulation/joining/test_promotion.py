@@ -12,8 +12,8 @@ from replog.events import EventLogService
 from replog.node.handlers.membership_plans import MembershipPlan
 from replog.raft.rules import reconfiguration
 from replog.raft.rules.membership import AddLearner, AddVoter
-from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import edit, edited
 from tests.simulation.disks.support import until, virtual
 from tests.simulation.events.support import NODE, SEGMENT, Log, shrink
 from tests.simulation.joining.support import SeededCluster

@@ -13,8 +13,8 @@ import pytest
 from replog.cluster_version import NEWEST_VERSION, VERSION_9, VERSION_13
 from replog.replica.peers.newcomer import Newcomer
 from replog.replica.peers.replacement import Replacement
-from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import edit, edited
 from tests.simulation.disks.support import until, virtual
 from tests.simulation.joining.test_blue_green import GREEN, STATED, add, by_role
 from tests.simulation.joining.test_joining import THREE

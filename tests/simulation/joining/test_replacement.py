@@ -17,8 +17,8 @@ from replog.raft.rules.membership import AddLearner, AddVoter, RemoveNode
 from replog.replica.peers import replacement
 from replog.replica.peers.replacement import Replacement
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
-from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import edit, edited
 from tests.simulation.disks.support import until, virtual
 from tests.simulation.joining.support import SeededCluster
 from tests.simulation.joining.test_joining import THREE, Running

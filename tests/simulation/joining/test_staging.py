@@ -17,8 +17,8 @@ from replog.replica.admission.identity import Identity
 from replog.rpc import methods
 from replog.storage import hard_state
 from replog.storage.quorum_recovery import record_move
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.disks.support import until, virtual
 from tests.simulation.joining.test_copies import THREE, Production
 from tests.simulation.sequences.machines import file_number, files_of

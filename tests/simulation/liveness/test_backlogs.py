@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 import replog
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.hosts import HOST
+from tests.machinery.mutants.planting import Edit, edited
 
 pytestmark = pytest.mark.slow
 _PRIORITIES = "replog.replica.peers.priorities"

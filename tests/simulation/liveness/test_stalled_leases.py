@@ -12,9 +12,9 @@ import replog
 from replog.events import EventLog, EventLogService
 from replog.kv import KeyValueClient, KeyValueLock, KeyValueStore
 from replog.objects import Queue
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.hosts import HOST
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.disks.support import until, virtual, whole
 from tests.unit.objects.releases import Fleet, Store
 

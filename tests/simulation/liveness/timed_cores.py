@@ -12,7 +12,7 @@ from random import Random
 from replog.config import ClusterConfig, NodeConfig
 from replog.raft import CoreConfig
 from replog.raft.events import CampaignStarted
-from replog.testing.cores.cluster import CoreCluster, members
+from tests.machinery.cores.cluster import CoreCluster, members
 
 TICK = 0.02
 SYNC = 0.002

@@ -8,8 +8,8 @@ import pytest
 
 from replog.replica.messages import AuditReport, SnapshotChunk
 from replog.replica.snapshots.requester import SnapshotRequester
-from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell import VirtualCluster
+from tests.machinery.mutants.planting import edit, edited
 from tests.simulation.disks.support import until, virtual
 from tests.simulation.repair.scene import OPTIONS, Commands, Scene
 

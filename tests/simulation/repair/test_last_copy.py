@@ -15,11 +15,11 @@ from replog.storage.corruption.evidence import Evidence
 from replog.storage.corruption.salvage import SalvagePlan
 from replog.storage.snapshots.format import snapshot_name
 from replog.testing.disks.memory_files import MemoryFileSystem
-from replog.testing.disks.storage_samples import CODEC
 from replog.testing.disks.virtual import PowerCut, open_virtual_storage
-from replog.testing.mutants import Edit, edited
 from replog.testing.shell import run
 from replog.types import EntryId, EntryKind
+from tests.machinery.disks.storage_samples import CODEC
+from tests.machinery.mutants import Edit, edited
 from tests.simulation.disks.support import run_with_seeds, until
 from tests.simulation.repair.scene import CORRUPTIONS, OPTIONS, command, scene_with
 from tests.support.sweeps import sweep

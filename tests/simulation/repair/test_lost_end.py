@@ -11,8 +11,8 @@ from replog.errors import CommittedEntriesLost, HardStateDamaged, WalCorrupt
 from replog.raft.rules.membership import AddLearner
 from replog.storage.corruption.offline_repair import plan_repair, repair
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
-from replog.testing.mutants import Edit, edited
 from replog.testing.shell import VirtualCluster, run
+from tests.machinery.mutants import Edit, edited
 from tests.simulation.disks.support import until
 from tests.simulation.repair.scene import OPTIONS, Commands, Scene, command, scene_with
 from tests.support.sweeps import sweep

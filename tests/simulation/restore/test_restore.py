@@ -14,10 +14,10 @@ from replog.kv.commands import decode_revision, encode_put
 from replog.raft.rules.membership import AddLearner
 from replog.rpc.etcd import api_pb2 as pb
 from replog.storage import quorum_recovery
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import run
 from replog.testing.shell.running import virtual_loop
 from replog.types import LogIndex
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.disks.support import Never, until
 from tests.simulation.gate.entry_points import grpc
 from tests.simulation.gate.states import COUNTER, KEY, Scene

@@ -19,8 +19,8 @@ from replog.replica.audit.digester import Digester
 from replog.statemachine.digests import Digest, finish
 from replog.storage.acceptance import AcceptanceFile
 from replog.testing import virtual_time
-from replog.testing.mutants.planting import Edit, edited
 from replog.testing.shell import VirtualCluster, run
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.disks.support import repairs, until
 from tests.simulation.restore.test_other_code import back_up, restore_all
 from tests.simulation.rollout.shop import PRICES, Shops, as_custom, as_object, as_sqlite

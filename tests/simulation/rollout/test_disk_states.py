@@ -10,8 +10,8 @@ import pytest
 from replog import BytesSnapshot, DiskStateMachine, LocalFailure
 from replog.replica.audit.mixed.provisional import ProvisionalState
 from replog.replica.audit.mixed.whole_digest import WholeDigest
-from replog.testing.mutants.planting import edit, edited
 from replog.testing.shell import run
+from tests.machinery.mutants.planting import edit, edited
 from tests.simulation.disks.support import until, virtual
 from tests.simulation.rollout.shop import Shops
 

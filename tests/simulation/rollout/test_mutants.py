@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from replog.testing.mutants.planting import Edit, edited
+from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.disks.support import run_with_seeds
 from tests.simulation.rollout.shop import as_object, as_opaque
 from tests.simulation.rollout.test_evidence import a_digest_misses_the_change, a_state_cannot_be_stored

@@ -16,7 +16,7 @@ from replog.replica.admission.judge import ClaimJudge
 from replog.replica.admission.routes import Routes
 from replog.replica.admission.status import AdmissionStatus
 from replog.replica.peers.replacement import Replacement
-from replog.testing.mutants.planting import Edit, edit, edited
+from tests.machinery.mutants.planting import Edit, edit, edited
 from tests.simulation.sequences.search import replay
 from tests.simulation.sequences.steps import Sequence, subsets
 from tests.simulation.sequences.world import World

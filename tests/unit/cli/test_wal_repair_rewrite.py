@@ -10,10 +10,10 @@ import pytest
 from replog import wal
 from replog.filesystem import FileSystem
 from replog.storage.corruption.offline_repair import plan_repair, repair, settings_of
-from replog.testing.disks.enumerator import Image, Mark, enumerate_crashes
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import WalOptions
 from replog.wal.recovery import inspect
+from tests.machinery.disks.enumerator import Image, Mark, enumerate_crashes
 from tests.unit.cli.conftest import Replog, flip, make_log, read, segments
 
 

@@ -9,8 +9,8 @@ import replog
 from replog.objects import Counter
 from replog.replica.sessions.format import SessionChange, SessionOperation
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, KEYED_NUMBER_MIN, Limits, Sessions, read_sessions
-from replog.testing.mutants.planting import Edit, edited
 from replog.types import CommandError
+from tests.machinery.mutants.planting import Edit, edited
 
 
 def limit(monkeypatch, **limits):

@@ -18,8 +18,8 @@ from replog.raft.messages import (
     VoteReply,
     VoteRequest,
 )
-from replog.testing.cores.cluster import CoreCluster, CoreNode, members
 from replog.types import HardState, Index, Membership, NodeId, Role, SnapshotMeta, Term
+from tests.machinery.cores.cluster import CoreCluster, CoreNode, members
 
 M = TypeVar("M")
 TIMEOUT = 10

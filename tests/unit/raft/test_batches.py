@@ -5,8 +5,8 @@ tests/property/test_raft_batches.py draws them at random.
 from __future__ import annotations
 
 from replog.raft import InstallSnapshot, SnapshotMeta
-from replog.testing.cores.cluster import members
 from replog.types import EntryId
+from tests.machinery.cores.cluster import members
 from tests.unit.raft.support import append, cluster_of, elected, make
 
 

@@ -6,8 +6,8 @@ import pytest
 
 from replog.raft import AddVoter, RemoveNode
 from replog.raft.messages import AppendEntriesReply, Heartbeat, PreVoteReply, PreVoteRequest, VoteReply, VoteRequest
-from replog.testing.cores.cluster import members
 from replog.types import HardState, Role
+from tests.machinery.cores.cluster import members
 from tests.unit.raft.support import (
     TIMEOUT,
     accept,

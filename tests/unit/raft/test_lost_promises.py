@@ -7,8 +7,8 @@ from __future__ import annotations
 import pytest
 
 from replog.raft.messages import PreVoteReply, PreVoteRequest, VoteReply, VoteRequest
-from replog.testing.cores.cluster import CoreCluster, members
 from replog.types import Role
+from tests.machinery.cores.cluster import CoreCluster, members
 from tests.unit.raft.support import (
     TIMEOUT,
     append,

@@ -37,8 +37,8 @@ from replog.raft.rules.roles import (
     become,
 )
 from replog.raft.state import State
-from replog.testing.cores.cluster import members
 from replog.types import EntryKind, HardState, Role, SnapshotMeta
+from tests.machinery.cores.cluster import members
 from tests.unit.raft.support import (
     TIMEOUT,
     accept,

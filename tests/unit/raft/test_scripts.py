@@ -6,16 +6,16 @@ from pathlib import Path
 
 import pytest
 
-from replog.testing.cores.__main__ import main
-from replog.testing.cores.script import ScriptError, run_script
 from tests import ROOT
+from tests.machinery.cores.__main__ import main
+from tests.machinery.cores.script import ScriptError, run_script
 
 SCRIPTS = sorted((ROOT / "tests" / "scripts").rglob("*.txt"))
 
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: f"{path.parent.name}/{path.stem}")
 def test_the_trace_is_as_written(path: Path) -> None:
-    """After a wanted change: ``python -m replog.testing.cores --rewrite
+    """After a wanted change: ``python -m tests.machinery.cores --rewrite
     tests/scripts/*/*.txt``, and review the diff.
     """
     text = path.read_text(encoding="utf-8")

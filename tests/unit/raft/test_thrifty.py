@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from replog.raft import AppendEntries, Heartbeat, HeartbeatReply, RaftCore, ReadIndexRequest
 from replog.raft.rules.thrifty import SMALL_BYTES_MAX
-from replog.testing.cores.cluster import members
 from replog.types import Role
+from tests.machinery.cores.cluster import members
 from tests.unit.raft.support import (
     TIMEOUT,
     accept,

@@ -6,12 +6,12 @@ from replog.errors import (
     ReplogError,
 )
 from replog.filesystem import FileSystem
-from replog.testing.disks.enumerator import Mark
 from replog.testing.disks.memory_files import MemoryFileSystem
-from replog.testing.disks.storage_samples import (
+from tests.machinery.disks.enumerator import Mark
+from tests.machinery.disks.storage_samples import (
     refused,
 )
-from replog.testing.disks.storage_script import (
+from tests.machinery.disks.storage_script import (
     StorageScript,
     installation_over_a_log_that_conflicts,
     installation_over_a_log_that_is_behind,

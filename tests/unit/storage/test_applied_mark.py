@@ -7,9 +7,9 @@ from dataclasses import replace
 from replog.storage import applied_mark
 from replog.storage.interface import AppliedMark, Write
 from replog.testing.disks.memory_files import MemoryFileSystem
-from replog.testing.disks.storage_samples import frames_of
-from replog.testing.disks.storage_script import open_storage
 from replog.types import EntryId, HardState
+from tests.machinery.disks.storage_samples import frames_of
+from tests.machinery.disks.storage_script import open_storage
 
 FINAL = AppliedMark(EntryId(3, 70), is_final=True)
 PATH = "data/applied"

@@ -15,17 +15,17 @@ from replog.errors import CommittedEntriesLost, DiskFull, ReplogError
 from replog.storage import extent
 from replog.storage.data_directory import DiskStorage
 from replog.storage.interface import Write
-from replog.testing.disks import storage_script
-from replog.testing.disks.enumerator import CrashFault, enumerate_crashes
 from replog.testing.disks.memory_files import MemoryFileSystem
-from replog.testing.disks.storage_samples import CLUSTER, CODEC, NODE, frames_of
-from replog.testing.disks.storage_script import StorageScript, observe, open_storage, states
 from replog.testing.disks.virtual import VirtualDisk
-from replog.testing.mutants import Edit, Mutant, planted
 from replog.types import HardState
 from replog.wal.format import FRAME_OVERHEAD_BYTES_MAX
 from replog.wal.segment_set import Frames
 from tests.compat.releases import extract
+from tests.machinery.disks import storage_script
+from tests.machinery.disks.enumerator import CrashFault, enumerate_crashes
+from tests.machinery.disks.storage_samples import CLUSTER, CODEC, NODE, frames_of
+from tests.machinery.disks.storage_script import StorageScript, observe, open_storage, states
+from tests.machinery.mutants import Edit, Mutant, planted
 from tests.support.sweeps import sweep
 from tests.unit.storage.support import SCRIPTS, changed, conflicts, nothing, refused_unchanged, segments
 
@@ -295,7 +295,7 @@ OLD_RELEASE = """
 import os, sys
 from replog.storage.data_directory import DiskStorage
 from replog.storage.interface import Write
-from replog.testing.disks.storage_samples import CLUSTER, NODE
+from tests.machinery.disks.storage_samples import CLUSTER, NODE
 DiskStorage.open(sys.argv[1], CLUSTER, NODE).persist(Write(discard_from=2))  # it does not preallocate
 os._exit(0)
 """

@@ -24,11 +24,11 @@ from replog.storage.corruption.offline_repair import plan_repair, repair
 from replog.storage.data_directory import DiskStorage
 from replog.storage.interface import Write
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
-from replog.testing.disks.enumerator import Image, Mark, enumerate_crashes
 from replog.testing.disks.memory_files import MemoryFileSystem
-from replog.testing.disks.storage_samples import CLUSTER, CODEC, NODE, VOTERS, BodyWriter, append, expected, read_all
-from replog.testing.disks.storage_script import open_storage
 from replog.types import EntryKind, HardState, Member, Membership, SnapshotMeta
+from tests.machinery.disks.enumerator import Image, Mark, enumerate_crashes
+from tests.machinery.disks.storage_samples import CLUSTER, CODEC, NODE, VOTERS, BodyWriter, append, expected, read_all
+from tests.machinery.disks.storage_script import open_storage
 
 
 def survivor(*, snapshot: bool = True, membership: bool = True) -> MemoryFileSystem:

@@ -5,9 +5,9 @@ import pytest
 from replog import BytesSnapshot
 from replog.storage.replaced import Reason, ReplacedStates
 from replog.storage.snapshots.store import verify_file
-from replog.testing.disks.enumerator import CrashFault, enumerate_crashes
-from replog.testing.mutants.planting import Edit, Mutant, planted
 from replog.types import Member, Membership, SnapshotMeta
+from tests.machinery.disks.enumerator import CrashFault, enumerate_crashes
+from tests.machinery.mutants.planting import Edit, Mutant, planted
 
 MEMBERSHIP = Membership(voters=("a",), members={"a": Member(address="h:1")})
 

@@ -12,10 +12,10 @@ from replog.storage.data_directory import DiskStorage
 from replog.storage.interface import Write
 from replog.storage.outcomes import Mark, OutcomesFile
 from replog.storage.restore import LastEntry, new_membership, restore_directory
-from replog.testing.disks.enumerator import enumerate_crashes
 from replog.testing.disks.memory_files import MemoryFileSystem
-from replog.testing.disks.storage_samples import CLUSTER, CODEC, NODE, VOTERS, BodyWriter, append, frames_of
 from replog.types import EntryKind, HardState, Numbers, SnapshotMeta
+from tests.machinery.disks.enumerator import enumerate_crashes
+from tests.machinery.disks.storage_samples import CLUSTER, CODEC, NODE, VOTERS, BodyWriter, append, frames_of
 
 NEW = replace(CLUSTER, initial_members={"n1": "new1:1", "x": "new2:1"})
 TARGET = replace(NODE, data_dir="data")

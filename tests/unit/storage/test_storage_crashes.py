@@ -12,11 +12,11 @@ import pytest
 from replog.errors import ReplogError
 from replog.filesystem import FileSystem
 from replog.storage.interface import Write
-from replog.testing.disks.enumerator import Image, Mark, enumerate_crashes
 from replog.testing.disks.memory_files import MemoryFileSystem
-from replog.testing.disks.storage_samples import frames_of, payload_of, read_all
-from replog.testing.disks.storage_script import INCARNATION, observe, open_storage, states
 from replog.types import HardState
+from tests.machinery.disks.enumerator import Image, Mark, enumerate_crashes
+from tests.machinery.disks.storage_samples import frames_of, payload_of, read_all
+from tests.machinery.disks.storage_script import INCARNATION, observe, open_storage, states
 from tests.support.sweeps import sweep
 from tests.unit.storage.support import SCRIPTS
 

@@ -26,7 +26,8 @@ from replog.storage.data_directory import DiskStorage
 from replog.storage.interface import Write
 from replog.storage.opening import wal_options
 from replog.testing.disks.memory_files import MemoryFileSystem
-from replog.testing.disks.storage_samples import (
+from replog.types import EntryKind, HardState, SnapshotMeta
+from tests.machinery.disks.storage_samples import (
     CLUSTER,
     CODEC,
     NODE,
@@ -37,8 +38,7 @@ from replog.testing.disks.storage_samples import (
     frames_of,
     read_all,
 )
-from replog.testing.disks.storage_script import StorageScript, body_of, open_storage
-from replog.types import EntryKind, HardState, SnapshotMeta
+from tests.machinery.disks.storage_script import StorageScript, body_of, open_storage
 from tests.unit.storage.support import changed, nothing, refused_unchanged, segments, used
 
 

@@ -24,7 +24,8 @@ from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.interface import Write
 from replog.storage.process_runs import PeerRun, Run
 from replog.testing.disks.memory_files import MemoryFileSystem
-from replog.testing.disks.storage_samples import (
+from replog.types import HardState, Membership, SnapshotMeta
+from tests.machinery.disks.storage_samples import (
     CLUSTER,
     NODE,
     VOTERS,
@@ -32,8 +33,7 @@ from replog.testing.disks.storage_samples import (
     frames_of,
     payload_of,
 )
-from replog.testing.disks.storage_script import open_storage
-from replog.types import HardState, Membership, SnapshotMeta
+from tests.machinery.disks.storage_script import open_storage
 from tests.unit.storage.support import used
 
 

@@ -20,9 +20,10 @@ from replog.storage import hard_state
 from replog.storage.interface import Write
 from replog.storage.process_runs import PeerRun, Run
 from replog.storage.snapshots.store import SnapshotStore, verify_file
-from replog.testing.disks.enumerator import Mark
 from replog.testing.disks.memory_files import MemoryFileSystem
-from replog.testing.disks.storage_samples import (
+from replog.types import HardState, SnapshotMeta
+from tests.machinery.disks.enumerator import Mark
+from tests.machinery.disks.storage_samples import (
     VOTERS,
     BodyWriter,
     append,
@@ -31,8 +32,7 @@ from replog.testing.disks.storage_samples import (
     payload_of,
     read_all,
 )
-from replog.testing.disks.storage_script import observe, open_storage, states
-from replog.types import HardState, SnapshotMeta
+from tests.machinery.disks.storage_script import observe, open_storage, states
 from tests.support.sweeps import sweep
 from tests.unit.storage.support import SCRIPTS, nothing, used
 

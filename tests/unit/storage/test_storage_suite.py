@@ -15,9 +15,9 @@ from replog.storage.interface import Storage, Write
 from replog.storage.opening import claim_copy
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.memory_storage import MemoryDisk, MemoryStorage
-from replog.testing.disks.storage_samples import CLUSTER, CODEC, NODE, StoragePlace
-from replog.testing.disks.storage_suite import StorageSuite
 from replog.types import EntryKind, HardState
+from tests.machinery.disks.storage_samples import CLUSTER, CODEC, NODE, StoragePlace
+from tests.machinery.disks.storage_suite import StorageSuite
 
 
 class DiskPlace:

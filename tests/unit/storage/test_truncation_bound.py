@@ -10,10 +10,10 @@ from replog.storage import truncation_bound
 from replog.storage.codec import ENTRY_HEAD_BYTES
 from replog.storage.entry_frames import EntryFrameCodec, find_entry
 from replog.testing.disks.memory_files import MemoryFileSystem
-from replog.testing.mutants.planting import edit, edited
 from replog.types import EntryKind
 from replog.wal.format.header import Header, encode_header
 from replog.wal.segment import segment_name
+from tests.machinery.mutants.planting import edit, edited
 
 
 @pytest.mark.parametrize("encoding", wal.LengthEncoding)

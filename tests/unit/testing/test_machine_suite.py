@@ -16,8 +16,8 @@ from replog.testing import ReplogFault, StateMachineFault, check_state_machine
 from replog.testing.machines.determinism import compare_processes
 from replog.testing.machines.loading import NotAStateMachine, name_of
 from replog.testing.machines.workload import CommandsWorkload, FaultOfReplog
-from replog.testing.mutants import ALL, planted
 from replog.testing.simulator.workload import KvMachine
+from tests.machinery.mutants import ALL, planted
 from tests.support.sweeps import sweep
 from tests.unit.testing import machines
 from tests.unit.testing.machines import COMMANDS, QUERIES, Reminds, Teams

@@ -3,8 +3,8 @@
 import asyncio
 from random import Random
 
+from cluster.chaos.stores.shared_keys import SharedKeys
 from replog.testing.shell import run
-from replog.testing.stores.shared_keys import SharedKeys
 
 
 class SlowWatches:

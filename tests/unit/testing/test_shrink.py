@@ -7,11 +7,11 @@ from dataclasses import replace
 
 import pytest
 
-from replog.testing.mutants import ALL, Mutant, planted
-from replog.testing.shrink import shrink
 from replog.testing.simulator.profiles import FaultProfile
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Report
+from tests.machinery.mutants import ALL, Mutant, planted
+from tests.machinery.shrink import shrink
 
 pytestmark = [pytest.mark.long, pytest.mark.slow]
 

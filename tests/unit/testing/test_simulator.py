@@ -10,18 +10,18 @@ from pathlib import Path
 
 import pytest
 
-from replog.testing.command import main
 from replog.testing.histories.history import Operation
-from replog.testing.mutants import Edit, edited
-from replog.testing.mutants.planting import edit
 from replog.testing.properties.ledger import PropertyBroken
 from replog.testing.simulator.corruption import Corruption
 from replog.testing.simulator.coverage import EXPECTED, INJECTED, Coverage
 from replog.testing.simulator.profiles import ALL_PROFILES, DIRECTED, PROFILES, FaultProfile, generate_faults
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Report, Simulator
-from replog.testing.sweep import Sweep, SweepTotals, sweep
 from replog.transport.handshake import ReplicaHandshake
+from tests.machinery.command import main
+from tests.machinery.mutants import Edit, edited
+from tests.machinery.mutants.planting import edit
+from tests.machinery.sweep import Sweep, SweepTotals, sweep
 from tests.support.sweeps import exhaustive
 
 pytestmark = pytest.mark.long
@@ -251,21 +251,9 @@ def test_a_sweep_that_finds_something_fails_and_says_how_to_see_it_again(process
 
     assert code == 1
     assert "BROKEN S8" in out.getvalue()
-    assert "reproduce: python -m replog.testing run --profile crash-loop --seed 1 --fault-seconds 1" in out.getvalue()
+    assert "reproduce: python -m tests.machinery run --profile crash-loop --seed 1 --fault-seconds 1" in out.getvalue()
     assert "--fault-seconds 1 --mutant 'vote reply before sync'" in out.getvalue()
     assert "FAILED crash-loop 1 1 S8" in out.getvalue()
-
-
-def test_the_former_names_of_the_command_and_its_flag_still_work(tmp_path: Path) -> None:
-    totals = []
-    for command, flag in (("sweep", "--fault-seconds"), ("hunt", "--storm-seconds")):
-        path = tmp_path / command
-        assert (
-            main([command, flag, "0.5", "--seeds", "1", "--profile", "calm", "--json", str(path)], io.StringIO()) == 0
-        )
-        totals.append(json.loads(path.read_text())["events"])
-
-    assert totals[0] == totals[1]
 
 
 def test_a_sweep_needs_an_end(capsys: pytest.CaptureFixture[str]) -> None:

@@ -11,8 +11,8 @@ from replog.raft.events import (
     MembershipCommitted,
     TransferEnded,
 )
-from replog.testing.cores.cluster import members
 from replog.types import Member, Role
+from tests.machinery.cores.cluster import members
 from tests.unit.raft.support import (
     TIMEOUT,
     accept,

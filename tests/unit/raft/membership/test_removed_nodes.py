@@ -9,8 +9,8 @@ from replog.raft.events import (
     RemovedFromMembership,
 )
 from replog.raft.messages import AppendEntries, EntryRange
-from replog.testing.cores.cluster import members
 from replog.types import Membership, Role
+from tests.machinery.cores.cluster import members
 from tests.unit.raft.support import (
     TIMEOUT,
     accept,

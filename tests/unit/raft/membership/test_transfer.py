@@ -11,8 +11,8 @@ from replog.raft.messages import (
     Heartbeat,
     TimeoutNow,
 )
-from replog.testing.cores.cluster import members
 from replog.types import Role
+from tests.machinery.cores.cluster import members
 from tests.unit.raft.support import (
     TIMEOUT,
     accept,

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from replog.raft.messages import AppendEntries, VoteReply, VoteRequest
-from replog.testing.cores.cluster import CoreCluster, DiskEntry
 from replog.types import EntryKind, HardState
+from tests.machinery.cores.cluster import CoreCluster, DiskEntry
 from tests.unit.raft.support import (
     accept,
     candidate,

@@ -15,8 +15,8 @@ from replog.raft.events import (
     RemovedFromMembership,
 )
 from replog.raft.messages import AppendEntries, PreVoteRequest, TimeoutNow, VoteReply
-from replog.testing.cores.cluster import members
 from replog.types import Member, Membership, Role
+from tests.machinery.cores.cluster import members
 from tests.unit.raft.support import (
     TIMEOUT,
     accept,

@@ -11,8 +11,8 @@ from replog.raft.messages import (
     Heartbeat,
     InstallSnapshot,
 )
-from replog.testing.cores.cluster import members
 from replog.types import INDEX_MAX, SnapshotMeta
+from tests.machinery.cores.cluster import members
 from tests.unit.raft.support import (
     TIMEOUT,
     accept,

@@ -13,7 +13,7 @@ from replog.raft.messages import (
     ReadIndexRequest,
 )
 from replog.raft.ready import ReadReady
-from replog.testing.cores.cluster import members
+from tests.machinery.cores.cluster import members
 from tests.unit.raft.support import (
     TIMEOUT,
     accept,

@@ -9,8 +9,8 @@ from replog.replica.admission import table
 from replog.replica.admission.table import ESTABLISHED_MS, OF_DIRECTORY, OF_HISTORY, Contact, first_match
 from replog.replica.claims import Claim, Sample
 from replog.storage.process_runs import Run
-from replog.testing.mutants.planting import Edit, Mutant, planted
 from replog.types import EntryId
+from tests.machinery.mutants.planting import Edit, Mutant, planted
 
 OURS, OTHER = History(id="a" * 32, founders=(1,)), History(id="b" * 32, founders=(2,))
 FIRST = Stamp(1, 1, 11)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from replog.testing.mutants.planting import Edit, Mutant, planted
+from tests.machinery.mutants.planting import Edit, Mutant, planted
 from tests.unit.replica.audit.model import explore
 
 _TRUST, _COMPARISON = "replog.replica.audit.verification", "replog.replica.audit.comparison"

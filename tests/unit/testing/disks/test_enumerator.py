@@ -7,7 +7,8 @@ from collections.abc import Sequence
 import pytest
 
 from replog.filesystem import FileSystem
-from replog.testing.disks.enumerator import (
+from replog.testing.disks.memory_files import Created, FileWritten
+from tests.machinery.disks.enumerator import (
     CrashFault,
     Image,
     Mark,
@@ -17,7 +18,6 @@ from replog.testing.disks.enumerator import (
     record_run,
     thirds_of,
 )
-from replog.testing.disks.memory_files import Created, FileWritten
 
 DATA = bytes(range(1, 256)) * 5
 

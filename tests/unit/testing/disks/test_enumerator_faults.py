@@ -15,8 +15,8 @@ import pytest
 from cluster.chaos.faulty_files import CALL_KINDS, Fault, FaultyFileSystem
 from replog import wal
 from replog.errors import DiskFull, StorageError, WalError
-from replog.testing.disks.enumerator import Image, Mark, Marked, RecordingFileSystem, check_record, record_run
 from replog.wal import ChecksumType, LengthEncoding
+from tests.machinery.disks.enumerator import Image, Mark, Marked, RecordingFileSystem, check_record, record_run
 from tests.support.log_workloads import DIRECTORY, WORKS, Creating, LogWorkload, MarkedLog, small_options
 from tests.support.sweeps import sweep
 

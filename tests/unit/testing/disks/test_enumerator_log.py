@@ -14,7 +14,9 @@ import pytest
 
 from replog import wal
 from replog.filesystem import FileSystem
-from replog.testing.disks.enumerator import (
+from replog.testing.disks.memory_files import MemoryFileSystem
+from replog.wal import ChecksumType, LengthEncoding
+from tests.machinery.disks.enumerator import (
     CrashCoverage,
     Image,
     Mark,
@@ -23,8 +25,6 @@ from replog.testing.disks.enumerator import (
     enumerate_crashes,
     record_run,
 )
-from replog.testing.disks.memory_files import MemoryFileSystem
-from replog.wal import ChecksumType, LengthEncoding
 from tests.support.log_workloads import (
     DIRECTORY,
     WORKS,

@@ -20,7 +20,8 @@ from replog.config import NodeConfig
 from replog.errors import DirectoryLocked, IdentityMismatch, MalformedMessage, SnapshotCorrupt, StorageError
 from replog.storage.codec import encode_membership
 from replog.storage.interface import Storage, Write
-from replog.testing.disks.storage_samples import (
+from replog.types import EntryKind, HardState, SnapshotMeta
+from tests.machinery.disks.storage_samples import (
     CLUSTER,
     CODEC,
     NODE,
@@ -35,7 +36,6 @@ from replog.testing.disks.storage_samples import (
     refused,
     send,
 )
-from replog.types import EntryKind, HardState, SnapshotMeta
 
 
 class StorageSuite(ABC):

@@ -11,13 +11,13 @@ from typing import Final
 from replog.raft.rules import election, failover, reconfiguration
 from replog.raft.rules.lease import on_heartbeat, waive_unless_used
 from replog.replica.peers.settings import PeerSettings
-from replog.testing.cores.script import Script
-from replog.testing.mutants.core import play
-from replog.testing.mutants.kills import Scenario, Seed
-from replog.testing.mutants.planting import Mutant, edit
-from replog.testing.mutants.replica import idle_cluster
 from replog.testing.simulator.node import SimulatedNode
 from replog.testing.simulator.simulator import Simulator
+from tests.machinery.cores.script import Script
+from tests.machinery.mutants.core import play
+from tests.machinery.mutants.kills import Scenario, Seed
+from tests.machinery.mutants.planting import Mutant, edit
+from tests.machinery.mutants.replica import idle_cluster
 
 ROUND = "tick 1 2; stabilize;"
 START = f"""

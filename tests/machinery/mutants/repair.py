@@ -14,12 +14,12 @@ from replog.replica.repair.rebuild import Rebuild
 from replog.storage import applied_mark, extent
 from replog.storage.corruption.survey import Survey
 from replog.storage.data_directory import DiskStorage
-from replog.testing.mutants.kills import Scenario
-from replog.testing.mutants.planting import Mutant, edit
-from replog.testing.mutants.replica import idle_cluster
 from replog.testing.simulator.liveness import settle
 from replog.testing.simulator.node import SimulatedNode
 from replog.testing.simulator.simulator import Simulator
+from tests.machinery.mutants.kills import Scenario
+from tests.machinery.mutants.planting import Mutant, edit
+from tests.machinery.mutants.replica import idle_cluster
 
 WITHOUT_COMMIT_FLOOR: Final = edit(repair.require_entry, "max(state.commit_floor, entry)", "NOTHING")
 """The floor would hide these bugs wherever a node still knows that the entry was committed."""

@@ -1,6 +1,6 @@
 """The smallest driver of `replog.raft`: cores, disks made of Python lists, and links between them.
 
-Nothing happens by itself. A test, a script (`replog.testing.cores.script`) or a seeded schedule
+Nothing happens by itself. A test, a script (`tests.machinery.cores.script`) or a seeded schedule
 says which node takes its `Ready`, and which message arrives or is lost. A `Ready` is executed in
 the order of its fields, as `replog.raft.ready` says. With `disk_held`, step 2 and all that follows
 wait for `finish_write`, as on a slow disk. A restart builds a new core from what the disk holds.

@@ -14,8 +14,9 @@ from typing import Final
 from replog.filesystem import FileSystem
 from replog.storage.data_directory import DiskStorage
 from replog.storage.interface import Storage, Write
-from replog.testing.disks.enumerator import Mark
-from replog.testing.disks.storage_samples import (
+from replog.types import HardState, Index, SnapshotMeta, Term
+from tests.machinery.disks.enumerator import Mark
+from tests.machinery.disks.storage_samples import (
     CLUSTER,
     NODE,
     VOTERS,
@@ -25,7 +26,6 @@ from replog.testing.disks.storage_samples import (
     read_all,
     send,
 )
-from replog.types import HardState, Index, SnapshotMeta, Term
 
 DIRECTORY: Final = "data"
 INCARNATION: Final = 77

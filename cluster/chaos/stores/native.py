@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 from typing import Any, Final
 
+from cluster.chaos.stores.access import STATE_ERRORS, NoResponse, Refused, WatchCompacted, shown
 from replog.errors import CommandFailed, DiskFull, OutcomeUnknown, QueryFailed, ReplogError, TryElsewhere, TryLater
 from replog.kv import commands as kv
 from replog.kv.client import KeyValueClient
-from replog.testing.stores.access import STATE_ERRORS, NoResponse, Refused, WatchCompacted, shown
 
 RELATIONS: Final = {
     "=": kv.Relation.EQUAL,
@@ -19,7 +19,7 @@ RELATIONS: Final = {
 
 
 class NativeStore:
-    """See `replog.testing.stores.access.Store`."""
+    """See `cluster.chaos.stores.access.Store`."""
 
     def __init__(self, client: KeyValueClient, prefix: bytes) -> None:
         """Takes the client over."""

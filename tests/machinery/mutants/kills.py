@@ -12,11 +12,11 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Final
 
-from replog.testing.disks.enumerator import CrashFault
 from replog.testing.properties.ledger import PropertyBroken
 from replog.testing.simulator.clock import SECOND
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan
+from tests.machinery.disks.enumerator import CrashFault
 
 FAULT_SECONDS: Final = 3.0
 _CONTROL_MARGIN_SECONDS: Final = 0.25
@@ -82,7 +82,7 @@ class Scenario:
             return _violation_of(error)
         return None
 
-    def control(self, found: Violation) -> Violation | None:  # noqa: ARG002 - a scenario always runs to its end
+    def control(self, found: Violation) -> Violation | None:
         return self.play()
 
     def spares(self) -> Iterator[Scenario]:

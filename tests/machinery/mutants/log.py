@@ -14,19 +14,8 @@ from replog.filesystem import SECTOR_BYTES, FileSystem
 from replog.replica.sessions.table import Limits
 from replog.storage import applied_mark, hard_state, opening
 from replog.storage.files import replace_file
-from replog.testing.disks.enumerator import Image, Mark, enumerate_crashes
 from replog.testing.disks.memory_files import MemoryFileSystem
-from replog.testing.disks.storage_script import (
-    DIRECTORY,
-    installation_over_a_log_that_conflicts,
-    installation_over_a_log_that_is_behind,
-    observe,
-    open_storage,
-    states,
-)
 from replog.testing.disks.virtual import VirtualDisk
-from replog.testing.mutants.kills import CRASHES, Scenario, Seed
-from replog.testing.mutants.planting import Mutant, edit
 from replog.testing.simulator.node import SimulatedNode
 from replog.testing.simulator.profiles import FaultProfile
 from replog.testing.simulator.simulator import Plan, Simulator
@@ -38,6 +27,17 @@ from replog.wal.log import Log
 from replog.wal.opening import _forget_lost_writes
 from replog.wal.recovery import torn_write
 from replog.wal.recovery.apply import cut_and_zero
+from tests.machinery.disks.enumerator import Image, Mark, enumerate_crashes
+from tests.machinery.disks.storage_script import (
+    DIRECTORY,
+    installation_over_a_log_that_conflicts,
+    installation_over_a_log_that_is_behind,
+    observe,
+    open_storage,
+    states,
+)
+from tests.machinery.mutants.kills import CRASHES, Scenario, Seed
+from tests.machinery.mutants.planting import Mutant, edit
 
 _LOG: Final = "log"
 _FRAME_OVERHEAD_BYTES: Final = 8

@@ -20,8 +20,8 @@ from contextlib import aclosing
 from random import Random
 from typing import Any, Final
 
+from cluster.chaos.stores.access import NoResponse, Refused, Store, WatchCompacted
 from replog.testing.histories.history import NEVER, Operation, Outcome
-from replog.testing.stores.access import NoResponse, Refused, Store, WatchCompacted
 
 KEYS: Final = "abcd"
 _END: Final = "end"

@@ -21,7 +21,7 @@ from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from replog.testing.mutants.kills import Kill
+    from tests.machinery.mutants.kills import Kill
 
 
 class CannotPlant(Exception):
@@ -105,7 +105,7 @@ def _changed(name: str, edits: Sequence[Edit], module: ModuleType, original: Fun
         source = source.replace(each.old, each.new)
     space: dict[str, Any] = {}
     code = compile(source, f"<mutant {name}>", "exec", flags=__import__("__future__").annotations.compiler_flag)
-    exec(code, module.__dict__, space)  # noqa: S102 - our own source, one piece replaced: what a mutant is
+    exec(code, module.__dict__, space)
     changed = space[original.__name__]
     assert isinstance(changed, FunctionType)
     return changed
@@ -113,5 +113,5 @@ def _changed(name: str, edits: Sequence[Edit], module: ModuleType, original: Fun
 
 def _references_to(function: object) -> list[tuple[Any, str]]:
     """Every module attribute that is this function."""
-    modules = [module for name, module in list(sys.modules.items()) if name.startswith("replog.")]
+    modules = [module for name, module in list(sys.modules.items()) if name.startswith(("replog.", "tests.machinery."))]
     return [(module, name) for module in modules for name, value in vars(module).items() if value is function]

@@ -16,14 +16,14 @@ from replog.replica.sessions.format import SessionChange, SessionOperation
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, Sessions
 from replog.replica.snapshots.writers import SnapshotWriters
 from replog.storage.data_directory import DiskStorage
-from replog.testing.mutants.kills import Scenario, Seed
-from replog.testing.mutants.planting import Mutant, edit
 from replog.testing.simulator.clock import SECOND
 from replog.testing.simulator.liveness import require_stable_leader
 from replog.testing.simulator.node import SimulatedNode
 from replog.testing.simulator.profiles import FaultProfile
 from replog.testing.simulator.simulator import Plan, Simulator
 from replog.types import Origin
+from tests.machinery.mutants.kills import Scenario, Seed
+from tests.machinery.mutants.planting import Mutant, edit
 
 _Steps = Callable[[Simulator, SimulatedNode], None]
 

@@ -8,10 +8,9 @@ from typing import Any, Final, Protocol, TypeVar
 
 from google.protobuf.message import Message
 
-from replog.deprecated import testing as old_names
+from cluster.chaos.stores.access import NoResponse, Refused, WatchCompacted, shown
 from replog.kv.commands import Item, end_of
 from replog.rpc.etcd import api_pb2 as pb
-from replog.testing.stores.access import NoResponse, Refused, WatchCompacted, shown
 
 _M = TypeVar("_M", bound=Message)
 _LEASE_LOST: Final = "etcdserver: requested lease not found"
@@ -65,15 +64,14 @@ class Channel(Protocol):
 
 
 class EtcdStore:
-    """See `replog.testing.stores.access.Store`."""
+    """See `cluster.chaos.stores.access.Store`."""
 
     def __init__(self, channel: Channel, prefix: bytes) -> None:
         """Takes the channel over."""
         self._channel, self._prefix = channel, prefix
 
     def _open_stream(self, path: str) -> Awaitable[CallStream]:
-        opening: Awaitable[CallStream] = old_names.method_of(self._channel, "open_stream", "talk")(path)
-        return opening
+        return self._channel.open_stream(path)
 
     async def do(self, kind: str, args: Sequence[Any], seconds: float) -> Any:
         try:

@@ -19,13 +19,13 @@ from time import monotonic, process_time
 from typing import Any
 
 from replog.system import platform
-from replog.testing.mutants import Mutant, planted
 from replog.testing.simulator.clock import SECOND
 from replog.testing.simulator.coverage import Coverage
 from replog.testing.simulator.profiles import ALL_PROFILES
 from replog.testing.simulator.run import run
 from replog.testing.simulator.simulator import Plan, Report
 from replog.testing.workers import end_with
+from tests.machinery.mutants import Mutant, planted
 
 _AHEAD = 4
 """Runs handed out ahead for each process, so that none has to wait for its next one."""

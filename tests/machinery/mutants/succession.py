@@ -6,11 +6,11 @@ In the scripts, the turns come after 11, 13, 15 and 17 ticks, and every random t
 from __future__ import annotations
 
 from replog.raft.rules import election, succession
-from replog.testing.cores.script import Script
-from replog.testing.mutants.core import play
-from replog.testing.mutants.kills import Scenario
-from replog.testing.mutants.planting import Mutant, edit
 from replog.types import NodeId, Role
+from tests.machinery.cores.script import Script
+from tests.machinery.mutants.core import play
+from tests.machinery.mutants.kills import Scenario
+from tests.machinery.mutants.planting import Mutant, edit
 
 
 def _run(runner: Script, script: str) -> None:

@@ -3,8 +3,8 @@
 A script is blocks: command lines, ``----``, and the trace that they give. A blank line ends the
 trace, and ``#`` begins a comment. Compare the traces of files, or write them and review the diff::
 
-    python -m replog.testing.cores tests/scripts/*/*.txt
-    python -m replog.testing.cores --rewrite tests/scripts/*/*.txt
+    python -m tests.machinery.cores tests/scripts/*/*.txt
+    python -m tests.machinery.cores --rewrite tests/scripts/*/*.txt
 
 N is a node and A->B a link::
 
@@ -58,9 +58,9 @@ from typing import Any
 from replog.errors import ReplogError
 from replog.raft import AddLearner, AddVoter, CoreConfig, MembershipChange, RemoveNode, UpdateMember, messages
 from replog.raft.messages import CoreMessage, EntryRange
-from replog.testing.cores.cluster import CoreCluster, CoreDisk, CoreFrames, CoreNode, DiskEntry, members
-from replog.testing.cores.trace import membership_line, message_line, ready_lines
 from replog.types import EntryKind, Membership, NodeId
+from tests.machinery.cores.cluster import CoreCluster, CoreDisk, CoreFrames, CoreNode, DiskEntry, members
+from tests.machinery.cores.trace import membership_line, message_line, ready_lines
 
 __all__ = ["Script", "ScriptError", "run_script"]
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from replog.node.driver.pulses import Pulses
 from replog.raft.messages import AppendEntries
 from replog.raft.rules.busy import learn_commit, on_peer_busy
-from replog.testing.mutants.kills import Scenario, Seed
-from replog.testing.mutants.planting import Mutant, edit
 from replog.testing.simulator.profiles import FaultProfile
 from replog.testing.simulator.simulator import Plan, Simulator
+from tests.machinery.mutants.kills import Scenario, Seed
+from tests.machinery.mutants.planting import Mutant, edit
 
 _SLOW_CALLS = (Seed(profile="slow-calls", seed=1, breaks=("L4",)),)
 _SLOW_LINKS = (Seed(profile="slow-links", seed=1, breaks=("L4",)),)

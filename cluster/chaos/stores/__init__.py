@@ -5,13 +5,10 @@
 history.
 """
 
-from typing import TYPE_CHECKING
-
-from replog.deprecated.imports import old_names
-from replog.testing.stores.access import NoResponse, Refused, Store
-from replog.testing.stores.etcd import CallStream, Channel, ChannelFailed, EtcdStore
-from replog.testing.stores.native import NativeStore
-from replog.testing.stores.shared_keys import SharedKeys
+from cluster.chaos.stores.access import NoResponse, Refused, Store
+from cluster.chaos.stores.etcd import CallStream, Channel, ChannelFailed, EtcdStore
+from cluster.chaos.stores.native import NativeStore
+from cluster.chaos.stores.shared_keys import SharedKeys
 
 __all__ = [
     "CallStream",
@@ -24,6 +21,3 @@ __all__ = [
     "SharedKeys",
     "Store",
 ]
-
-if not TYPE_CHECKING:
-    __getattr__ = old_names(__name__)

@@ -1,4 +1,4 @@
-"""Compares the traces of scripts, or writes them: see `replog.testing.cores.script`."""
+"""Compares the traces of scripts, or writes them: see `tests.machinery.cores.script`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from replog.testing.cores.script import run_script
+from tests.machinery.cores.script import run_script
 
 
 def main(arguments: Sequence[str]) -> int:

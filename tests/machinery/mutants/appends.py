@@ -8,11 +8,11 @@ from replog.raft.rules import replication
 from replog.raft.state import State
 from replog.replica.log.unsynced import UnsyncedAppends
 from replog.replica.replica import Replica
-from replog.testing.mutants.kills import Scenario, Seed
-from replog.testing.mutants.planting import Mutant, edit
 from replog.testing.simulator.node import SimulatedNode
 from replog.testing.simulator.profiles import FaultProfile
 from replog.testing.simulator.simulator import Plan, Simulator
+from tests.machinery.mutants.kills import Scenario, Seed
+from tests.machinery.mutants.planting import Mutant, edit
 
 
 def replace_unsynced_entries(simulator: Simulator) -> SimulatedNode:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from replog.testing.mutants.kills import Kill, Violation
-from replog.testing.mutants.planting import Mutant, planted
+from tests.machinery.mutants.kills import Kill, Violation
+from tests.machinery.mutants.planting import Mutant, planted
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,6 +1,6 @@
 """Bugs in the consensus core and the replica, one rule each.
 
-Those that the simulator rarely or never reaches have a script for `replog.testing.cores.script`,
+Those that the simulator rarely or never reaches have a script for `tests.machinery.cores.script`,
 which checks the invariants after every command.
 """
 
@@ -15,9 +15,9 @@ from replog.raft.rules.leader import become_leader
 from replog.raft.state import State
 from replog.replica.snapshots.writers import SnapshotWriters
 from replog.storage import hard_state
-from replog.testing.cores.script import Script
-from replog.testing.mutants.kills import Scenario, Seed
-from replog.testing.mutants.planting import Mutant, edit
+from tests.machinery.cores.script import Script
+from tests.machinery.mutants.kills import Scenario, Seed
+from tests.machinery.mutants.planting import Mutant, edit
 
 _OLD_ENTRIES = """
     nodes 1 2 3 pre_vote=false check_quorum=false;
