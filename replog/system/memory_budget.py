@@ -13,7 +13,7 @@ from __future__ import annotations
 import math
 from typing import Final, Literal
 
-Part = Literal["margin", "entry cache", "read cache", "proposals", "pipelines", "backlogs", "short"]
+Part = Literal["margin", "entry cache", "read cache", "proposals", "pipelines", "results", "backlogs", "short"]
 
 _DIVISORS: Final[dict[Part, int]] = {
     "margin": 6,  # kept free for requests in flight, reads and deletions
@@ -21,6 +21,7 @@ _DIVISORS: Final[dict[Part, int]] = {
     "read cache": 16,  # of the store's disk engine
     "proposals": 8,  # an appended command must be applied, so those in flight must fit the margin
     "pipelines": 16,  # requests that connections have begun without waiting for earlier responses
+    "results": 32,  # of the queries in one call of the state machine, if each returns 1 MiB
     "backlogs": 16,  # unread responses
     "short": 3,  # with less free, backlogs are cut back, before they cause writes to be refused
 }

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
-from functools import partial
+from functools import cached_property, partial
+from typing import TypeVar
 
 from replog.client.requests import CONSISTENCIES, READ_ATTEMPT_SECONDS_MAX
 from replog.config import check_choice
 from replog.errors import PermissionDenied, Unavailable
 from replog.net.slots import ConnectionSlot
+from replog.node.handlers.portions import Portions
 from replog.node.handlers.session import Shared
 from replog.node.service_context import FORWARDED_POLL_SECONDS, NodeCalls
 from replog.node.staleness import has_caught_up
@@ -18,6 +20,8 @@ from replog.security.callers import Principal
 from replog.service.deadlines import within
 from replog.types import Consistency
 from replog.validation.arguments import check_bytes, check_seconds, check_timeout
+
+_T = TypeVar("_T")
 
 
 class ClientAccess:
@@ -37,6 +41,10 @@ class ClientAccess:
         self._turns = slot.query_turns(shared.query_turns) if slot is not None else shared.query_turns()
         self._node, self._shared, self._roles = node, shared, shared.roles
         self._caller, self._peer = caller, peer
+
+    @cached_property
+    def _portions(self) -> Portions:
+        return self._shared.portions(self._caller.quota_key(self._peer), self._turns)
 
     def authorize(self, command: bytes) -> Callable[[str], None] | None:
         """Return the function that audits an admin command, or None. Raises `PermissionDenied`."""
@@ -62,12 +70,12 @@ class ClientAccess:
             check_timeout(timeout)
         if max_age is not None:
             check_seconds("max_age", max_age)
-        self._before_reading(request)
+        self.admit_query(request)
         read = partial(self._read, request, consistency, max_age, timeout)
         return await (self._answered(read) if timeout is None else within(timeout, self._answered(read), reads=True))
 
     async def long_poll(self, request: bytes) -> bytes:
-        self._before_reading(request)
+        self.admit_query(request)
         if self._shared.group.forwarded_reads.are_needed():
             await asyncio.sleep(FORWARDED_POLL_SECONDS)
         else:
@@ -75,7 +83,8 @@ class ClientAccess:
             await self._shared.group.reads.long_polls.wait(request, READ_ATTEMPT_SECONDS_MAX)
         return await self._answered(partial(self._read, request, "linearizable", None, None))
 
-    def _before_reading(self, request: bytes) -> None:
+    def admit_query(self, request: bytes) -> None:
+        """Raise if the client may not run this query, or should try another node."""
         if type(request) is not bytes:
             check_bytes("request", request)
         if refusal := self._roles.refusal_to_query(self._caller, self._peer, [request]):
@@ -83,38 +92,69 @@ class ClientAccess:
         if not self._shared.group.forwarded_reads.are_needed():
             self._shared.group.gate.admit()  # the client would rather try another node than wait
 
+    async def confirm(self) -> bool:
+        """Confirm the admitted queries. Returns False if another node may have to answer them."""
+        group = self._shared.group
+        if group.forwarded_reads.are_needed():
+            return False
+        await self._across_election(group.reads.read_barrier)
+        return True
+
+    async def first_answers(self, requests: list[bytes], *, is_confirmed: bool) -> list[bytes | Exception]:
+        """Answer a portion of linearizable `requests`, once there is time and room for it."""
+        await self._until_turn()
+        group = self._shared.group
+        if (gate := group.running().gate).refusal() is not None and not group.forwarded_reads.are_needed():
+            await gate.wait()
+        count = self._portions.next_count()
+        if is_confirmed and not group.forwarded_reads.are_needed():
+            answers, _ = await self._portions.answer(requests[:count], None)
+        else:
+            reads = (partial(self._node.query, each, "linearizable", None, None) for each in requests[:count])
+            answers = await asyncio.gather(*map(self._outcome, reads))
+            self._portions.note(answers)
+        self._check_rights()
+        return answers
+
+    async def _outcome(self, read: Callable[[], Awaitable[bytes]]) -> bytes | Exception:
+        try:
+            return await self._across_election(read)
+        except Exception as error:  # noqa: BLE001 - it is this query's result
+            return error
+
     async def _read(
         self, request: bytes, consistency: Consistency, max_age: float | None, timeout: float | None
     ) -> bytes:
-        """Run the query once there is time and room for its result.
-
-        `Node.query` runs all queries of one confirmation together, however large the results. That
-        is a third cheaper, so it serves connections with small results unless memory is limited.
-        """
-        group, turns = self._shared.group, self._turns
-        is_batched = turns.has_small_results and not self._shared.memory_limit_bytes
-        is_confirmed = not is_batched and consistency != "stale" and not group.forwarded_reads.are_needed()
+        """Run the query once there is time and room for its result."""
+        group = self._shared.group
+        is_confirmed = consistency != "stale" and not group.forwarded_reads.are_needed()
         if is_confirmed:
             await group.reads.read_barrier(by_lease=consistency == "lease")
-        await turns.wait()
-        while self._until_room is not None and await self._until_room():
-            await turns.wait()  # time and room must be available at the same moment
+        await self._until_turn()
         if is_confirmed and not group.forwarded_reads.are_needed():
             response = await group.reads.query_here(request, timeout)
         else:
             response = await self._node.query(request, consistency, max_age, timeout)
-        turns.spend_bytes(len(response))
+        self._turns.spend_bytes(len(response))
         return response
 
+    async def _until_turn(self) -> None:
+        await self._turns.wait()
+        while self._until_room is not None and await self._until_room():
+            await self._turns.wait()  # time and room must be available at the same moment
+
     async def _answered(self, read: Callable[[], Awaitable[bytes]]) -> bytes:
-        """Check the permissions in the state that has produced the response."""
         response = await self._across_election(read)
+        self._check_rights()
+        return response
+
+    def _check_rights(self) -> None:
+        """Check the permissions in the state that has just produced a response."""
         caller = self._caller
         if self._roles.is_bound(caller) and (refusal := self._roles.refusal_by_state(caller, self._peer, "query")):
             raise PermissionDenied(refusal)
-        return response
 
-    async def _across_election(self, read: Callable[[], Awaitable[bytes]]) -> bytes:
+    async def _across_election(self, read: Callable[[], Awaitable[_T]]) -> _T:
         """Repeat a read that has lost its leader, since every other node would refuse it too."""
         core = self._shared.group.started().replica.core
         leader, term = core.leader, core.term

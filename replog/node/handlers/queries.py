@@ -8,53 +8,42 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
-from types import GeneratorType
 from typing import Final
 
 from replog.client.client import ReplogClient
-from replog.config import KIB, MIB
-from replog.errors import CallerError, DeadlineExceeded, QueryFailed, RepairPending, ReplogError, UnknownCall
-from replog.net.scheduling import QueryTurns
+from replog.config import KIB
+from replog.errors import DeadlineExceeded, QueryFailed, UnknownCall
 from replog.node.group import Group
-from replog.node.handlers.replies import REPLIES_BYTES_TARGET
+from replog.node.handlers.portions import Portions
 from replog.node.staleness import bound_age
-from replog.replica.application.queries import Steps, first_answers_of
 from replog.rpc import client_pb2 as pb
 from replog.service.client_link import ClientLink, current_link
 from replog.service.deadlines import within
-from replog.service.query_deadline import QueryOverdue, run_query
+from replog.service.query_deadline import QueryOverdue
 from replog.types import Index
 from replog.validation.arguments import SECONDS_MAX
 
-PORTION_MAX: Final = 128
-"""Queries per call of the state machine; fewer if recent results were large."""
 GATE_SECONDS_MAX: Final = 0.5
 """How long a read waits for a node that is catching up. The client then tries another."""
 _WITHDRAWN_MAX: Final = 1_024
 """As many as a session can have in flight."""
 _HELD_BYTES_MAX: Final = 64 * KIB
 """Results are charged only once they are queued, so a request keeps few between two portions."""
-_ONLY_BYTES: Final = {bytes}
-_ERROR_BYTES: Final = 8 * KIB
-"""An error counts as this many bytes, because it takes as long to encode."""
 
 
 class SessionQueries:
     """The queries of one session."""
 
-    def __init__(self, group: Group, turns: QueryTurns, until_drained: Callable[[], Awaitable[bool]]) -> None:
+    def __init__(self, group: Group, portions: Portions, until_drained: Callable[[], Awaitable[bool]]) -> None:
         """`until_drained` waits while the client is not reading, and returns whether it waited."""
         self.link = ClientLink()
         self._group = group
         self._pass_gate = partial(group.gate.enter, GATE_SECONDS_MAX)
         self._clock = asyncio.get_running_loop().time
-        self._turns = turns
         self._until_drained = until_drained
-        self._answer_bytes = MIB
-        """The recent mean size of a result. It starts high, to be conservative."""
+        self._portions = portions
         self._withdrawn: dict[int, None] = {}
         """The ids of the latest requests that the client has withdrawn, oldest first."""
 
@@ -82,7 +71,7 @@ class SessionQueries:
         overdue: bytes | Exception | None = None
         position = answers_bytes = 0
         while True:
-            await self._turns.wait()
+            await self._portions.turns.wait()
             if (clock() >= deadline or request_id in self._withdrawn) and overdue is None:
                 raise DeadlineExceeded(f"the client's deadline passed after {position} of {len(requests)} queries")
             if query.consistency == pb.STALE and query.staleness_max_ms and overdue is None:
@@ -91,15 +80,14 @@ class SessionQueries:
                 await self._pass_gate()
             if await self._until_drained():
                 continue  # time and buffer space must be available at the same moment
-            count = min(PORTION_MAX, REPLIES_BYTES_TARGET // self._answer_bytes) or 1
+            count = self._portions.next_count()
             if overdue is None:
-                portion, portion_bytes = await self._answered(requests[position : position + count], deadline - clock())
+                following = requests[position : position + count]
+                portion, portion_bytes = await self._portions.answer(following, deadline - clock())
                 overdue = portion[-1] if portion and type(portion[-1]) is QueryOverdue else None
             else:  # the others have the same deadline, and the client must not repeat them elsewhere
                 portion = [overdue] * min(count, len(requests) - position)
-                portion_bytes = _bytes_of(portion)
-            self._answer_bytes = portion_bytes // (len(portion) or 1) + 1
-            self._turns.spend_bytes(portion_bytes)
+                portion_bytes = self._portions.note(portion)
             position += len(portion)
             answers += portion
             answers_bytes += portion_bytes
@@ -119,7 +107,7 @@ class SessionQueries:
         seconds = min(query.wanted_ms / 1000, SECONDS_MAX) or None
         while query.requests:
             await self._until_drained()
-            count = min(PORTION_MAX, REPLIES_BYTES_TARGET // self._answer_bytes) or 1
+            count = self._portions.next_count()
             ask = partial(_ask_peer, requests=query.requests[:count], seconds=seconds, wants_index=query.wants_index)
             read = self._group.forwarded_reads.read(
                 ask, may_be_stale=query.consistency == pb.STALE and not query.staleness_max_ms
@@ -127,48 +115,9 @@ class SessionQueries:
             if (found := await within(seconds, read, reads=True)) is None:
                 return
             answers = [answer for answer, _ in found]
-            self._answer_bytes = _bytes_of(answers) // len(answers) + 1
+            self._portions.note(answers)
             del query.requests[:count]
             yield answers, bool(query.requests), found[-1][1]
-
-    async def _answered(self, requests: list[bytes], seconds: float) -> tuple[list[bytes | Exception], int]:
-        """Answer as many of `requests` as time allows. Returns the results and their size.
-
-        The client waits for another `seconds`.
-        """
-        answers: list[bytes | Exception] = []
-        size = 0
-        while True:
-            try:
-                some = run_query(seconds, first_answers_of, self._group.state_machine, requests[len(answers) :])
-            except QueryOverdue as overdue:
-                return [*answers, overdue], size + _forget_frames(overdue)
-            done: list[bytes | Exception] = some  # type: ignore[assignment]
-            kinds = set(map(type, some))
-            if kinds != _ONLY_BYTES and (pending := [each for each in some if isinstance(each, RepairPending)]):
-                raise pending[0]  # the whole request fails, so that the client tries another node
-            if GeneratorType in kinds:
-                done = [await self._finished(each) if isinstance(each, Generator) else each for each in some]
-            answers += done
-            size += _bytes_of(done)
-            if (
-                len(answers) == len(requests)
-                or size >= REPLIES_BYTES_TARGET
-                or done is not some
-                or not self._turns.time.is_left
-            ):
-                return answers, size
-
-    async def _finished(self, steps: Steps) -> bytes | Exception:
-        """An error in a later step is this query's result. A failure of the node fails the whole
-        request instead, so that the client tries another node.
-        """
-        try:
-            return await self._turns.time.finish(steps)
-        except Exception as error:
-            if isinstance(error, ReplogError) and not isinstance(error, CallerError | QueryOverdue):
-                raise
-            return error
 
 
 async def _ask_peer(
@@ -187,21 +136,3 @@ async def _ask_peer(
             return failure, 0
 
     return await asyncio.gather(*map(ask, requests))
-
-
-def _bytes_of(answers: Sequence[bytes | Exception]) -> int:
-    try:
-        return sum(map(len, answers))  # type: ignore[arg-type]  # an exception among them has no length
-    except TypeError:
-        return sum([len(answer) if isinstance(answer, bytes) else _forget_frames(answer) for answer in answers])
-
-
-def _forget_frames(error: Exception) -> int:
-    """Drop the traceback of `error`, as only its text is sent. Returns its nominal size.
-
-    Its frames refer to the result list and so back to `error`. That cycle would stay until a full
-    garbage collection, which is rare.
-    """
-    with suppress(AttributeError):  # an exception may be a frozen dataclass
-        error.__traceback__ = error.__cause__ = error.__context__ = None
-    return _ERROR_BYTES

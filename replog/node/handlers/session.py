@@ -23,6 +23,7 @@ from replog.net.streams import DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, Refused, S
 from replog.node.group import Group
 from replog.node.handlers.chunked_parsing import PIECE_BYTES_TARGET, parse, pieces_of
 from replog.node.handlers.open_requests import OpenRequests
+from replog.node.handlers.portions import Portions
 from replog.node.handlers.proposals import SessionProposals
 from replog.node.handlers.queries import GATE_SECONDS_MAX, SessionQueries
 from replog.node.handlers.replies import ReplyWriter
@@ -99,9 +100,9 @@ class Shared:
         self.large_reads_bytes = 0
         """The part of `reads` that is for requests above `UNCHECKED_BYTES`."""
         self.pipelines = Quota("bytes of pipelined requests", self.reads.limit)
-        """It refuses nothing. Connections wait for their own requests while it is full."""
+        """This quota refuses nothing. While it is full, a connection awaits its own requests."""
         self.memory_limit_bytes = 0
-        """0 without a limit."""
+        """The node's memory limit, or 0 if it has none."""
         self.node_id = group.config.node_id
         self.query_bytes_max = limits.frames_bytes_max
         self.election_timeout_ms = cluster.election_timeout_ticks_max * cluster.tick_ms
@@ -111,6 +112,9 @@ class Shared:
     def query_turns(self) -> QueryTurns:
         """For one connection."""
         return QueryTurns(for_new=self._first_query_time, for_small=self.query_time, for_large=self._large_query_time)
+
+    def portions(self, client: str, turns: QueryTurns) -> Portions:
+        return Portions(self.group, turns, self.memory_limit_bytes, partial(self.has_many_unread, client))
 
     def fit_to(self, memory_limit_bytes: int) -> None:
         self.memory_limit_bytes = memory_limit_bytes
@@ -162,7 +166,8 @@ class ServedStream:
         self._requests = OpenRequests(shared.group, shared.requests)
         self._replies = ReplyWriter(shared.group, stream, shared.answers, self._requests)
         self._proposals = SessionProposals(shared.group, shared.proposals, shared.roles, stream, self._replies)
-        self._queries = SessionQueries(shared.group, shared.query_turns(), self._until_bytes_free)
+        portions = shared.portions(self._client, shared.query_turns())
+        self._queries = SessionQueries(shared.group, portions, self._until_bytes_free)
         self._long_polls = 0
         self._queries_bytes = 0
         """Bytes of queries in flight, which are held until a quorum confirms them."""

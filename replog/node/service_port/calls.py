@@ -15,16 +15,16 @@ from functools import partial
 from typing import Final
 
 from replog.client.futures import ignore_error, set_error, set_result
-from replog.errors import Busy, QueryFailed, ReplogError
+from replog.errors import Busy, ReplogError
 from replog.net.quotas import Quota
 from replog.net.slots import ConnectionSlot
 from replog.node.handlers.client_access import ClientAccess
 from replog.node.handlers.proposals import audit_summary
 from replog.node.handlers.session import Shared
 from replog.node.service_context import NodeCalls
+from replog.node.service_port.query_batch import QueryBatch, as_failure
 from replog.security.audit import GIVEN_UP
 from replog.service.deadlines import too_late
-from replog.text.escaping import readable
 from replog.types import Consistency
 
 _COMMAND: Final = "command"
@@ -69,6 +69,9 @@ class OrderedCalls:
         self._loop = asyncio.get_running_loop()
         self._waiting: deque[Call] = deque()
         self._reads: set[asyncio.Task[bytes]] = set()
+        self._batches: dict[asyncio.Task[None], QueryBatch] = {}
+        """The batches that have not ended, oldest first."""
+        self._newest_batch: QueryBatch | None = None
         self._in_flight: dict[Call, asyncio.Future[bytes]] = {}
         """The calls that those of another kind must wait for, oldest first, with their work."""
         self._kind = ""
@@ -80,6 +83,8 @@ class OrderedCalls:
         return self._call(_COMMAND, command, partial(self._propose, command))
 
     def query(self, request: bytes, consistency: Consistency, max_age: float | None) -> Call:
+        if consistency == "linearizable" and max_age is None:
+            return self._call(consistency, request, partial(self._join_batch, request))
         read = partial(self._access.query, request, consistency, max_age)
         return self._call(consistency, request, partial(self._read, read))
 
@@ -102,6 +107,8 @@ class OrderedCalls:
     def has_older_query(self) -> bool:
         """Whether the current task's query has begun after another that is still in flight."""
         works, task = self._in_flight.values(), asyncio.current_task(self._loop)
+        if task in self._batches:
+            return task is not next(iter(self._batches))
         return task is not next(iter(works), None) and task in works
 
     def close(self) -> None:
@@ -111,7 +118,7 @@ class OrderedCalls:
             call = self._waiting.popleft()
             self._charge(call, -call.size_bytes)
             call.future.cancel()
-        for task in self._reads:
+        for task in (*self._reads, *self._batches):
             task.cancel()
         self._release_timer()
 
@@ -161,9 +168,12 @@ class OrderedCalls:
         for call, work in self._in_flight.items():
             if call.deadline > now:
                 self._timer = self._loop.call_at(call.deadline, self._give_up_overdue)
-                return
+                break
             if work.cancel():
                 _fail(call, too_late(_TIMEOUT_SECONDS, reads=call.kind != _COMMAND))
+        for task, batch in self._batches.items():
+            if not batch.is_awaited:
+                task.cancel()
 
     def _refuse(self, call: Call, error: ReplogError) -> None:
         if isinstance(error, Busy):
@@ -199,6 +209,21 @@ class OrderedCalls:
         )
         return future
 
+    def _join_batch(self, request: bytes) -> asyncio.Future[bytes]:
+        self._access.admit_query(request)
+        if (batch := self._newest_batch) is None or not batch.is_open:
+            batch = self._newest_batch = QueryBatch(self._access)
+            self._batches[task := self._loop.create_task(batch.run())] = batch
+            task.add_done_callback(self._batch_ended)
+        batch.add(request, future := self._loop.create_future())
+        return future
+
+    def _batch_ended(self, task: asyncio.Task[None]) -> None:
+        (batch := self._batches.pop(task)).cancel()
+        if batch is self._newest_batch:
+            self._newest_batch = None
+        self._on_ended()  # the next batch may have waited because it was not the oldest
+
     def _read(self, read: Callable[[], Awaitable[bytes]]) -> asyncio.Future[bytes]:
         self._reads.add(task := self._loop.create_task(_answer_of(read)))
         task.add_done_callback(self._reads.discard)
@@ -211,7 +236,7 @@ async def _answer_of(read: Callable[[], Awaitable[bytes]]) -> bytes:
     except ReplogError:
         raise
     except Exception as error:
-        raise QueryFailed(type(error).__name__, readable(error)) from error
+        raise as_failure(error) from error
 
 
 def _fail(call: Call, error: BaseException) -> None:

@@ -28,6 +28,9 @@ class Sizes(StateMachine, HasServices, LongPolling):
     def query(self, request):
         return b"x" * int(request)
 
+    def query_batch(self, requests):
+        return [self.query(each) for each in requests]
+
     def long_poll_condition(self, request):
         return lambda: False
 
@@ -73,6 +76,11 @@ def gateway_requests(size, depth):
 
 def native_requests(size, depth, queries=1):
     return native_session(depth, query=pb.Query(requests=[b"%d" % size] * queries, consistency=pb.LINEARIZABLE))
+
+
+def native_small_then_large(size):
+    requests = [b"1"] * 129 + [b"%d" % size] * 512
+    return native_session(1, query=pb.Query(requests=requests, consistency=pb.LINEARIZABLE))
 
 
 def native_session(depth, **content):

@@ -106,6 +106,7 @@ async def test_http_routes(tmp_path):
         pytest.param(floods.native_requests(10, 1000), 300, True, id="small queries"),
         pytest.param(floods.native_requests(MIB, 100), 300, False, id="unread values"),
         pytest.param(floods.native_requests(600_000, 500, 4), 20, False, id="unread batches"),
+        pytest.param(floods.native_small_then_large(2 * MIB), 20, False, id="small, then large"),
     ],
 )
 async def test_the_native_protocol(requests, connections, reads, tmp_path):

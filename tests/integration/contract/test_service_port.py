@@ -14,6 +14,7 @@ import pytest
 from replog import ClusterConfig, Node, NodeConfig
 from replog.errors import ConfigError, PortTaken, ReplogError
 from replog.net import certificates
+from replog.node.reads import Reads
 from replog.security.pem import read_certificates
 from replog.security.trust import add_revoked, key_mark
 from replog.server.local_files import free_ports
@@ -141,6 +142,17 @@ async def test_a_pipelined_read_sees_the_earlier_writes_and_no_later_one(at, tmp
         expected = [sum(each.startswith(("propose", "direct")) for each in requests[: at + 1]) for at in range(70)]
         for request, reply, count in zip(requests, replies, expected, strict=True):
             assert int(reply) >= count if request == "long_poll" else int(reply) == count
+
+
+async def test_pipelined_queries_share_a_confirmation_and_fail_one_by_one(monkeypatch):
+    barriers, confirm = [], Reads.read_barrier
+    monkeypatch.setattr(Reads, "read_barrier", lambda *arguments: barriers.append(1) or confirm(*arguments))
+    monkeypatch.setattr(Lines, "query", lambda _, request: b"%d" % (12 // int(request)))
+    async with talking() as cluster, connected(node := cluster.nodes["n1"]) as client:
+        limit_memory(node, 2**30)
+
+        assert await client.ask(*["query 3", "query 0"] * 100) == ["4", "QueryFailed"] * 100
+        assert len(barriers) < 50
 
 
 async def test_pipelined_commands_are_in_flight_together():
