@@ -46,7 +46,6 @@ The public API is what `__all__` lists here and in these packages. All other mod
 from typing import TYPE_CHECKING
 
 from replog._exports import lazy
-from replog.deprecated import imports as _old_imports
 from replog.errors import (
     Busy,
     CommandFailed,
@@ -209,5 +208,3 @@ __all__ = [
     "uuid4",
     "wal",
 ]
-
-_old_imports.install()

@@ -10,12 +10,12 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from datetime import date
+from functools import wraps
 from ipaddress import ip_address
 from pathlib import PurePath
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 from replog.cluster_version import NEWEST_VERSION, VERSION_2
-from replog.deprecated import settings as old_settings
 from replog.errors import ConfigError
 from replog.filesystem import StrPath, expand_home, path_text
 from replog.types import NodeId
@@ -271,16 +271,36 @@ _RANGES: Final = {
 """The valid values of a node's integer settings. All others must be `_POSITIVE`."""
 
 
-def _check_deprecated(name: str, found: object) -> None:
-    match name:
-        case "direct_port":
-            check_whole(name, found, -1, 65535)
-        case "http_address" if found != "":
-            check_address(name, found)
-        case "log_tail_entries" | "quickest_majority_after":
-            check_whole(name, found, *_NON_NEGATIVE)
-        case "snapshot_from_follower":
-            check_flag(name, found)
+REMOVED_SETTINGS: Final = {
+    "direct_port": "peers use bind_address, or peer_bind_address for a separate port",
+    "http_address": "use bind_address, which also serves /metrics, /livez and /readyz",
+    "log_tail_entries": "use trailing_entries",
+    "quickest_majority_after": "use thrifty_after_requests",
+    "snapshot_from_follower": "the leader sends snapshots, and snapshot_bytes_per_second limits that load",
+    "tls_authority": "use tls_ca",
+}
+"""The replacement for each setting of a node that no longer exists."""
+_Class = TypeVar("_Class", bound=type[Any])
+
+
+def refuse_removed(name: str, source: str, value: object) -> None:
+    """Raise `ConfigError` if `name` is a removed setting. `source` says where it was given."""
+    if name in REMOVED_SETTINGS:
+        raise ConfigError(source, value, f"nothing, as this setting was removed; {REMOVED_SETTINGS[name]}")
+
+
+def _refusing_removed_settings(cls: _Class) -> _Class:
+    """Name the replacement of a removed argument, which Python's own `TypeError` does not."""
+    init = cls.__init__
+
+    @wraps(init)
+    def checked(self: object, /, *args: object, **settings: object) -> None:
+        for name, value in settings.items():
+            refuse_removed(name, name, value)
+        init(self, *args, **settings)
+
+    cls.__init__ = checked
+    return cls
 
 
 class AppSources(NamedTuple):
@@ -291,7 +311,7 @@ class AppSources(NamedTuple):
     """The environment variables that begin with ``REPLOG_APP_``."""
 
 
-@old_settings.of_node_config(_check_deprecated)
+@_refusing_removed_settings
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
     """Settings of one node. They may differ between the nodes of a cluster."""
@@ -543,8 +563,6 @@ class NodeConfig:
     app_settings: Mapping[str, object] = field(default_factory=dict, repr=False, hash=False)
     """The settings of the application's services, as in the section `[app]` of the file."""
     _app_sources: AppSources | None = field(default=None, repr=False, compare=False)
-    _deprecated: tuple[tuple[str, object], ...] = field(default=(), repr=False, compare=False)
-    """The deprecated settings that were given (`replog.deprecated.settings`), with their values."""
 
     def __post_init__(self) -> None:
         check_name("node_id", self.node_id)

@@ -183,9 +183,9 @@ def anchored(fs: FileSystem, path: StrPath) -> str:
 def expand_home(path: str) -> str:
     """`path` with a leading `~` replaced by the home directory, as a shell would.
 
-    Releases up to 0.11.0 took the tilde literally, and their nodes must still find their data. So a
-    path that exists as written is kept, as is one that could not be created in the home directory.
-    It is then returned with `./` in front, so that no path below it is expanded.
+    A node may have its data in a directory that is literally named `~`, and must find it there. So
+    a path that exists as written is kept, as is one that could not be created in the home
+    directory. It is then returned with `./` in front, so that no path below it is expanded.
     """
     if path != "~" and not path.startswith(("~/", f"~{os.sep}")):
         return path

@@ -13,7 +13,6 @@ from enum import Enum, IntEnum
 from typing import BinaryIO, ClassVar, Final, Literal, NamedTuple, Protocol, Self
 
 from replog.cluster_version import VERSION_2, VERSION_4
-from replog.deprecated import attributes
 from replog.errors import LocalFailure
 from replog.history import Timeline
 from replog.text.escaping import readable
@@ -38,7 +37,6 @@ INDEX_MAX = 2**63 - 1
 TERM_MAX = 2**63 - 1
 
 
-@attributes.of_entry_kind
 class EntryKind(IntEnum):
     """The type of a log entry's payload."""
 
@@ -186,7 +184,6 @@ class Member:
     """The node is a read replica, and is never promoted automatically."""
 
 
-@attributes.of_membership
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Membership:
     """The cluster's voters and learners as of one log index.

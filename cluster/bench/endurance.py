@@ -16,9 +16,9 @@ from replog.config import MIB
 from replog.kv import commands
 from replog.server.config_file import load
 from replog.server.local import LocalCluster
+from replog.storage.changes import LogWrite
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import EntryFrameCodec
-from replog.storage.interface import Write
 from replog.types import EntryKind, HardState, NodeId
 
 _SAMPLE_SECONDS: Final = 0.1
@@ -176,10 +176,10 @@ def write_log(local: LocalCluster, node: NodeId, length: int) -> None:
     made = [commands.encode_put(b"key%05d" % number, value) for number in range(_KEYS)]
     storage = DiskStorage.open_for(configuration.cluster, configuration.node)
     try:
-        storage.persist(Write(hard_state=HardState(term=1, vote=node)))
+        storage.persist(LogWrite(hard_state=HardState(term=1, vote=node)))
         for first in range(1, length + 1, _BATCH_ENTRIES):
             count = min(_BATCH_ENTRIES, length + 1 - first)
             payloads = [made[(first + step) % _KEYS] for step in range(count)]
-            storage.persist(Write(frames=[codec.encode(first, 1, EntryKind.COMMAND, payloads)]))
+            storage.persist(LogWrite(frames=[codec.encode(first, 1, EntryKind.COMMAND, payloads)]))
     finally:
         storage.close()

@@ -30,7 +30,7 @@ def command(plant: str = "", *, switched_disk: bool = False) -> tuple[str, ...]:
     """The command that starts such a node, for `LocalCluster.command`. Raises `ConfigError`."""
     check_fault(plant)
     planted = ("--plant", plant) if plant else ()
-    return (sys.executable, "-m", "cluster", "node", *planted, *(["--switched-disk"] if switched_disk else []))
+    return (sys.executable, "-m", "cluster", "chaos-node", *planted, *(["--switched-disk"] if switched_disk else []))
 
 
 def check_fault(plant: str) -> None:

@@ -17,11 +17,9 @@ from typing import Annotated, Literal, TypeVar
 import typer
 
 from cluster.chaos import node_process
-from cluster.tools import old_commands
 from replog.cli import values
 from replog.cli.main import is_usage_error, print_usage_error
 from replog.cli.output import say
-from replog.cli.serve import serve
 from replog.errors import CallerError, ConfigError, OperatorError, ReplogError
 from replog.net.scheduling import loop_factory
 from replog.server.config_file import load
@@ -86,28 +84,16 @@ Plant = Annotated[
 # --- Processes that the commands start
 
 
-@app.command(short_help="Deprecated: use `replog serve`.")
-def node(
-    config: Annotated[
-        str | None, typer.Option("--config", parser=values.path, help="TOML file; REPLOG_... variables override it.")
-    ] = None,
-    certificates: Annotated[
-        str | None, typer.Option("--certificates", parser=values.path, help="Directory with the node's certificate.")
-    ] = None,
-    insecure: Annotated[bool, typer.Option("--insecure", help="Disable TLS; loopback addresses only.")] = False,
-    insecure_anywhere: Annotated[
-        bool, typer.Option("--insecure-anywhere", help="With --insecure: on any address.")
-    ] = False,
+@app.command(name="chaos-node", hidden=True)
+def chaos_node(
+    config: Annotated[str, typer.Option("--config", parser=values.path)],
     plant: Plant = "",
     switched_disk: Annotated[
         bool, typer.Option("--switched-disk", help="Use a disk that can be made full, slow or failing at run time.")
     ] = False,
 ) -> None:
-    """Run one node. With --plant or --switched-disk it is a node for fault injection."""
-    if plant or switched_disk:
-        raise SystemExit(run(load(config, os.environ), node_process.maker(plant, switched_disk=switched_disk)))
-    old_commands.notify("`python -m cluster node`", "`replog serve`")
-    serve(config=config, certificates=certificates, insecure=insecure, insecure_anywhere=insecure_anywhere)
+    """Run a node for fault injection."""
+    raise SystemExit(run(load(config, os.environ), node_process.maker(plant, switched_disk=switched_disk)))
 
 
 @app.command(name="bench-node", hidden=True)
@@ -410,6 +396,3 @@ def bench(
 
     with tempfile.TemporaryDirectory(prefix="replog-bench-") as temporary:
         _run(measure(directory or temporary))
-
-
-old_commands.register(app)

@@ -9,7 +9,7 @@ import re
 from pathlib import Path
 from typing import Final
 
-from replog.server.config_file import ONE_RECIPIENT, all_variables
+from replog.server.config_file import ONE_RECIPIENT, REMOVED_VARIABLES, all_variables
 
 FILE: Final = Path(__file__).parents[1] / "compose-settings.env"
 _HEAD: Final = """\
@@ -19,7 +19,11 @@ _HEAD: Final = """\
 
 
 def render() -> str:
-    """List every setting except those that the compose file refuses or reports."""
+    """List every setting except those that the compose file refuses or reports.
+
+    Removed settings are listed too, so that a node refuses them and they are not ignored.
+    """
     compose_file = FILE.parent.with_name("docker-compose.yml").read_text(encoding="utf-8")
     reserved = re.findall(r"(?:REFUSED|IGNORED)_(REPLOG_\w+):", compose_file)
-    return _HEAD + "".join(f"{name}\n" for name in (*all_variables(), ONE_RECIPIENT) if name not in reserved)
+    names = (*all_variables(), ONE_RECIPIENT, *REMOVED_VARIABLES)
+    return _HEAD + "".join(f"{name}\n" for name in names if name not in reserved)

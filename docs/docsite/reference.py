@@ -31,7 +31,6 @@ from prometheus_client.metrics_core import Metric
 import replog
 from replog._exports import public_names
 from replog.cli.main import make_app
-from replog.deprecated import settings as deprecated_settings
 from replog.events import EventLogService
 from replog.kv import EtcdApi, KeyValueStore
 from replog.kv.etcd.options import EtcdOptions
@@ -127,14 +126,6 @@ def settings() -> Iterator[str]:
     yield "## Expert settings"
     yield "The defaults suit most clusters."
     yield from entries.values()
-    yield "## Deprecated settings"
-    yield _table(
-        ("Setting in `[node]`", "Variable", "Replacement"),
-        [
-            (f"`{name}`", f"`{config_file.PREFIX}{name.upper()}`", setting.advice)
-            for name, setting in deprecated_settings._SETTINGS.items()
-        ],
-    )
 
 
 def settings_of(section: str, values: Any) -> Iterator[tuple[str, str]]:
@@ -367,7 +358,7 @@ def _argparse_commands(parser: argparse.ArgumentParser, path: str, heading: str)
     yield f"```text\n{usage.format_help()}\n{details}```"
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
-            for name in (each.dest for each in action._get_subactions()):  # omits former names
+            for name in (each.dest for each in action._get_subactions()):
                 yield from _argparse_commands(action.choices[name], f"{path} {name}", "###")
 
 

@@ -10,7 +10,6 @@ import typer
 from replog.cli import values
 from replog.cli.groups import Commands
 from replog.cli.output import JSON_OPTION, print_result, say
-from replog.deprecated.settings import with_former_keys
 from replog.server.config_file import effective_values, load, render
 from replog.server.process import UNKNOWN_VARIABLE, check, ignored_variables
 from replog.validation import app_settings
@@ -53,4 +52,4 @@ def check_command(
     settings = effective_values(configuration)
     if app_values := of_app.effective_values():
         settings[app_settings.SECTION] = app_values
-    print_result(as_json, with_former_keys(settings), *render(settings).splitlines())
+    print_result(as_json, settings, *render(settings).splitlines())

@@ -16,7 +16,7 @@ import os
 import sys
 from collections.abc import Callable, Sequence
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import typer
 from typer.core import TyperGroup
@@ -24,7 +24,6 @@ from typer.core import TyperGroup
 from replog.cli.exit_codes import EXIT_FAILURE, EXIT_INTERRUPTED, EXIT_USAGE, NegativeAnswer
 from replog.cli.groups import Commands
 from replog.cli.output import say
-from replog.deprecated.imports import old_names
 from replog.errors import CallerError, DirectoryExposed, DirectoryLocked, ReplogError, WalExists, WalMissing
 from replog.validation.arguments import WrongArgument
 from replog.version import __version__
@@ -164,7 +163,3 @@ def print_usage_error(error: Exception) -> int:
 def _fail(message: str, code: int) -> int:
     say(f"replog: {message}", stderr=True)
     return code
-
-
-if not TYPE_CHECKING:
-    __getattr__ = old_names(__name__)

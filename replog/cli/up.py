@@ -35,7 +35,6 @@ from replog.cli.groups import Commands
 from replog.cli.options import NODES_DEFAULT, BackupRecipients, Directory
 from replog.cli.output import console, format_size, say
 from replog.cli.rendering import ROLE_STYLES, styled
-from replog.compat.local_cluster import choose_transport_security
 from replog.config import CertificateFiles
 from replog.errors import ConfigError
 from replog.net.scheduling import loop_factory, sleep_unless
@@ -46,6 +45,7 @@ from replog.server.config_file import known_variables, load
 from replog.server.local import CLUSTER_FILE, LocalCluster, LocalNode, NodeNotStarted
 from replog.server.local_files import change_app, taken_port
 from replog.server.local_ports import assign_service_ports
+from replog.server.local_upgrade import upgrade_files
 from replog.server.services import is_loaded_state_machine, split_services
 from replog.server.state_machine import EVENTS, KEY_VALUE, MACHINE_HELP, SQL, check_machine, make_machine, split_list
 from replog.system import platform
@@ -242,8 +242,8 @@ def _subfolder(location: str, name: str) -> str:
 
 
 def _update(cluster: LocalCluster, directory: str, app: str, *, insecure: bool) -> None:
-    if choose_transport_security(cluster, insecure=insecure) and not insecure:
-        say(f"{directory} had no certificates: they were created, and clients need them now", stderr=True)
+    for change in upgrade_files(cluster, insecure=insecure):
+        say(f"{directory} {change}", stderr=True)
     cluster.renew_certificates()
     for local in cluster.nodes.values() if app != "kv" else ():
         change_app(local, app)

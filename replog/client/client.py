@@ -40,7 +40,6 @@ from replog.client.requests import (
 from replog.client.sessions import NumberedBatch, SessionSource
 from replog.client.shorter_timeouts import ShorterTimeout
 from replog.config import check_address, check_choice
-from replog.deprecated import attributes
 from replog.errors import ClientClosed, ConfigError, TryLater, Unavailable
 from replog.net.certificates import Certificates
 from replog.security.audit import on_behalf_of
@@ -169,14 +168,11 @@ class ReplogClient(ObjectAccess):
 
     # -- requests ---------------------------------------------------------------------------------
 
-    async def propose(self, command: bytes, *, timeout: float | None = None, idempotent: bool | None = None) -> bytes:
+    async def propose(self, command: bytes, *, timeout: float | None = None) -> bytes:
         """Commit `command`, and return the result of the state machine's `apply`.
 
-        The command is applied exactly once, however often it is retried. `idempotent` is deprecated
-        and has no effect.
+        The command is applied exactly once, however often it is retried.
         """
-        if idempotent is not None:
-            attributes.warn_of_idempotent()
         if type(command) is not bytes:
             if isinstance(command, OrderedCommand):
                 self._replog_require_order(command.filler)
@@ -277,16 +273,12 @@ class ReplogClient(ObjectAccess):
         if self._replog_filler is None:
             self._replog_filler, self._open_proposals, self._latest_proposal = filler, {}, None
 
-    async def propose_many(
-        self, commands: Sequence[bytes], *, timeout: float | None = None, idempotent: bool | None = None
-    ) -> list[Result]:
+    async def propose_many(self, commands: Sequence[bytes], *, timeout: float | None = None) -> list[Result]:
         """Commit `commands` in order as one batch, and return their results.
 
         A command whose `apply` raised has a `CommandError` as its result. More than 2 MiB are sent
-        as several consecutive batches. `idempotent` is deprecated and has no effect.
+        as several consecutive batches.
         """
-        if idempotent is not None:
-            attributes.warn_of_idempotent()
         check_many_bytes("commands", commands)
         self._enter()
         seconds = self._seconds(timeout)

@@ -15,7 +15,6 @@ from typing import Any, Final
 from replog.client.old_status import completed
 from replog.cluster_version import VERSION_9
 from replog.config import MIB, VOTERS_MAX
-from replog.deprecated import attributes
 from replog.raft.quorum import failures_tolerated
 from replog.security.description import WARNING_DAYS, remaining
 from replog.service.query_deadline import A_QUERY
@@ -127,8 +126,7 @@ class ClusterReport:
     """Problems that need attention. Those that stop service come first."""
 
     def as_json(self) -> dict[str, Any]:
-        report = asdict(self)
-        return report | {"nodes": tuple(map(attributes.with_old_status_keys, report["nodes"]))}
+        return asdict(self)
 
 
 def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:

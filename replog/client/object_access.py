@@ -13,7 +13,6 @@ from collections.abc import Callable, Coroutine, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
-from replog.deprecated import attributes
 from replog.service.check import ExpectedService
 from replog.service.leases.stalls import Stalls
 from replog.service.requests import Requests
@@ -33,7 +32,6 @@ _P = ParamSpec("_P")
 _R = TypeVar("_R")
 
 
-@attributes.of_object_access
 class ObjectAccess(Requests):
     """The replicated-object API of `replog.Node` and `replog.ReplogClient`."""
 

@@ -7,7 +7,6 @@ from typing import Any, Final
 from replog.cluster_version import VERSION_2
 
 _RENAMED: Final = {
-    "fenced_by_epoch": "shut_out_by_epoch",  # format 1 sends only the first, and format 2 the second
     "shut_out_by_epoch": "fenced_by_epoch",
     "founding": "bootstrap_pending",
 }

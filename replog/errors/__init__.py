@@ -97,14 +97,6 @@ from replog.errors.wal import (
     WalTrailingBytes,
 )
 
-# Deprecated names.
-HardStateDamaged = HardStateCorrupt
-SnapshotDamaged = SnapshotCorrupt
-WalDamaged = WalCorrupt
-WalEntryDamaged = WalEntryCorrupt
-WalHeaderDamaged = WalHeaderCorrupt
-WalLengthDamaged = WalLengthCorrupt
-
 __all__ = [
     "AlreadyCommitted",
     "ApplicationOutdated",
@@ -126,7 +118,6 @@ __all__ = [
     "DiskFull",
     "FormatUnknown",
     "HardStateCorrupt",
-    "HardStateDamaged",
     "HistoryCompacted",
     "IdConflict",
     "IdentityMismatch",
@@ -154,7 +145,6 @@ __all__ = [
     "ReplogError",
     "SessionExpired",
     "SnapshotCorrupt",
-    "SnapshotDamaged",
     "StateCorrupt",
     "StateMachineFailed",
     "StorageError",
@@ -169,11 +159,9 @@ __all__ = [
     "WalAppendDiscarded",
     "WalClosed",
     "WalCorrupt",
-    "WalDamaged",
     "WalDiscarded",
     "WalEntriesLost",
     "WalEntryCorrupt",
-    "WalEntryDamaged",
     "WalEntryTooLarge",
     "WalError",
     "WalExists",
@@ -181,9 +169,7 @@ __all__ = [
     "WalFailed",
     "WalFormatUnknown",
     "WalHeaderCorrupt",
-    "WalHeaderDamaged",
     "WalLengthCorrupt",
-    "WalLengthDamaged",
     "WalLocked",
     "WalMissing",
     "WalSegmentGap",

@@ -46,7 +46,15 @@ from replog.service.check import ExpectedService
 from replog.service.leases.renewals import renewing
 from replog.statemachine.kinds import MachineKind
 from replog.types import CommandError
-from replog.validation.arguments import NUMBER_MAX, WrongArgument, check_bytes, check_number, check_sequence, check_type
+from replog.validation.arguments import (
+    NUMBER_MAX,
+    WrongArgument,
+    check_bytes,
+    check_number,
+    check_sequence,
+    check_type,
+    refuse_overrides,
+)
 
 _R = TypeVar("_R", bound=Result)
 _PAUSE_SECONDS_MIN: Final = 0.01
@@ -68,6 +76,10 @@ class KeyValueClient:
     rejects raises `CommandFailed` or `QueryFailed`, whose `kind` is the name of an error in
     `replog.kv.errors`.
     """
+
+    def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
+        refuse_overrides(cls, ask="execute")
 
     def __init__(self, client: ReplogClient) -> None:
         """Take ownership of `client`: `close` closes it too."""
@@ -94,7 +106,7 @@ class KeyValueClient:
         check_bytes("value", value)
         if lease:
             _check_lease(lease)
-            return (await self.ask(Put(commands.check_key(key), value, lease), timeout=timeout)).revision
+            return (await self.execute(Put(commands.check_key(key), value, lease), timeout=timeout)).revision
         payload = commands.encode_put(key, value)
         if not self._replog_is_checked:
             timeout = await self._replog_check(timeout)
@@ -118,7 +130,7 @@ class KeyValueClient:
     async def delete(self, key: bytes, *, timeout: float | None = None) -> int:
         """Delete `key` and return the revision of the deletion, or 0 if the key was absent."""
         check_bytes("key", key)
-        answer = await self.ask(Delete(commands.check_key(key)), timeout=timeout)
+        answer = await self.execute(Delete(commands.check_key(key)), timeout=timeout)
         return answer.revision if _result(answer, Deleted).count else 0
 
     async def compare_and_set(
@@ -172,10 +184,6 @@ class KeyValueClient:
 
     async def execute(self, command: Command, *, timeout: float | None = None) -> Answer:
         """Propose any command of `replog.kv.commands` and return its answer."""
-        return await self.ask(command, timeout=timeout)
-
-    async def ask(self, command: Command, *, timeout: float | None = None) -> Answer:
-        """The same as `execute`. Other methods call this one, which subclasses may override."""
         payload = commands.encode_checked(command)
         if not self._replog_is_checked:
             timeout = await self._replog_check(timeout)
@@ -190,7 +198,7 @@ class KeyValueClient:
         """Create a lease that expires after `ttl` seconds without a renewal, and return its ID."""
         check_number("ttl", ttl, 1, TTL_SECONDS_MAX)
         lease = commands.new_lease_id()
-        await self.ask(Grant(lease, ttl), timeout=timeout)
+        await self.execute(Grant(lease, ttl), timeout=timeout)
         return lease
 
     async def renew(self, lease: int, *, timeout: float | None = None) -> bool:
@@ -199,12 +207,12 @@ class KeyValueClient:
         A renewal does not wait for this client's other commands.
         """
         _check_lease(lease)
-        return _result(await self.ask(Renew(lease), timeout=timeout), Leased).ttl > 0
+        return _result(await self.execute(Renew(lease), timeout=timeout), Leased).ttl > 0
 
     async def revoke(self, lease: int, *, timeout: float | None = None) -> None:
         """Revoke a lease and delete the keys attached to it."""
         _check_lease(lease)
-        await self.ask(Revoke(lease), timeout=timeout)
+        await self.execute(Revoke(lease), timeout=timeout)
 
     async def compact(self, revision: int, *, timeout: float | None = None) -> None:
         """Discard the versions replaced or deleted before `revision`. Needs the admin role."""

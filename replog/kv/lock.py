@@ -187,7 +187,7 @@ class _Contender(LeaseKeeper):
                     raise
 
     async def _until_first(self) -> None:
-        self.token = (await self._client.ask(enqueue_transaction(self.key, b"", self._lease_id))).revision
+        self.token = (await self._client.execute(enqueue_transaction(self.key, b"", self._lease_id))).revision
         prefix = self._name + b"/"
         own_and_previous = Range(
             key=prefix,

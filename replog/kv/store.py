@@ -25,7 +25,6 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from replog.cluster_version import VERSION_2, VERSION_3, VERSION_6
-from replog.deprecated import attributes
 from replog.errors import Unavailable
 from replog.kv import screening
 from replog.kv.adoption import Adoption, adopt
@@ -103,7 +102,6 @@ _EXPIRED_KEYS_MAX: Final = 2048
 ALARMS_MAX: Final = 1000
 
 
-@attributes.of_key_value_store
 @AppliesInSteps.register  # as bases, these would conflict with a subclass that lists a mixin first
 @ScreensCommands.register
 @HasServices.register

@@ -12,11 +12,9 @@ from prometheus_client.metrics_core import Metric
 
 from replog.client.stall_watch import StallWatch
 from replog.config import ClusterConfig, NodeConfig, first_difference
-from replog.deprecated import settings as old_settings
 from replog.errors import ConfigError, NodeStopped, PortTaken
 from replog.net.certificates import Certificates
 from replog.net.grpc import Answer, GrpcMethods, UnaryCall
-from replog.net.http1 import Response
 from replog.net.scheduling import cancel_and_wait
 from replog.net.slots import slots_allowed
 from replog.net.streams import UNIMPLEMENTED, Refused, Stream
@@ -66,7 +64,6 @@ logger = named_logger("replog")
 
 _HEALTH_SECONDS: Final = 0.25
 """Interval of housekeeping, including updates of the gRPC health status."""
-_MONITORING_CONNECTIONS_MAX: Final = 64
 _PEERS_PART: Final = 8
 """A separate peer listener gets 1/n of the process's connection slots."""
 
@@ -197,7 +194,6 @@ class Endpoints:
             message_bytes_max=host.limits.envelope_bytes_max,
             refusal=roles.refusal,
         )
-        self.bound_http_address: str | None = None
         self.bound_service_address = ""
         """The address of the service's own port, if there is one."""
         with_port = group.services.with_port
@@ -284,13 +280,6 @@ class Endpoints:
                 self._for_nodes, {}, pages, message_bytes_max=host.limits.notice_bytes_max, refusal=roles.refusal
             )
             at = await host.bind(config.peer_bind_address, of_peers, pages, upgrades, methods)
-        if address := str(old_settings.value("http_address", config)):
-            # Operators expose it as monitoring only, so it has no status page or JSON gateway.
-            index = {"/": lambda: Response(200, b"/metrics\n/livez\n/readyz\n")}
-            only = MonitoringPages(
-                self._registry, alive=self._not_alive_reason, ready=self._node.not_ready_reason, more=index, roles=roles
-            )
-            self.bound_http_address = await host.bind(address, _MONITORING_CONNECTIONS_MAX, only.answer, {}, None)
         return at
 
     def end_monitoring_streams(self) -> None:

@@ -17,7 +17,6 @@ from threading import get_ident
 from typing import TypeVar
 
 from replog.config import ClusterConfig, NodeConfig
-from replog.deprecated import attributes
 from replog.errors import NodeStopped, Unavailable
 from replog.net.bursts import BurstGuard
 from replog.node.attachment.attached import AttachedServices
@@ -48,7 +47,6 @@ from replog.validation.app_settings import AppSettings
 _T = TypeVar("_T")
 
 
-@attributes.of_group
 class Group:
     """One replica at run time. Use it only on the loop on which it was opened."""
 

@@ -36,8 +36,7 @@ from replog.replica.replica import Replica, ReplicaConfig
 from replog.replica.start import restore_state
 from replog.replica.unversioned_log import check_unversioned_log
 from replog.statemachine.hooks import hooks_of
-from replog.storage import old_interface
-from replog.storage.data_directory import DiskStorage, persist_change
+from replog.storage.data_directory import DiskStorage
 from replog.storage.interface import Storage
 from replog.system.memory import MemoryMeter
 from replog.system.wall_clock import simulated_bits, unix_ms
@@ -195,7 +194,7 @@ class LocalState:
         owner = self._group.owner
         if owner is not None and owner.failure is None and (mark := owner.replica.final_mark()) is not None:
             with suppress(StorageError):  # the storage has failed, and `close` will report that
-                await self._in_thread(persist_change, storage, mark)
+                await self._in_thread(storage.persist, mark)
 
     async def _opened_storage(self, open_storage: OpenStorage) -> Storage:
         opened: list[Storage] = []
@@ -205,7 +204,7 @@ class LocalState:
             for storage in opened:
                 storage.close()  # it would keep the directory locked
             raise
-        return old_interface.completed(opened[0])
+        return opened[0]
 
     async def _in_thread(self, work: Callable[..., object], *arguments: Any) -> None:
         """Run `work` in a thread.

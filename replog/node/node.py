@@ -22,13 +22,11 @@ from replog.backup.catalog import Backup
 from replog.backup.create import create_backup
 from replog.client.requests import READ_ATTEMPT_SECONDS_MAX, Consistency
 from replog.config import ClusterConfig, NodeConfig
-from replog.deprecated import attributes
 from replog.errors import ConfigError, DirectoryLocked, NodeStopped, ReplogError, Unavailable
 from replog.filesystem import OS_FILE_SYSTEM, StrPath
 from replog.node import on_sigterm, operations
 from replog.node.backup.exporter import Exporter
 from replog.node.backup.shipper import Shipper
-from replog.node.change_feed import ChangeFeed
 from replog.node.driver.owner import Observer
 from replog.node.embedded_objects import EmbeddedAccess, as_state_machine
 from replog.node.endpoints import Endpoints
@@ -41,10 +39,8 @@ from replog.node.joining.service import JoinService
 from replog.node.machine_kind.held import hosted_kinds
 from replog.node.operations import first_query, query
 from replog.node.paths import with_absolute_paths
-from replog.node.reads import Reads
 from replog.node.service_context import NodeContext
 from replog.node.status import NodeStatus, describe, not_ready_reason
-from replog.node.writes import Writes
 from replog.raft.rules.membership import MembershipChange
 from replog.replica.application.queries import answers_of
 from replog.replica.effects import Result
@@ -70,7 +66,6 @@ _ONE_NODE_PER_DIRECTORY = (
 )
 
 
-@attributes.of_node(feed=ChangeFeed, reads=Reads, writes=Writes)
 class Node(EmbeddedAccess):
     """One member of a Raft cluster, running on the application's asyncio event loop.
 

@@ -11,7 +11,6 @@ from typing import Final
 
 from replog.backup.status import BackupStatus
 from replog.cluster_version import VERSION_2
-from replog.deprecated import attributes
 from replog.net.certificates import Certificates
 from replog.node.driver.owner import Owner
 from replog.node.machine_kind.peers import machine_name
@@ -51,7 +50,6 @@ class HistoryConflict:
     difference: str
 
 
-@attributes.of_node_status
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeStatus:
     """A node's role, log positions and health at one moment, as returned by `Node.status`.
@@ -208,7 +206,7 @@ class NodeStatus:
 
     def to_json(self) -> str:
         """Return the status as one line of JSON, with the field names as keys."""
-        return json.dumps(attributes.with_old_status_keys(asdict(self)), sort_keys=True)
+        return json.dumps(asdict(self), sort_keys=True)
 
 
 def _peer_errors(replica: Replica, transport: PeerTransport) -> dict[NodeId, str]:

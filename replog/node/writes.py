@@ -7,7 +7,6 @@ from collections.abc import Sequence
 
 from replog.client.client import ReplogClient
 from replog.errors import NodeStopped, NotLeader, OutcomeUnknown, ReplogError, SessionExpired
-from replog.node.driver.waiters import error_of
 from replog.node.group_context import GroupContext
 from replog.node.own_commands import OwnCommands
 from replog.node.peer_view import PeerView
@@ -15,7 +14,7 @@ from replog.raft.events import LeaderChanged, MembershipChanged
 from replog.replica.effects import Observe, Result, Waiter
 from replog.replica.pending import Interrupted
 from replog.replica.sessions.table import SESSION_MS_MAX
-from replog.types import CommandError, Numbers, Refusal
+from replog.types import Numbers, Refusal
 
 
 class Writes:
@@ -97,15 +96,6 @@ class Writes:
             if isinstance(result, Refusal):  # the result of `apply` is lost, or there will be none
                 raise result.error
         return results
-
-    async def propose_elsewhere(self, command: bytes, error: Exception | None = None, waiter: Waiter = None) -> bytes:
-        """Propose a command, or again if its `waiter` got `error`. Only old programs call this."""
-        if not isinstance(error, Interrupted):
-            return await self.own.submit(command)
-        (result,) = await self.propose_again([command], error, waiter)
-        if isinstance(result, CommandError):
-            raise error_of(result)
-        return result
 
     @property
     def client(self) -> ReplogClient | None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from replog.config import ClusterConfig, NodeConfig
-from replog.deprecated.aliases import renamed_fields
 from replog.types import NodeId
 
 MIB = 1024 * 1024
@@ -13,7 +12,6 @@ _SPARED_MS_MAX = 50
 """Longer ticks disable thrifty replication, because a request may have to wait for one."""
 
 
-@renamed_fields(quickest_majority_after="thrifty_after_requests", announce_commit_at_once="announce_commit_immediately")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CoreConfig:
     """Timeouts, in ticks, and limits of a `RaftCore`.

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import assert_never
 
-from replog.deprecated import attributes
 from replog.errors import Busy, MalformedMessage, NotLeader
 from replog.raft.config import CoreConfig
 from replog.raft.invariants import check as check_state
@@ -61,7 +60,6 @@ from replog.types import INDEX_MAX, EntryId, HardState, Index, Member, Membershi
 _LEADER = Role.LEADER
 
 
-@attributes.of_raft_core
 class RaftCore:
     """One node's Raft state machine, without I/O.
 

@@ -31,8 +31,9 @@ empty variable clears a setting that may be empty, and otherwise counts as unset
 Both sources go through `replog.validation.parsing`. The name of a field says what it holds
 (`_PARSERS`).
 
-An unknown field in the file is refused. An unknown variable is refused only if it resembles a
-setting (`check_spelling`), because Kubernetes sets variables named after services.
+An unknown field in the file is refused. An unknown variable is refused only if it is that of a
+removed setting or resembles a setting (`check_spelling`), because Kubernetes sets variables named
+after services.
 """
 
 from __future__ import annotations
@@ -48,8 +49,17 @@ from types import UnionType
 from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints
 from urllib.parse import urlsplit
 
-from replog.config import AppSources, ClusterConfig, NodeConfig, check_choice, check_flag, check_range, check_whole
-from replog.deprecated import settings as old_settings
+from replog.config import (
+    REMOVED_SETTINGS,
+    AppSources,
+    ClusterConfig,
+    NodeConfig,
+    check_choice,
+    check_flag,
+    check_range,
+    check_whole,
+    refuse_removed,
+)
 from replog.errors import ConfigError
 from replog.kv.disk import CACHE_BYTES_DEFAULT, CACHE_BYTES_RANGE
 from replog.kv.etcd.options import EtcdOptions
@@ -60,6 +70,7 @@ from replog.validation import app_settings, parsing
 
 PREFIX: Final = "REPLOG_"
 ONE_RECIPIENT: Final = PREFIX + "BACKUP_RECIPIENT"
+REMOVED_VARIABLES: Final = {PREFIX + name.upper(): name for name in REMOVED_SETTINGS}
 _RESEMBLANCE: Final = 0.85
 """One wrong character in a name of seven reaches it."""
 _NOT_FIELDS = ("REPLOG_ENDPOINTS", "REPLOG_DIR", "REPLOG_USER", "REPLOG_ETCD_USER")
@@ -244,6 +255,9 @@ def load(path: str | None, environment: Mapping[str, str]) -> Configuration:
         document[section] = _normalized(table, f"{path}: {section}.")
     of_app = AppSources(path, app_settings.variables_in(environment))
     environment = {name: text for name, text in environment.items() if _is_set(name, text)}
+    for variable, name in REMOVED_VARIABLES.items():
+        if variable in environment:
+            refuse_removed(name, variable, environment[variable])
     cluster = _section("cluster", ClusterConfig, document, path, environment)
     node = _section("node", NodeConfig, document, path, environment)
     node = replace(node, app_settings=document.get(app_settings.SECTION, {}), _app_sources=of_app)
@@ -267,13 +281,13 @@ def effective_values(configuration: Configuration) -> dict[str, dict[str, object
     """Every setting by section, in the form that `render` takes."""
     sections = {name: getattr(configuration, name) for name in _SECTIONS}
     return {
-        name: {each: getattr(section, each) for each in _field_kinds(type(section)) if each not in old_settings.KINDS}
+        name: {each: getattr(section, each) for each in _field_kinds(type(section))}
         for name, section in sections.items()
     }
 
 
 def all_variables() -> list[str]:
-    """The variable of every setting, including the deprecated ones."""
+    """The variable of every setting."""
     return sorted(PREFIX + name.upper() for section in _SECTIONS.values() for name in _field_kinds(section))
 
 
@@ -285,7 +299,7 @@ def known_variables(environment: Mapping[str, str]) -> list[str]:
 def unknown_variables(environment: Mapping[str, str]) -> list[str]:
     """Variables that begin with ``REPLOG_`` and name no field, except the application's."""
     mine = {name for name in environment if name.startswith(PREFIX)} & _respelled(environment).keys()
-    return sorted(mine - {*known_variables(environment), *_NOT_FIELDS, *app_settings.variables_in(environment)})
+    return sorted(mine - {*all_variables(), *REMOVED_VARIABLES, *_NOT_FIELDS, *app_settings.variables_in(environment)})
 
 
 def check_spelling(environment: Mapping[str, str]) -> None:
@@ -366,11 +380,7 @@ def _is_set(variable: str, text: str) -> bool:
 
 def _may_be_empty(name: str) -> bool:
     defaults = {field.name: field.default for section in _SECTIONS.values() for field in fields(section)}
-    return (
-        name in ("initial_members", "join", "discard")
-        or defaults.get(name) == ""
-        or old_settings.KINDS.get(name) is str
-    )
+    return name in ("initial_members", "join", "discard") or defaults.get(name) == ""
 
 
 def _section(
@@ -378,20 +388,19 @@ def _section(
 ) -> _T:
     """The frozen config of one section: defaults, then the file, then the environment."""
     kinds = _field_kinds(section_type)
-    current = tuple(each for each in kinds if each not in old_settings.KINDS)
     values: dict[str, Any] = {}
     sources: dict[str, str] = {}
     for field_name, value in document.get(name, {}).items():
         source = f"{path}: {name}.{field_name}"
         if field_name not in kinds:
-            raise ConfigError(source, field_name, _elsewhere(field_name) or parsing.nearest(field_name, current))
+            refuse_removed(field_name, source, value)
+            raise ConfigError(source, field_name, _elsewhere(field_name) or parsing.nearest(field_name, tuple(kinds)))
         values[field_name], sources[field_name] = value, source
     for field_name in kinds:
         variable = PREFIX + field_name.upper()
         if variable in environment:
             values[field_name], sources[field_name] = environment[variable], variable
     values = {each: _parse(sources[each], each, kinds[each], value) for each, value in values.items()}
-    old_settings.resolve_renamed(values, environment)
     process = document.get("process")
     is_plain_text = PREFIX + "INSECURE" in environment or (isinstance(process, dict) and "insecure" in process)
     _check_required(name, section_type, values, path, is_plain_text=is_plain_text)
@@ -410,8 +419,7 @@ def _field_kinds(section_type: type) -> dict[str, type]:
         for name, hint in get_type_hints(section_type).items()
     }
     names = [field.name for field in fields(section_type) if field.repr]  # the others are not in this section
-    kinds = {name: get_origin(hints[name]) or hints[name] for name in names}
-    return kinds | old_settings.KINDS if section_type is NodeConfig else kinds
+    return {name: get_origin(hints[name]) or hints[name] for name in names}
 
 
 def _check_required(

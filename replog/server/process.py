@@ -33,7 +33,6 @@ from prometheus_client import CollectorRegistry, ProcessCollector
 from replog.backup.keys import parse_recipients
 from replog.backup.location import parse_location
 from replog.config import NodeConfig
-from replog.deprecated import settings as old_settings
 from replog.errors import CallerError, OperatorError
 from replog.filesystem import join
 from replog.kv.disk import CACHE_BYTES_DEFAULT, CACHE_BYTES_RANGE
@@ -187,8 +186,6 @@ def run(
     platform.raise_descriptor_limit(_DESCRIPTORS_MAX)  # it bounds the connection slots
     for warning in ignored_variables(configuration):
         logger.warning("%s", warning)
-    for notice in old_settings.notices(configuration.node, configuration.process.app):
-        print_always(logging.WARNING, "warning", notice)
     audit_file = configuration.process.audit_file or join(configuration.node.directory, "audit.log")
     runner, code = asyncio.Runner(loop_factory=loop_factory()), EXIT_FAILED
     with audit_to(audit_file):
@@ -303,8 +300,6 @@ def _write_ready_file(configuration: Configuration, node: Node) -> None:
         "app": configuration.process.app,
         "started_unix": time.time(),
     }
-    if node._endpoints is not None and node._endpoints.bound_http_address:
-        content["http_address"] = node._endpoints.bound_http_address
     if node._endpoints is not None and node._endpoints.bound_service_address:
         content["service_address"] = node._endpoints.bound_service_address
     write_atomically(path, json.dumps(content) + "\n")

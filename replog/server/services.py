@@ -18,7 +18,6 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
-from replog.deprecated import settings as old_settings
 from replog.server.state_machine import SERVICES, check_machine, load_application, split_list
 from replog.statemachine import StateMachine
 
@@ -55,13 +54,13 @@ def is_declared_state_machine(app: str) -> bool:
 
     The result is False if the source does not show it.
     """
-    found = _UNNAMED.fullmatch(old_settings.APPS.get(app, app))
+    found = _UNNAMED.fullmatch(app)
     return found is not None and _leads_to_state_machine(f"{found[1]}.{found[2]}", set())
 
 
 def service_of(app: str, is_state_machine: Callable[[str], bool] = is_declared_state_machine) -> HostedApp:
     """Return the service of a cluster whose setting is `app`."""
-    if app in SERVICES or app in old_settings.APPS:
+    if app in SERVICES:
         return HostedApp(name=app, app=app)
     found = _UNNAMED.fullmatch(app) if len(split_list(app)) == 1 else None
     if found is None or not is_state_machine(app):

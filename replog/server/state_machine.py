@@ -22,7 +22,6 @@ from collections.abc import Mapping, Sequence
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final, get_origin
 
-from replog.deprecated import settings as old_settings
 from replog.errors import ConfigError, WrongClass
 from replog.statemachine import StateMachine
 from replog.validation.arguments import WrongArgument
@@ -50,7 +49,9 @@ class _Unusable(Exception):
 
 def check_machine(field: str, name: str) -> None:
     """Raise `ConfigError` unless `name` may name a state machine; nothing is imported."""
-    if name not in SERVICES and name not in old_settings.APPS and not _parts(name):
+    if name == "counter":
+        raise ConfigError(field, name, "replog.server.counter:CommandCounter, as the short name was removed")
+    if name not in SERVICES and not _parts(name):
         raise ConfigError(field, name, _ALLOWED)
 
 
@@ -76,7 +77,7 @@ def _parts(name: str) -> list[re.Match[str]]:
 
 def module_names(name: str) -> list[str]:
     """The modules that `name` refers to; none for the built-in `SERVICES`."""
-    return [part["module"] for part in _parts(old_settings.current_app(name))]
+    return [part["module"] for part in _parts(name)]
 
 
 def make_machine(name: str) -> StateMachine:
@@ -110,7 +111,7 @@ def load_application(name: str) -> StateMachine | Objects:
     if os.getcwd() not in sys.path and "" not in sys.path:
         sys.path.insert(0, os.getcwd())
     try:
-        made = [(part["name"], _made(part)) for part in _parts(old_settings.current_app(name))]
+        made = [(part["name"], _made(part)) for part in _parts(name)]
         return made[0][1] if len(made) == 1 and made[0][0] is None else _combined(made)
     except _Unusable as error:
         raise ConfigError("state machine", name, str(error)) from error.__cause__

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
 from replog.cluster_version import VERSION_14, VERSION_16
-from replog.errors import LocalFailure, SnapshotDamaged, StateCorrupt
+from replog.errors import LocalFailure, SnapshotCorrupt, StateCorrupt
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.sqlite.budget import CACHED_STATEMENTS, Budget
 from replog.sqlite.database import Database
@@ -422,7 +422,7 @@ class DatabaseFile:
     def replace(self, source: BinaryIO) -> None:
         """Replace the database by a snapshot, which has no checkpoint record."""
         if source.read(len(_MAGIC)) != _MAGIC:
-            raise SnapshotDamaged("the snapshot is not a SQLite database")
+            raise SnapshotCorrupt("the snapshot is not a SQLite database")
         self.close()
         with as_local_failure(self.path):
             self._remove()
@@ -476,7 +476,7 @@ class Copy:
         with _temporary(self._path) as path:
             if fault := self._copy_to(path):
                 verify(self._path)
-                raise SnapshotDamaged(f"the copy of {self._path} is corrupt, but not the file itself: {fault}")
+                raise SnapshotCorrupt(f"the copy of {self._path} is corrupt, but not the file itself: {fault}")
             with path.open("rb") as file:
                 shutil.copyfileobj(file, sink)
 

@@ -6,11 +6,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import closing
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, BinaryIO, Protocol
+from typing import TYPE_CHECKING, Any, BinaryIO, Protocol
 
-from replog.deprecated import apply_batch as old_apply_batch
 from replog.filesystem import OS_FILE_SYSTEM, path_text
-from replog.statemachine.batches import answer_each, apply_each
+from replog.statemachine.batches import answer_each, apply_each, check_apply_batch
 from replog.system.directories import move_contents
 from replog.system.interrupts import reraise_if_interrupt
 from replog.types import CommandError, Entry, EntryKind, Index, SnapshotWriter, Term, Time
@@ -62,7 +61,6 @@ def beyond_loss(counter: int, floor: int) -> int:
     return floor if floor > counter else counter + (1 << 40)
 
 
-@old_apply_batch.of_state_machine
 class StateMachine(ABC):
     """Base class of a replicated state machine. Implement `apply`, `snapshot` and `restore`.
 
@@ -78,6 +76,10 @@ class StateMachine(ABC):
     state machine's own storage has failed, and `ApplicationOutdated` from `apply_batch`, if a
     command needs a newer version of the application.
     """
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        check_apply_batch(cls.__name__, cls.apply_batch)
 
     @abstractmethod
     def apply(self, entry: Entry) -> bytes:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
@@ -51,3 +52,19 @@ def answer_each(query: Callable[[bytes], _T], requests: Sequence[bytes]) -> list
                 error if isinstance(error, Exception) else QueryFailed(type(error).__name__, readable(error))
             )
     return answers
+
+
+def check_apply_batch(owner: str, method: object) -> None:
+    """Raise `TypeError` if an override of `apply_batch` lacks the parameter `time`.
+
+    The node would take the `TypeError` of each call for the failure of a command, and so replay its
+    log to an empty state.
+    """
+    if not inspect.isfunction(method):
+        return
+    parameters = list(inspect.signature(method).parameters.values())[1:]
+    if any(each.kind is each.VAR_POSITIONAL for each in parameters):
+        return
+    names = [each.name for each in parameters if each.kind in (each.POSITIONAL_ONLY, each.POSITIONAL_OR_KEYWORD)]
+    if len(names) < 4 or names[2] == "payloads":
+        raise TypeError(f"{owner}.apply_batch must take (first_index, term, time, payloads), not ({', '.join(names)})")

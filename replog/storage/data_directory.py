@@ -43,11 +43,9 @@ from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 from itertools import pairwise
-from types import MethodType
-from typing import BinaryIO, cast
+from typing import BinaryIO
 
 from replog.config import ClusterConfig, NodeConfig
-from replog.deprecated import attributes
 from replog.errors import (
     DirectoryExposed,
     DiskFull,
@@ -69,11 +67,10 @@ from replog.storage.corruption.repairer import Repairer
 from replog.storage.entry_frames import EntryFrameCodec, cluster_version_in, memberships_in
 from replog.storage.files import storage_errors
 from replog.storage.hard_state import HardStateFile, StoredHardState, changed, renumbered, resumed
-from replog.storage.interface import Recovered, Storage, Write
+from replog.storage.interface import Recovered, Storage
 from replog.storage.join_record import JoinRecordFile
 from replog.storage.leftovers import find_leftovers
 from replog.storage.machine_kind import MachineKindFile
-from replog.storage.old_interface import as_write, changes_in
 from replog.storage.opening import Opened, adapt_log, lock_directory, wal_options
 from replog.storage.outcomes import OutcomesFile
 from replog.storage.repairs import Repair, RepairKind, log_repairs, restored, snapshot_repair, with_remedy
@@ -99,7 +96,6 @@ def _draw_run_key() -> int:
     return secrets.randbits(32)
 
 
-@attributes.of_disk_storage
 class DiskStorage:
     """The on-disk implementation of `Storage`. Create it with `open`."""
 
@@ -279,25 +275,25 @@ class DiskStorage:
         """See `Storage.repairs`."""
         return (*self._restored, *self._repairs, *map(snapshot_repair, tuple(self._snapshots.passed_over)))
 
-    def persist(self, write: Change | Write) -> None:
+    def persist(self, change: Change) -> None:
         """See `Storage.persist`. `DiskFull`, `StorageFailed` and `WalError` are permanent."""
         self._check()
         try:
-            if type(write) is LogWrite:
-                if write.hard_state is not None or write.install is not None or write.discard_from is not None:
-                    self._persist_rare(write)
-                elif write.notes is not None:
-                    self._persist_note(write.notes)
-                self._append(write)
+            if type(change) is LogWrite:
+                if change.hard_state is not None or change.install is not None or change.discard_from is not None:
+                    self._persist_rare(change)
+                elif change.notes is not None:
+                    self._persist_note(change.notes)
+                self._append(change)
             else:
-                self.__persist_other(write)
+                self.__persist_other(change)
             if self._extent.is_due:
                 self._extent.record(self._kept.state.run, self._log)
         except StorageError as error:
             self._failure = self._failure or error
             raise
 
-    def __persist_other(self, change: Change | Write) -> None:
+    def __persist_other(self, change: Change) -> None:
         stored = self._kept.state
         match change:
             case Notes():
@@ -318,19 +314,19 @@ class DiskStorage:
             case RepairStep():
                 with storage_errors(f"{self.directory}: repairing"):
                     change.run()
-            case _:  # a `Write` or a proxy of one. Anything else must raise, not pass as durable
-                for each in changes_in(cast("Write", change)):
-                    _OWN_PERSIST(self, each)  # an override has seen the whole write
+            case _:  # it must not pass as durable
+                raise TypeError(f"persist takes a Change, not {type(change).__name__}")
 
-    def resume(self, write: Write) -> None:
-        """After `persist(write)` raised `DiskFull`: free space for it, and allow it to be repeated.
+    def resume(self, change: Change) -> None:
+        """After `persist(change)` raised `DiskFull`: free space, and allow it to be repeated.
 
-        The log is reopened without preallocation, and what it has of `write` is truncated, since
+        The log is reopened without preallocation, and what it has of `change` is truncated, since
         that may not be on the disk. Raises `DiskFull` if even that fails, or a permanent error.
         """
         if not isinstance(self._failure, DiskFull):
             self._check()
             return
+        write = change if isinstance(change, LogWrite) else LogWrite()
         self.space.release(write.size_bytes)
         try:
             if (failed := self._log).failure is not None:
@@ -510,7 +506,7 @@ class DiskStorage:
         hard_state = replace(before, term=meta.term, vote=None) if meta.term > before.term else None
         bound, imported = self.hard_state.history.history, meta.timeline and meta.timeline.history
         forgotten = NO_RECORD if bound not in (None, imported) else None  # the operator has chosen another
-        persist_change(self, LogWrite(hard_state=hard_state, notes=Notes(history=forgotten), install=meta))
+        self.persist(LogWrite(hard_state=hard_state, notes=Notes(history=forgotten), install=meta))
         return meta
 
     # -- closing --
@@ -537,15 +533,6 @@ class DiskStorage:
 
 _OWN_PERSIST = DiskStorage.persist
 _OWN_READ = DiskStorage.read_frames
-
-
-def persist_change(storage: Storage, change: Change) -> None:
-    """A `persist` that an application has defined, overridden or patched gets a `Write`."""
-    persist = storage.persist
-    if type(persist) is MethodType and persist.__func__ is _OWN_PERSIST:
-        persist(change)
-    else:
-        persist(as_write(change))
 
 
 def allows_turns_during_appends(storage: Storage) -> bool:

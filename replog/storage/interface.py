@@ -12,11 +12,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import BinaryIO, Protocol
 
-from msgspec import Struct
-
 from replog.cluster_version import VERSION_2
 from replog.history import NO_RECORD, NO_STAMP, HistoryRecord, Stamp
-from replog.storage.changes import AppliedMark, Reclaimed, RepairStep
+from replog.storage.changes import AppliedMark, Change
 from replog.storage.process_runs import NO_RUN, PeerRun, Run
 from replog.storage.repairs import Repair
 from replog.types import (
@@ -87,36 +85,6 @@ class Recovered:
     """Addresses that were changed offline, and that the membership may not have yet."""
 
 
-class Write(Struct, frozen=True, kw_only=True):
-    """One of `replog.storage.changes` in the flat form that an application's `Storage` takes.
-
-    The fields up to `led_term` are those of `LogWrite` and `Notes`. Each of the others stands for
-    a change of its own. `replog.storage.old_interface` converts between the two forms.
-    """
-
-    hard_state: HardState | None = None
-    install: SnapshotMeta | None = None
-    discard_from: Index | None = None
-    frames: Sequence[EntryFrames] = ()
-    will_be_read: bool = False
-    epoch: int = 0
-    history: HistoryRecord | None = None
-    met: tuple[PeerRun, ...] = ()
-    record_durable_index: bool = False
-    lease_promise_ms: int = 0
-    led_term: Term = 0
-    reclaimed: Reclaimed | None = None
-    is_restored: bool = False
-    repair: RepairStep | None = None
-    is_move_complete: bool = False
-    applied: AppliedMark | None = None
-
-    @property
-    def size_bytes(self) -> int:
-        """The size of its entries."""
-        return sum([each.size_bytes for each in self.frames])
-
-
 class Storage(Protocol):
     """A node's durable storage. Changes are durable on return, unless stated otherwise.
 
@@ -144,10 +112,11 @@ class Storage(Protocol):
         """Bytes of the log's segments on disk."""
         ...
 
-    def persist(self, write: Write) -> None:
-        """Make `write` durable, in this order: hard state, snapshot, truncation, entries.
+    def persist(self, change: Change) -> None:
+        """Make `change` durable. `replog.storage.changes` describes each kind.
 
-        The entries take one write and one data sync.
+        A `LogWrite` becomes durable in this order: hard state, snapshot, truncation, entries. The
+        entries take one write and one data sync.
         """
         ...
 

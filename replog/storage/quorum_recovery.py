@@ -46,7 +46,7 @@ from replog.storage.codec import (
 from replog.storage.consistency import check_ends
 from replog.storage.corruption import salvage
 from replog.storage.corruption.startup import witnesses
-from replog.storage.data_directory import DiskStorage, persist_change
+from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import DATA_BYTES_MAX, EntryFrameCodec
 from replog.storage.files import storage_error, storage_errors
 from replog.storage.hard_state import StoredHardState
@@ -204,10 +204,8 @@ def execute_lost_quorum_recovery(plan: LostQuorumPlan, *, fs: FileSystem = OS_FI
         marks = [encode_cluster_version(VERSION_3), encode_recovery(recovery_floor())]
         assert 1 + len(marks) == RECOVERY_ENTRIES
         after = codec.encode(index + 1, plan.term, EntryKind.SYSTEM, marks, time)
-        persist_change(
-            storage, LogWrite(hard_state=HardState(term=plan.term, vote=plan.node_id), frames=(frames, after))
-        )
-        persist_change(storage, CompleteMove())
+        storage.persist(LogWrite(hard_state=HardState(term=plan.term, vote=plan.node_id), frames=(frames, after)))
+        storage.persist(CompleteMove())
         for given_up in storage.repairer.salvages:
             given_up.keep()
     except OSError as error:

@@ -38,7 +38,7 @@ from replog.storage import hard_state as hard_state_file
 from replog.storage import quorum_recovery, staging
 from replog.storage.changes import LogWrite
 from replog.storage.codec import END_SESSIONS, encode_cluster_version, encode_membership, encode_recovery
-from replog.storage.data_directory import DiskStorage, new_incarnation, persist_change
+from replog.storage.data_directory import DiskStorage, new_incarnation
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.storage.files import storage_errors
 from replog.storage.hard_state import StoredHardState
@@ -182,10 +182,10 @@ def _append(storage: DiskStorage, runs: Iterable[EntryFrames]) -> None:
         batch.append(frames)
         size_bytes += frames.size_bytes
         if size_bytes >= _WRITE_BYTES:
-            persist_change(storage, LogWrite(frames=batch))
+            storage.persist(LogWrite(frames=batch))
             batch, size_bytes = [], 0
     if batch:
-        persist_change(storage, LogWrite(frames=batch))
+        storage.persist(LogWrite(frames=batch))
 
 
 def _converted(frames: EntryFrames, codec: EntryFrameCodec, membership: Membership) -> Iterator[EntryFrames]:

@@ -3,9 +3,6 @@
 Start with `transport`; `messages` has the encodings. Internal: not part of the public API.
 """
 
-from typing import TYPE_CHECKING
-
-from replog.deprecated.imports import old_names
 from replog.transport.interface import DecodeFrames, Handshake, PeerLost, Receive, Transport
 from replog.transport.limits import WireLimits
 from replog.transport.transport import PeerTransport
@@ -19,6 +16,3 @@ __all__ = [
     "Transport",
     "WireLimits",
 ]
-
-if not TYPE_CHECKING:
-    __getattr__ = old_names(__name__)

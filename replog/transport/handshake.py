@@ -15,12 +15,11 @@ compared for a peer that has a log and its recorded incarnation, so operators ma
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from replog import history
 from replog.cluster_version import VERSION_4
 from replog.config import ClusterConfig, check_address, first_difference
-from replog.deprecated.imports import old_names
 from replog.errors import ConfigError, MalformedMessage, PeerRefused
 from replog.replica.admission.routes import Standing
 from replog.replica.admission.table import DUPLICATE, OF_ROLLBACK, ORIGIN, FieldMismatch
@@ -286,7 +285,3 @@ def describe(refused: pb.Refused) -> str:
         "log": "; the logs have diverged, because a disk went back in time: see the status of the fenced node",
     }.get(refused.field, "")
     return f"{refused.field}: found {refused.found!r}, expected {refused.expected!r}{advice}"
-
-
-if not TYPE_CHECKING:
-    __getattr__ = old_names(__name__)

@@ -12,7 +12,6 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from operator import attrgetter
 
-from replog.deprecated.aliases import warn
 from replog.net.certificates import Certificates
 from replog.net.frames import LENGTH
 from replog.net.http1 import HttpRequest, Response
@@ -43,14 +42,8 @@ class PeerTransport:
         certificates: Certificates | None = None,
         audit: AuditLog | None = None,
         redial_seconds_max: float = BACKOFF_SECONDS_MAX,
-        leader: Callable[[], NodeId | None] | None = None,
     ) -> None:
-        """`silence_seconds_max` is the keepalive timeout, after which a peer is reconnected.
-
-        `leader` is deprecated, and has no effect.
-        """
-        if leader is not None:
-            warn("PeerTransport(leader=...)", "pass a moved leader's address to set_peers")
+        """`silence_seconds_max` is the keepalive timeout, after which a peer is reconnected."""
         self._local = LocalEnd(
             identity=identity,
             decode_frames=decode_frames,

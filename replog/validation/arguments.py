@@ -75,3 +75,10 @@ def check_number(name: str, value: object, least: int = 0, most: int = NUMBER_MA
     """Raise `WrongArgument` unless `value` is an int from `least` to `most`."""
     if type(value) is not int or not least <= value <= most:
         raise WrongArgument(name, value, f"a whole number from {least} to {most}")
+
+
+def refuse_overrides(cls: type, **renamed: str) -> None:
+    """Raise `TypeError` if `cls` overrides a method under its former name, which nothing calls."""
+    for old, new in renamed.items():
+        if hasattr(cls, old):
+            raise TypeError(f"{cls.__name__}.{old} would never be called: rename it to {new}")

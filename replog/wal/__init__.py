@@ -15,14 +15,10 @@
 `NoSync`) decides when an append is durable. The file format is shared with a Go library.
 """
 
-from typing import TYPE_CHECKING
-
-from replog.deprecated.imports import old_names
 from replog.errors import (
     DiskFull,
     WalClosed,
     WalCorrupt,
-    WalDamaged,
     WalDiscarded,
     WalEntryTooLarge,
     WalError,
@@ -63,7 +59,6 @@ __all__ = [
     "SyncPolicy",
     "WalClosed",
     "WalCorrupt",
-    "WalDamaged",
     "WalDiscarded",
     "WalEntryTooLarge",
     "WalError",
@@ -80,6 +75,3 @@ __all__ = [
     "inspect",
     "open",
 ]
-
-if not TYPE_CHECKING:
-    __getattr__ = old_names(__name__)

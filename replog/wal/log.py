@@ -32,7 +32,6 @@ from threading import Lock
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
-from replog.deprecated import attributes
 from replog.errors import (
     DiskFull,
     ReplogError,
@@ -99,7 +98,6 @@ class SegmentInfo(NamedTuple):
     codec: Codec
 
 
-@attributes.of_log
 class Log:
     """A write-ahead log that is open for appending, as returned by `replog.wal.open`.
 

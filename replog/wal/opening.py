@@ -6,7 +6,6 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from typing import TYPE_CHECKING
 
-from replog.deprecated import attributes
 from replog.errors import WalExists, WalExposed, WalLocked, WalMissing
 from replog.filesystem import OS_FILE_SYSTEM, FileSystem, Lock, LockHeld, StrPath, anchored, join, path_text
 from replog.wal.format import codec_of
@@ -53,7 +52,6 @@ def create(directory: StrPath, options: WalOptions | None = None, *, fs: FileSys
         raise disk_error(error, f"{directory}: creating the log") from error
 
 
-@attributes.of_open_log
 def open_log(
     directory: StrPath,
     options: WalOptions | None = None,

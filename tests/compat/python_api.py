@@ -1,14 +1,13 @@
 """Compares the Python API of a release with the present one, by griffe's rules.
 
 The release is read from its source. The present API is read from the imported objects, because lazy
-exports and deprecated aliases exist only at run time.
+exports exist only at run time.
 """
 
 import contextlib
 import inspect
 import pkgutil
 import re
-import warnings
 
 import griffe
 
@@ -16,7 +15,6 @@ _PUBLIC_MODULES = (
     "replog",
     *(f"replog.{name}" for name in ("blocking", "client", "errors", "kv", "kv.commands", "kv.errors", "objects")),
     *(f"replog.{name}" for name in ("raft", "statemachine", "testing", "testing.histories", "testing.shell", "wal")),
-    *(f"replog.{name}" for name in ("metrics", "snapshot", "storage", "transport")),  # public in 37cadf2
 )
 _PROTOCOL_METHODS = {"__init__", "__enter__", "__exit__", "__aenter__", "__aexit__", "__iter__", "__aiter__", "__len__"}
 
@@ -67,12 +65,11 @@ def breakages(old, tree, present):
     """What `present` has broken of the API of `old`, as ``{path: explanation}``."""
     before, after = griffe.Module("api"), griffe.Module("api")
     paths = dict(enumerate(public_paths(old, tree)))
-    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
-        for number, path in paths.items():
-            name, released = f"n{number}", _find(old, path)
-            before.set_member(name, _from_source(name, released))
-            with contextlib.suppress(ImportError, AttributeError):
-                after.set_member(name, _from_object(before[name], pkgutil.resolve_name(path), present))
+    for number, path in paths.items():
+        name, released = f"n{number}", _find(old, path)
+        before.set_member(name, _from_source(name, released))
+        with contextlib.suppress(ImportError, AttributeError):
+            after.set_member(name, _from_object(before[name], pkgutil.resolve_name(path), present))
     found = {}
     for breakage in griffe.find_breaking_changes(before, after):
         _, name, *member = breakage.obj.path.split(".")

@@ -10,11 +10,11 @@ import struct
 import pytest
 
 from replog import wal
-from replog.compat.counter import CommandCounter
-from replog.errors import HistoryCompacted, SnapshotDamaged
+from replog.errors import HistoryCompacted, SnapshotCorrupt
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import Changes, encode_put
 from replog.kv.store import KeyValueStore
+from replog.server.counter import CommandCounter
 from replog.storage import format_1
 from replog.testing import virtual_time
 from replog.testing.shell.cluster import VirtualCluster
@@ -138,7 +138,7 @@ def test_a_malformed_old_snapshot_is_refused_and_the_state_is_kept(applied, coun
     store = KeyValueStore()
     store.apply_batch(1, 1, 1, [encode_put(b"kept", b"")])
 
-    with pytest.raises(SnapshotDamaged, match=reason):
+    with pytest.raises(SnapshotCorrupt, match=reason):
         store.restore(io.BytesIO(b"RKV1" + struct.pack("<IQQ", 0, applied, count) + items))
 
     assert items_of(store) == [[b"kept".hex(), 2, ""]]
@@ -208,7 +208,7 @@ async def test_starting_with_the_wrong_state_machine_loses_nothing():
     machines = [Journal(), KeyValueStore()]
     cluster = old_cluster(machines.pop, ["custom"], ENCODINGS["custom"])
 
-    with pytest.raises(SnapshotDamaged, match="another state machine"):
+    with pytest.raises(SnapshotCorrupt, match="another state machine"):
         await cluster.start()
     await cluster.start()
 

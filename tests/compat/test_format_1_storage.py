@@ -16,10 +16,10 @@ from replog import ClusterConfig, NodeConfig, wal
 from replog.errors import (
     CommittedEntriesLost,
     DiskFull,
-    HardStateDamaged,
+    HardStateCorrupt,
     IdentityMismatch,
     StorageError,
-    WalDamaged,
+    WalCorrupt,
 )
 from replog.storage import format_1
 from replog.storage.data_directory import DiskStorage
@@ -206,20 +206,20 @@ def test_a_full_disk_leaves_the_directory_as_it_was():
 @pytest.mark.parametrize(
     ("files", "error", "reason"),
     [
-        (with_flipped_byte(N1, HARD_STATE, 9), HardStateDamaged, "checksum"),
-        ({**N1, HARD_STATE: N1[HARD_STATE][:30]}, HardStateDamaged, "file size"),
-        (with_flipped_byte(N1, SEGMENTS[0], 100), WalDamaged, SEGMENTS[0]),
-        (with_flipped_byte(N1, SEGMENTS[-1], 40), WalDamaged, SEGMENTS[-1]),
-        (without(N1, SEGMENTS[1]), WalDamaged, "missing entries"),
+        (with_flipped_byte(N1, HARD_STATE, 9), HardStateCorrupt, "checksum"),
+        ({**N1, HARD_STATE: N1[HARD_STATE][:30]}, HardStateCorrupt, "file size"),
+        (with_flipped_byte(N1, SEGMENTS[0], 100), WalCorrupt, SEGMENTS[0]),
+        (with_flipped_byte(N1, SEGMENTS[-1], 40), WalCorrupt, SEGMENTS[-1]),
+        (without(N1, SEGMENTS[1]), WalCorrupt, "missing entries"),
         (without(N1, *SEGMENTS), CommittedEntriesLost, "log is missing"),
         (without(N1, *SNAPSHOTS), CommittedEntriesLost, "no snapshot covers"),
         (with_flipped_byte(without(N1, SNAPSHOTS[0]), SNAPSHOTS[1], -1), CommittedEntriesLost, "checksum of the body"),
         (with_hard_state(N1, durable_index=LAST + 1), CommittedEntriesLost, "was durable"),
-        (with_tail(N1, old_frames(LAST + 1, 1, term=99)), HardStateDamaged, "older than the log"),
-        (with_tail(N1, old_frames(LAST + 1, 1, term=1)), WalDamaged, "has term 1"),
-        (with_tail(N1, old_frames(LAST + 2, 1)), WalDamaged, "expected entry"),
-        (with_tail(N1, old_frames(LAST + 1, 1, kind=4)), WalDamaged, "kind 4"),
-        (with_tail(N1, old_frames(LAST + 1, 1, kind=3)), WalDamaged, "not JSON"),
+        (with_tail(N1, old_frames(LAST + 1, 1, term=99)), HardStateCorrupt, "older than the log"),
+        (with_tail(N1, old_frames(LAST + 1, 1, term=1)), WalCorrupt, "has term 1"),
+        (with_tail(N1, old_frames(LAST + 2, 1)), WalCorrupt, "expected entry"),
+        (with_tail(N1, old_frames(LAST + 1, 1, kind=4)), WalCorrupt, "kind 4"),
+        (with_tail(N1, old_frames(LAST + 1, 1, kind=3)), WalCorrupt, "not JSON"),
         (files_of("kv/n2"), IdentityMismatch, "n2"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",

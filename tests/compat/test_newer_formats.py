@@ -11,8 +11,7 @@ from replog import ClusterConfig, EntryKind, Node, NodeConfig, ReplogError, wal
 from replog.client.admin import AdminClient
 from replog.client.cluster_report import report_of
 from replog.cluster_version import NEWEST_VERSION
-from replog.compat.identity import Identity
-from replog.errors import FormatUnknown, MalformedMessage, SnapshotDamaged
+from replog.errors import FormatUnknown, MalformedMessage, SnapshotCorrupt
 from replog.kv.commands import encode_put
 from replog.kv.store import KeyValueStore
 from replog.node.status import NodeStatus
@@ -25,6 +24,7 @@ from replog.storage.snapshots.format import decode_header, encode_header
 from replog.transport.handshake import describe
 from tests.compat.format_1 import files_in
 from tests.integration.cluster_of_nodes import until
+from tests.support.handshakes import FakeHandshake
 
 CLUSTER = ClusterConfig(initial_members={"n1": "127.0.0.1:7000"}, tick_ms=2)
 NEWER = 99
@@ -123,7 +123,7 @@ async def test_a_node_refuses_a_newer_format_and_changes_nothing(name, tmp_path)
     with pytest.raises(ReplogError, match=f"{named}.*newer.*upgrade replog") as caught:
         await Node(CLUSTER, config_of(tmp_path / "n1"), make()).start()
 
-    assert isinstance(caught.value, wal.WalDamaged if name == "log segment" else FormatUnknown)
+    assert isinstance(caught.value, wal.WalCorrupt if name == "log segment" else FormatUnknown)
     assert files_in(tmp_path) == before
 
 
@@ -156,12 +156,12 @@ async def test_a_flipped_bit_in_the_versions_of_a_snapshot_is_corruption(tmp_pat
     for bit in range(32, 64):
         data = bytearray(intact)
         data[bit // 8] ^= 1 << bit % 8
-        with pytest.raises(SnapshotDamaged):
+        with pytest.raises(SnapshotCorrupt):
             decode_header(bytes(data), "")
 
 
 def test_a_peer_that_speaks_only_newer_versions_is_refused_by_name():
-    identity = Identity(node_id="a", cluster_id="c", fingerprint="")
+    identity = FakeHandshake(node_id="a", cluster_id="c", fingerprint="")
 
     refused = identity.validate_hello(raft_pb2.Hello(source="b", version=NEWER, oldest_version=NEWER))
 

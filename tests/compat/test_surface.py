@@ -4,10 +4,10 @@ import sys
 
 import replog
 from replog.cli import kv
-from replog.deprecated import settings
 from replog.kv.etcd import pages
 from replog.node import endpoints
 from replog.node.metrics import collector
+from replog.server import config_file
 from tests.compat import surface
 
 
@@ -35,7 +35,7 @@ def test_a_removal_of_each_kind_is_noticed(monkeypatch):
     monkeypatch.setattr(
         kv.app, "registered_commands", [c for c in kv.app.registered_commands if c.callback is not kv.cas]
     )
-    monkeypatch.delitem(settings.KINDS, "direct_port")
+    monkeypatch.delitem(config_file._SECTIONS, "etcd")
     monkeypatch.setattr(collector, "METRICS", [row for row in collector.METRICS if row.name != "replog_term"])
     monkeypatch.setattr(pages, "_PREFIXES", ("/v3/",))
     monkeypatch.setattr(endpoints, "CHECK", "/renamed.Health/Check")
@@ -44,8 +44,8 @@ def test_a_removal_of_each_kind_is_noticed(monkeypatch):
         "command replog kv cas",
         "flag replog kv put --lease",
         "variable REPLOG_ENDPOINTS of replog kv put",
-        "setting node.direct_port",
-        "variable REPLOG_DIRECT_PORT",
+        "setting etcd.quota_bytes",
+        "variable REPLOG_QUOTA_BYTES",
         "metric replog_term gauge",
         "http /v3beta/kv/put",
         "grpc /grpc.health.v1.Health/Check",

@@ -9,12 +9,13 @@ import sys
 from pathlib import Path
 
 from tests import ROOT
+from tests.compat.releases import RELEASES
 
 PULLED = "python:3.13-slim"
 """The compose file's own."""
 BUILT = "replog-test-base"
 BUILD = ("env", "DOCKER_BUILDKIT=0", "docker", "build", "--network=none", "--tag")
-EARLIER = "ef75da4a"
+EARLIER = RELEASES[-1]
 """The release that deployments are upgraded from."""
 HAS_BYTECODE = "import http.client, importlib.util, os; os.stat(importlib.util.cache_from_source(http.client.__file__))"
 """This program fails in an image that compiles the standard library at each start."""

@@ -18,8 +18,8 @@ from replog.security.identity import CERTIFIED_NAME
 from replog.security.trust import has_signed
 from replog.server.config_file import load
 from tests import ROOT
+from tests.compat.releases import RELEASES, extract
 from tests.containers.guide import DEPLOYMENT_REFERENCE, commands
-from tests.containers.images import extract_earlier
 
 pytestmark = pytest.mark.long
 
@@ -60,14 +60,22 @@ def installed(manifests, directory):
     return chart
 
 
-def earlier_chart(directory):
-    extract_earlier(directory, "cluster/helm")
+def earlier_chart(directory, commit=RELEASES[-1]):
+    extract(commit, directory, ["cluster/helm"])
     return directory / "cluster/helm/replog"
+
+
+def test_a_removed_value_is_refused_with_its_replacement():
+    done = helm("--set=initialReplicas=3,tls.existingSecretPrefix=nodes")
+
+    assert done.returncode
+    assert "replicas sets the size" in done.stderr
+    assert render("--set=initialReplicas=null,tls.existingSecretPrefix=nodes")
 
 
 def test_settings_reach_every_node_and_founding_needs_all_of_them(tmp_path):
     manifests = render(
-        "--set=replicas=5,initialReplicas=3,tls.existingSecretPrefix=nodes,backup.to=s3://bucket/a?region=x",
+        "--set=replicas=5,tls.existingSecretPrefix=nodes,backup.to=s3://bucket/a?region=x",
         '--set-json=config={"node": {"snapshot_entries": 2000000, "preallocate": false}, "etcd": {"quota_bytes": "4GiB"}}',
         "--set=config.node.auto_replace=false",
         '--set-json=app="jobs=replog.objects:Queue[str]"',
@@ -264,19 +272,6 @@ def test_the_values_of_an_earlier_release_give_the_same_pods(tmp_path):
     assert new == old
 
 
-def test_the_image_of_an_earlier_release_gets_neither_seeds_nor_initial_members(tmp_path):
-    own = "--set=tls.existingSecretPrefix=nodes,image.tag=old"
-    manifests = render(own, "--set=replicas=1", chart=earlier_chart(tmp_path))
-    for _ in range(2):
-        manifests = render(own, chart=installed(manifests, tmp_path))
-        assert not re.search(r"node\.join|expected_size|initial_members", str(manifests))
-
-    for change in ("image.tag=new", "maintenance=true"):
-        changed = render(own, f"--set={change}", chart=installed(manifests, tmp_path))
-        assert "node.join" in str(changed["Job", "db-replog-check"])
-        assert configuration(changed, "db-replog-0", tmp_path).node.expected_size == 3
-
-
 def certificates(manifests, file):
     content = manifests["Secret", "db-replog-tls-0"]["data"][file]
     return x509.load_pem_x509_certificates(base64.b64decode(content))
@@ -368,7 +363,7 @@ def test_each_generated_certificate_has_one_identity(tmp_path):
 
 def test_an_ip_address_among_the_extra_hosts_is_certified_as_one(tmp_path):
     values = "--set=replicas=1,tls.extraHosts={192.0.2.1,2001:db8::1,192.0.2.1.example},tls.clients.app=writer"
-    earlier = render(values, chart=earlier_chart(tmp_path))  # certified them as DNS names
+    earlier = render(values, chart=earlier_chart(tmp_path, "ef75da4a"))  # certified them as DNS names
 
     manifests = render(values, chart=installed(earlier, tmp_path))
 

@@ -17,9 +17,8 @@ import pytest
 import yaml
 
 from cluster.tools import compose_settings
-from replog.deprecated import settings as old_settings
 from replog.errors import ConfigError
-from replog.server.config_file import all_variables, effective_values, load, render
+from replog.server.config_file import REMOVED_VARIABLES, all_variables, effective_values, load, render
 from tests import ROOT
 from tests.containers.compose import FILE, FIVE
 from tests.deployment.test_chart import helm
@@ -84,10 +83,10 @@ def test_the_list_for_compose_is_current():
 
 
 def test_the_cases_cover_every_variable():
-    assert sorted(map(variable, [*SECTIONS, *old_settings.KINDS])) == all_variables()
+    assert sorted(map(variable, SECTIONS)) == all_variables()
 
 
-@pytest.mark.parametrize("name", [*all_variables(), "REPLOG_BACKUP_RECIPIENT"])
+@pytest.mark.parametrize("name", [*all_variables(), *REMOVED_VARIABLES, "REPLOG_BACKUP_RECIPIENT"])
 def test_the_compose_file_passes_a_setting_to_every_node_or_names_it(name):
     given = {name: "given"}
     listed = (ROOT / SERVICES["node1"]["env_file"][0]).read_text().splitlines()

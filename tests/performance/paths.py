@@ -26,7 +26,7 @@ from replog.replica.inputs import Inputs
 from replog.replica.messages import Message
 from replog.replica.replica import Replica, ReplicaConfig
 from replog.statemachine import StateMachine
-from replog.storage.data_directory import DiskStorage, persist_change
+from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.transport.limits import WireLimits
@@ -68,10 +68,10 @@ class _Member:
                 if isinstance(effect, Send):
                     sent += effect.messages
                 elif isinstance(effect, Append):
-                    persist_change(self.storage, effect.write)
+                    self.storage.persist(effect.write)
                     effect.is_durable = True
                 elif isinstance(effect, Persist):
-                    persist_change(self.storage, effect.change)
+                    self.storage.persist(effect.change)
             if not self.replica.has_work:
                 return sent
             inputs = Inputs(now_ticks=inputs.now_ticks)

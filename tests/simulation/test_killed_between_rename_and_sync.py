@@ -13,8 +13,8 @@ from random import Random
 import pytest
 
 from replog.config import ClusterConfig, NodeConfig
+from replog.storage.changes import LogWrite
 from replog.storage.data_directory import DiskStorage
-from replog.storage.interface import Write
 from replog.testing.disks.virtual import PowerCut, VirtualDisk
 from replog.types import HardState
 from tests.support.sweeps import sweep
@@ -38,7 +38,7 @@ def test_a_hard_state_that_a_restart_has_read_survives_the_next_power_cut(operat
     storage = open_storage(disk)
     disk.fuse = operations
     with suppress(PowerCut):
-        storage.persist(Write(hard_state=HardState(term=5, vote="n1")))
+        storage.persist(LogWrite(hard_state=HardState(term=5, vote="n1")))
     disk.process_exit()
     seen = open_storage(disk).recovered.hard_state
     disk.power_cut(0.0)

@@ -16,7 +16,7 @@ from replog.errors import WalCorrupt
 from replog.raft.rules.membership import AddLearner
 from replog.replica.sessions.format import SessionChange, SessionOperation
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, Limits, Sessions
-from replog.storage.interface import Write
+from replog.storage.changes import LogWrite
 from replog.testing.disks.virtual import PowerCut, VirtualDisk
 from replog.testing.simulator import liveness
 from replog.testing.simulator.profiles import FaultProfile
@@ -42,7 +42,7 @@ def kills_around_the_rename_of_the_hard_state() -> None:
         storage = rename.open_storage(disk)
         disk.fuse = operations
         with suppress(PowerCut):
-            storage.persist(Write(hard_state=HardState(term=5, vote="n1")))
+            storage.persist(LogWrite(hard_state=HardState(term=5, vote="n1")))
         disk.process_exit()
         disk.free_bytes = -10_000
         seen = rename.open_storage(disk).recovered.hard_state

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final, assert_never
 
 from replog import wal
-from replog.errors import WalDamaged, WalMissing
+from replog.errors import WalCorrupt, WalMissing
 from replog.filesystem import FileSystem
 from replog.wal import Log, SyncPolicy, WalOptions
 from tests.machinery.disks.enumerator import Image, Mark
@@ -228,7 +228,7 @@ class LogWorkload:
         except WalMissing:
             assert bounds[0].may_be_missing, "the log is missing"
             return True
-        except WalDamaged:
+        except WalCorrupt:
             assert files.files() == image.files, "refused, and yet something was changed"
             return False
         try:

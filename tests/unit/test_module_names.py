@@ -36,9 +36,8 @@ def exists(name):
 
 
 def test_every_module_that_a_string_names_exists():
-    # `deprecated` names former modules on purpose, and tests/compat checks their successors.
-    paths = [path for path in ROOT.glob("replog/**/*.py") if path.parent.name != "deprecated"]
-    names = {name for path in [*paths, *ROOT.glob("replog_*.py")] for name in module_names_in(path.read_bytes())}
+    paths = [*ROOT.glob("replog/**/*.py"), *ROOT.glob("replog_*.py")]
+    names = {name for path in paths for name in module_names_in(path.read_bytes())}
 
     assert "replog.replica." in names
     assert {name for name in names if not exists(name)} == NO_MODULES

@@ -98,7 +98,6 @@ def test_a_log_is_inspected_by_its_path_alone(path, tmp_path):
         wal.inspect(OS_FILE_SYSTEM)
 
 
-@pytest.mark.filterwarnings("ignore::DeprecationWarning")
 async def test_a_storage_exports_and_imports_a_snapshot(path, tmp_path):
     cluster = ClusterConfig(initial_members={"n1": "127.0.0.1:0"})
     config, file = NodeConfig(node_id="n1", data_dir=tmp_path / "a", preallocate=False), path(tmp_path / "snapshot")
@@ -108,6 +107,6 @@ async def test_a_storage_exports_and_imports_a_snapshot(path, tmp_path):
 
     with closing(DiskStorage.open(path(tmp_path / "a"), cluster, config)) as storage:
         meta = storage.recovered.snapshot
-        storage.export_snapshot(meta, file)
+        storage._snapshots.export(meta, file)
     with closing(DiskStorage.open(path(tmp_path / "b"), cluster, config)) as storage:
         assert storage.import_snapshot(file).index == meta.index

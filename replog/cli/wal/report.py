@@ -166,7 +166,7 @@ def _finding_report(finding: Finding) -> FindingReport:
     detail = finding.detail if finding.detail.startswith(row.meaning) else f"{row.meaning}: {finding.detail}"
     return FindingReport(
         severity="note" if is_note else _SEVERITIES[row.action],
-        error=row.error.__name__.replace("Corrupt", "Damaged") if row.error else None,
+        error=row.error.__name__ if row.error else None,
         segment=finding.path.rpartition("/")[2],
         offset=finding.offset,
         sequence=finding.sequence,

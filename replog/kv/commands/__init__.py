@@ -95,14 +95,10 @@ from replog.kv.commands.results import (
     Written,
 )
 
-draw_lease = new_lease_id
-KEYS_LOOKED_AT_MAX = KEYS_SCANNED_MAX
-
 __all__ = [
     "ANSWER_BYTES_MAX",
     "GET",
     "HISTORY_BYTES_MAX",
-    "KEYS_LOOKED_AT_MAX",
     "KEYS_SCANNED_MAX",
     "KEY_BYTES_MAX",
     "LONG_PUT",
@@ -151,7 +147,6 @@ __all__ = [
     "decode_found",
     "decode_query",
     "decode_revision",
-    "draw_lease",
     "encode_answer",
     "encode_checked",
     "encode_command",

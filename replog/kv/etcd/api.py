@@ -13,7 +13,6 @@ from functools import partial
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from prometheus_client.metrics_core import Metric
 
-from replog.deprecated import attributes
 from replog.kv.commands import for_admins
 from replog.kv.etcd import probes
 from replog.kv.etcd.backend import POLL_SECONDS, Backend
@@ -38,11 +37,15 @@ from replog.node.node import Node
 from replog.rpc.etcd import api_pb2 as pb
 from replog.security.audit import AuditLog
 from replog.security.identity import ClientRole
+from replog.validation.arguments import refuse_overrides
 
 
-@attributes.of_etcd_api
 class EtcdApi(Backend):
     """etcd's v3 API for a node with a `KeyValueStore`. Pass it to `Node` as `services`."""
+
+    def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
+        refuse_overrides(cls, ask="execute", has_room="fits_quota", tell_refused="audit_refusal")
 
     def __init__(
         self, node: Node, options: EtcdOptions | None = None, *, on_single_read: Callable[[], None] = lambda: None

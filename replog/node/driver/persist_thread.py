@@ -27,9 +27,8 @@ from replog.config import KIB
 from replog.errors import DiskFull
 from replog.replica.flow_control import TURN_BYTES_MIN
 from replog.storage.changes import AppliedMark, Change, LogWrite
-from replog.storage.data_directory import data_directory_of, persist_change
+from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import Storage
-from replog.storage.old_interface import as_write
 
 _T = TypeVar("_T")
 _INLINE_SECONDS_MAX = 0.001
@@ -111,12 +110,12 @@ class Persister:
         if not self.is_inline(size_bytes):
             return False
         if type(change) is AppliedMark:  # it is not synced, so it says nothing about the disk's latency
-            self.run_inline(persist_change, self._storage, change)
+            self.run_inline(self._storage.persist, change)
             return True
         self.persists += 1
         self.inline_persists += 1
         try:
-            seconds = self.run_inline(persist_change, self._storage, change)
+            seconds = self.run_inline(self._storage.persist, change)
         except DiskFull:
             return False  # the thread gets the same error, and its caller can wait for space
         if type(change) is LogWrite:
@@ -152,7 +151,7 @@ class Persister:
 
     def _append(self, write: LogWrite, hints: Iterable[Change]) -> float:
         for hint in hints:
-            persist_change(self._storage, hint)
+            self._storage.persist(hint)
         return self._timed(write) if write.frames else 0.0
 
     @property
@@ -163,16 +162,15 @@ class Persister:
     async def resume(self, change: Change) -> None:
         """Repeat a write that raised `DiskFull`; see `DiskStorage.resume`."""
         assert self._directory is not None
-        write = as_write(change)
-        await self._loop.run_in_executor(self._thread, self._directory.resume, write)
+        await self._loop.run_in_executor(self._thread, self._directory.resume, change)
         await self._loop.run_in_executor(self._thread, self._timed, change)
-        self.persisted_bytes += write.size_bytes
+        self.persisted_bytes += change.size_bytes if type(change) is LogWrite else 0
 
     def _timed(self, change: Change) -> float:
         """Persist `change`; returns how many seconds that took."""
         began = self._thread_began = self._clock()
         try:
-            persist_change(self._storage, change)
+            self._storage.persist(change)
         finally:
             self._thread_began = math.inf
         seconds = self._clock() - began

@@ -11,7 +11,6 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector, CollectorRegistry
 
 from replog.backup.status import BackupStatus
-from replog.deprecated.metrics import WARNINGS_OF_EVERY_NODE
 from replog.node import troubles
 from replog.node.metrics.definitions import METRICS, Counts
 from replog.node.status import NodeStatus
@@ -114,7 +113,7 @@ class NodeCollector(Collector):
             "1 while the node has this kind of trouble, such as a failed reload; `replog status` describes it",
             labels=["kind"],
         )
-        for trouble in sorted({*troubles.KINDS, *WARNINGS_OF_EVERY_NODE, *self._conditions()}):
+        for trouble in sorted({*troubles.KINDS, *self._conditions()}):
             warnings.add_metric([trouble], float(trouble in status.warnings))
         yield warnings
         repairs = CounterMetricFamily(

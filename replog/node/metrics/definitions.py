@@ -7,12 +7,11 @@ nothing. Only histograms are updated as events happen, once per batch.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import ClassVar
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
-from replog.deprecated.metrics import OLD_METRICS
 from replog.node.driver.owner import Owner
 from replog.node.observations import Observations
 from replog.node.status import NodeStatus
@@ -266,9 +265,4 @@ METRICS: tuple[MetricRow, ...] = (
         lambda _, c: c.deadlines_missed,
     ),
     GaugeRow("replog_status_pages", "Browsers that have this node's status page open", lambda _, c: c.status_pages),
-)
-METRICS += tuple(
-    replace(row, name=OLD_METRICS[row.name], help=f"Deprecated: use {row.name}_total")
-    for row in METRICS
-    if row.name in OLD_METRICS
 )

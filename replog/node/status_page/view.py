@@ -16,10 +16,9 @@ from dataclasses import asdict
 from functools import cache
 from hashlib import sha256
 from importlib.resources import files
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from replog.client.cluster_report import Status, report_of
-from replog.deprecated.aliases import warn
 from replog.errors import Busy
 from replog.net.certificates import Certificates
 from replog.net.dial import PageReader
@@ -200,12 +199,3 @@ def _policy(html: bytes) -> str:
 def _page_version() -> str:
     """A browser that has another version reloads the page."""
     return sha256(load_page().body).hexdigest()[:16]
-
-
-if not TYPE_CHECKING:  # a type checker would otherwise accept any name from this module
-
-    def __getattr__(name: str) -> Response:
-        if name != "PAGE":
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        warn(f"{__name__}.PAGE", "use load_page()")
-        return load_page()

@@ -18,7 +18,6 @@ from dataclasses import replace
 from threading import Lock
 from typing import BinaryIO, Final, cast
 
-from replog.deprecated import attributes
 from replog.errors import SnapshotCorrupt, StorageFailed
 from replog.filesystem import File, FileSystem, StrPath, join, path_text, remove_if_present, write_all
 from replog.storage.files import is_medium_error, is_unreadable, storage_error, storage_errors
@@ -39,7 +38,6 @@ from replog.types import Index, SnapshotMeta, SnapshotWriter, Term
 _IMPORT_CHUNK_BYTES: Final = 1 << 20
 
 
-@attributes.of_snapshot_store
 class SnapshotStore:
     """The snapshots of one node. Create it with `open`.
 

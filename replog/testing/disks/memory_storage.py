@@ -12,7 +12,6 @@ from dataclasses import dataclass, field, replace
 from typing import BinaryIO
 
 from replog.cluster_version import VERSION_2, VERSION_5
-from replog.compat import storage as old_storage
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import (
     DirectoryLocked,
@@ -23,10 +22,10 @@ from replog.errors import (
 )
 from replog.history import NO_RECORD, HistoryRecord
 from replog.storage.batches import join
-from replog.storage.changes import AppliedMark
+from replog.storage.changes import AppliedMark, Change, LogWrite, Notes, Reclaimed, Renumber
 from replog.storage.entry_frames import cluster_version_in, memberships_in
 from replog.storage.hard_state import KEYS_MAX
-from replog.storage.interface import Recovered, Write
+from replog.storage.interface import Recovered
 from replog.storage.process_runs import NO_RUN, PeerRun, Run
 from replog.storage.repairs import Repair
 from replog.storage.snapshots.chunks import IncomingSnapshot, check_chunk
@@ -78,7 +77,6 @@ class MemoryDisk:
                 self.batches.append(batch.slice(batch.first_index, first_lost - 1))
 
 
-@old_storage.of_memory_storage
 class MemoryStorage:
     """An in-memory `replog.storage.interface.Storage` for tests. Create it with `open`."""
 
@@ -162,23 +160,45 @@ class MemoryStorage:
     def size_bytes(self) -> int:
         return sum(batch.size_bytes for batch in self.disk.batches)
 
-    def persist(self, write: Write) -> None:
+    def persist(self, change: Change) -> None:
         self._check_open()
+        disk = self.disk
+        match change:
+            case LogWrite():
+                self._write_log(change)
+            case Notes():
+                self._note(change)
+            case AppliedMark():
+                disk.applied = change
+            case Renumber():
+                disk.incarnation, disk.applied = disk.incarnation + 1, None
+            case Reclaimed():
+                self._note(Notes(history=change.history))
+                disk.incarnation, disk.run, disk.applied = change.incarnation, change.run, None
+                disk.hard_state, disk.maybe_promised = HardState(term=change.term), change.maybe_promised
+        if disk.incarnation != self.recovered.incarnation:
+            self.recovered = replace(self.recovered, incarnation=disk.incarnation)
+        self.persists += 1
+
+    def _note(self, notes: Notes) -> None:
+        disk = self.disk
+        if notes.history is not None:
+            disk.history = notes.history
+            self._raise_version(VERSION_5)
+        disk.epoch = max(disk.epoch, notes.epoch, disk.history.epoch)
+        disk.met |= {one.node: one for one in notes.met}
+
+    def _raise_version(self, version: int) -> None:
+        if version > self.disk.cluster_version:
+            self.disk.cluster_version = version
+            self.recovered = replace(self.recovered, cluster_version=version)
+
+    def _write_log(self, write: LogWrite) -> None:
         disk = self.disk
         if write.hard_state is not None:
             disk.hard_state = write.hard_state
-        disk.history = write.history or disk.history
-        disk.epoch = max(disk.epoch, write.epoch, disk.history.epoch)
-        disk.met |= {one.node: one for one in write.met}
-        disk.applied = write.applied or disk.applied
-        if write.is_restored:
-            disk.applied = None
-            disk.incarnation += 1
-            self.recovered = replace(self.recovered, incarnation=disk.incarnation)
-        if (reclaimed := write.reclaimed) is not None:
-            disk.incarnation, disk.run, disk.applied = reclaimed.incarnation, reclaimed.run, None
-            disk.hard_state, disk.maybe_promised = HardState(term=reclaimed.term), reclaimed.maybe_promised
-            self.recovered = replace(self.recovered, incarnation=disk.incarnation)
+        if write.notes is not None:
+            self._note(write.notes)
         if write.install is not None:
             self._install(write.install)
         if write.discard_from is not None:
@@ -188,15 +208,9 @@ class MemoryStorage:
             if batch.count:
                 assert batch.first_index == disk.last_index + 1
                 disk.batches.append(batch)
-        version = max(
-            VERSION_5 if write.history is not None else disk.cluster_version,
-            write.install.cluster_version if write.install is not None else VERSION_2,
-            *(cluster_version_in(batch, "memory") for batch in write.frames),
-        )
-        if version > disk.cluster_version:
-            disk.cluster_version = version
-            self.recovered = replace(self.recovered, cluster_version=version)
-        self.persists += 1
+            self._raise_version(cluster_version_in(batch, "memory"))
+        if write.install is not None:
+            self._raise_version(write.install.cluster_version)
 
     def _install(self, meta: SnapshotMeta) -> None:
         disk = self.disk

@@ -21,7 +21,6 @@ from contextlib import closing
 from random import Random
 from weakref import WeakKeyDictionary
 
-from replog.deprecated.aliases import renamed_attributes
 from replog.filesystem import Bytes, File
 from replog.replica.replica import ReplicaConfig
 from replog.storage.data_directory import DiskStorage
@@ -108,7 +107,6 @@ class _VirtualFile(MemoryFile):
         super()._check(writing=writing)
 
 
-@renamed_attributes(room_bytes="free_bytes", rot="flip_bits", bytes_rotted="bytes_flipped")
 class VirtualDisk(MemoryFileSystem):
     """One machine's disk. Inject a fault by assigning to a public attribute."""
 

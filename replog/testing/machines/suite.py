@@ -17,7 +17,6 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Final, NoReturn
 
-from replog.deprecated import testing as old_names
 from replog.sqlite import SQLiteStateMachine
 from replog.statemachine import DiskStateMachine, HasStateFiles, StateMachine
 from replog.testing.histories.history import Operation
@@ -114,7 +113,6 @@ class MachineReport:
         return "\n".join(lines + [f"  note: {note}" for note in self.notes])
 
 
-@old_names.of_check_state_machine
 @scratch_scope()
 def check_state_machine(
     machine: Made | str,

@@ -15,8 +15,9 @@ from dataclasses import dataclass, field
 from zlib import crc32
 
 from replog.cluster_version import VERSION_2
+from replog.storage.changes import LogWrite
 from replog.storage.codec import decode_membership
-from replog.storage.interface import Recovered, Write
+from replog.storage.interface import Recovered
 from replog.types import EntryFrames, EntryKind, HardState, Index, Membership, NodeId, Term
 
 _MEMBERSHIP = int(EntryKind.MEMBERSHIP)
@@ -163,7 +164,7 @@ class Ledger:
     def committed_index(self) -> Index:
         return len(self.commitments) - 1
 
-    def begin_write(self, record: NodeRecord, write: Write) -> None:
+    def begin_write(self, record: NodeRecord, write: LogWrite) -> None:
         """The node's log in memory has changed. Its disk follows when the write ends."""
         if write.hard_state is not None:
             record.writing_state = write.hard_state
@@ -187,7 +188,7 @@ class Ledger:
         record.log = LogMirror(index, term, self.commitments[index].chain)
         record.log.replaced, record.log.durable_last = replaced, min(durable_last, index)
 
-    def end_write(self, record: NodeRecord, write: Write) -> None:
+    def end_write(self, record: NodeRecord, write: LogWrite) -> None:
         """`write` is durable. It may merge several appends, and later writes may have begun."""
         if write.hard_state is not None:
             record.durable_state, record.writing_state = write.hard_state, None

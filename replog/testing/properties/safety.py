@@ -16,8 +16,9 @@ from replog.raft.messages import AppendEntriesReply, PreVoteReply, PreVoteReques
 from replog.replica.effects import Result
 from replog.replica.messages import Message, SnapshotChunk, SnapshotChunkReply, SnapshotRequest
 from replog.replica.replica import Replica
+from replog.storage.changes import LogWrite
 from replog.storage.entry_frames import cluster_version_in
-from replog.storage.interface import Recovered, Write
+from replog.storage.interface import Recovered
 from replog.testing.histories.history import Operation, Verdict
 from replog.testing.histories.index_check import check_indexes
 from replog.testing.histories.linearizability import check
@@ -88,7 +89,7 @@ class Monitor:
         self._monotonic_reads(record, replica)
         record.supported_version = replica.capabilities.supported_version()
 
-    def write(self, record: NodeRecord, replica: Replica, write: Write) -> None:
+    def write(self, record: NodeRecord, replica: Replica, write: LogWrite) -> None:
         """Check a write that begins, and record it in the ledger."""
         core = replica.core
         if core.is_leader and core.term > record.durable_state.term:
@@ -121,7 +122,7 @@ class Monitor:
         if other != record.node:
             self._broken("S1", f"{record.node} leads term {term}, and so does {other}")
 
-    def _leader_append_only(self, record: NodeRecord, write: Write) -> None:
+    def _leader_append_only(self, record: NodeRecord, write: LogWrite) -> None:
         """S2: a leader never overwrites or deletes entries in its log. It only appends."""
         what = f"{record.node} leads term {record.term} and"
         if write.install is not None:

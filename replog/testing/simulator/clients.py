@@ -22,7 +22,6 @@ from typing import Any, Final
 
 from replog.client.sessions import NumberedBatch, SessionSource
 from replog.cluster_version import VERSION_16
-from replog.deprecated import testing as old_names
 from replog.errors import CommandFailed, NotLeader, OutcomeUnknown, ReplogError, SessionExpired, TryElsewhere, TryLater
 from replog.replica.pending import Interrupted
 from replog.replica.sessions.table import SESSION_MS_MAX, Limits
@@ -78,7 +77,7 @@ class SimulatedClients:
 
     def __init__(self, world: World, random: Random, retry_random: Random, limits: Limits) -> None:
         self._world, self._random, self._retry_random, self._limits = world, random, retry_random, limits
-        self._generate = old_names.method_of(world.workload, "generate", "draw")
+        self._generate = world.workload.generate
         self._number = 0
         self._target: dict[int, NodeId] = {}
         self.history: dict[int, Operation] = {}

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final
 
-from replog.deprecated.aliases import renamed_attributes
-
 EXPECTED: Final = (
     "elections",
     "leaders lost",
@@ -53,7 +51,6 @@ INJECTED: Final = (
 """The injected faults, without those of single messages, which would outnumber them."""
 
 
-@renamed_attributes(strikes="injected")
 class Coverage:
     """Counters by name."""
 

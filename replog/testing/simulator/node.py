@@ -35,9 +35,9 @@ from replog.replica.effects import Append, AwaitAppends, Effect, Observe, Persis
 from replog.replica.inputs import Inputs
 from replog.replica.messages import Message, Pulse
 from replog.replica.replica import Replica, ReplicaConfig
+from replog.storage.changes import AppliedMark, Change, LogWrite, Notes
 from replog.storage.data_directory import allows_turns_during_appends
-from replog.storage.interface import Storage, Write
-from replog.storage.old_interface import as_write
+from replog.storage.interface import Storage
 from replog.testing.disks.virtual import PowerCut, VirtualDisk
 from replog.testing.properties.ledger import Ledger, NodeRecord, PropertyBroken
 from replog.testing.properties.safety import Monitor
@@ -105,8 +105,19 @@ async def _inline(work: Callable[..., object], *arguments: Any) -> None:
     work(*arguments)
 
 
-def _is_append(write: Write) -> bool:
-    return bool(write.frames) and write == Write(frames=write.frames, will_be_read=write.will_be_read)
+def _log_part(change: Change) -> LogWrite:
+    """What `change` does to the log and the hard state, which is all that the ledger follows."""
+    return change if isinstance(change, LogWrite) else LogWrite()
+
+
+def _notes(change: Change) -> Notes:
+    return change if isinstance(change, Notes) else _log_part(change).notes or Notes()
+
+
+def _is_append(change: Change) -> bool:
+    write = _log_part(change)
+    is_rare = write.hard_state is not None or write.install is not None or write.discard_from is not None
+    return bool(write.frames) and not is_rare and _notes(write) == Notes()
 
 
 class _ObservedStorage:
@@ -115,7 +126,7 @@ class _ObservedStorage:
     def __init__(self, node: SimulatedNode, storage: Storage) -> None:
         self._node, self._storage = node, storage
         self._replog_is_concurrent = allows_turns_during_appends(storage)
-        self.writing: list[Write] = []
+        self.writing: list[Change] = []
         """Requested by the replica, and not durable yet, oldest first."""
         self.snapshots: list[TakeSnapshot] = []
         """Likewise."""
@@ -123,22 +134,25 @@ class _ObservedStorage:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._storage, name)
 
-    def persist(self, write: Write) -> None:
+    def persist(self, change: Change) -> None:
         node, world = self._node, self._node.world
         if asyncio._get_running_loop() is not None:  # inline; in a thread the time has passed already
             world.clock.loop.block(node.sync_seconds())
         try:
-            self._storage.persist(write)
+            self._storage.persist(change)
         except DiskFull:
             world.coverage.add("full disks")
             raise
+        write = _log_part(change)
         if _is_append(write):
             end = write.frames[-1].last_index
-            self.writing = [each for each in self.writing if not _is_append(each) or each.frames[-1].last_index > end]
-        elif write.applied is not None:  # it supersedes the marks that were still queued
-            self.writing = [each for each in self.writing if each.applied is None]
-        elif write.record_durable_index:  # as a hint, it may overtake queued appends
-            self.writing = [each for each in self.writing if not each.record_durable_index]
+            self.writing = [
+                each for each in self.writing if not _is_append(each) or _log_part(each).frames[-1].last_index > end
+            ]
+        elif isinstance(change, AppliedMark):  # it supersedes the marks that were still queued
+            self.writing = [each for each in self.writing if not isinstance(each, AppliedMark)]
+        elif _notes(change).record_durable_index:  # as a hint, it may overtake queued appends
+            self.writing = [each for each in self.writing if not _notes(each).record_durable_index]
         else:
             self.writing = []
         world.ledger.end_write(node.record, write)
@@ -165,8 +179,8 @@ class _ObservedStorage:
     def in_flight(self) -> list[Callable[[], object]]:
         """The writes that a crash would interrupt, unobserved."""
         storage = self._storage
-        appended = [frames for write in takewhile(_is_append, self.writing) for frames in write.frames]
-        writes = [Write(frames=appended)] if appended else self.writing[:1]
+        appended = [frames for each in takewhile(_is_append, self.writing) for frames in _log_part(each).frames]
+        writes: list[Change] = [LogWrite(frames=appended)] if appended else self.writing[:1]
         jobs: list[Callable[[], object]] = [partial(storage.persist, write) for write in writes]
         return jobs + [partial(storage.write_snapshot, each.meta, each.writer) for each in self.snapshots]
 
@@ -342,9 +356,9 @@ class SimulatedNode:
                 world.properties.on_lease(self.node, replica.core.term)
             for effect in Replica.turn(replica, inputs):
                 if type(effect) is Append:
-                    self._begin_write(replica, as_write(effect.write))
+                    self._begin_write(replica, effect.write)
                 elif type(effect) is Persist:
-                    self._begin_write(replica, as_write(effect.change))
+                    self._begin_write(replica, effect.change)
                 elif type(effect) is AwaitAppends and replica.core.needs_barrier:
                     is_truncation = replica.core._s.discard_from is not None
                     world.coverage.add("truncations behind a sync" if is_truncation else "terms behind a sync")
@@ -371,9 +385,9 @@ class SimulatedNode:
         faults = self.world.faults
         return bool(faults.resets or faults.retimings) and faults.drift * 200 <= self.config.cluster.lease_drift_percent
 
-    def _begin_write(self, replica: Replica, write: Write) -> None:
-        self.world.properties.write(self.record, replica, write)
-        self._storage.writing.append(write)
+    def _begin_write(self, replica: Replica, change: Change) -> None:
+        self.world.properties.write(self.record, replica, _log_part(change))
+        self._storage.writing.append(change)
         self._crash_if_due()
 
     def _crash_if_due(self) -> None:

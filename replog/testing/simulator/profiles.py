@@ -14,10 +14,7 @@ from dataclasses import asdict, dataclass, replace
 from random import Random
 from typing import Final
 
-from replog.deprecated.aliases import renamed_fields
 
-
-@renamed_fields(rot="bit_flips")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FaultProfile:
     """How strong each kind of fault is. 0: off.

@@ -18,7 +18,6 @@ from zlib import crc32
 
 from replog.cluster_version import VERSION_2
 from replog.config import TEST_MIN, ClusterConfig, NodeConfig
-from replog.deprecated.aliases import renamed_fields
 from replog.errors import DiskFull, StorageError
 from replog.raft.events import MembershipCommitted, RoleChanged
 from replog.replica.application import Application, Failures
@@ -43,7 +42,6 @@ from replog.types import Member, Membership, NodeId, Role
 TRACE_LINES_MAX = 60
 
 
-@renamed_fields(weather="faults", storm_seconds="fault_seconds")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
     """The inputs of a run. Equal plans give equal runs."""
@@ -56,8 +54,6 @@ class Plan:
     operations_max: int | None = None
     faults_until_us: int | None = None
     """No new fault starts after this time. Used for shrinking."""
-    wire_share: float = 0.1
-    """No effect: all messages go through the transport."""
     check_core: bool = False
     """Whether to check the core's own invariants after every turn. This is slow."""
     without: tuple[str, ...] = ()
@@ -66,7 +62,6 @@ class Plan:
     """False ends the run with the faults, without checking liveness and the history."""
 
 
-@renamed_fields(weather="faults")
 @dataclass(slots=True, kw_only=True)
 class Report:
     """The outcome of a run. `broken` is None if all properties held."""

@@ -14,7 +14,6 @@ from random import Random
 from typing import Any, BinaryIO, Protocol
 from zlib import crc32
 
-from replog.deprecated.aliases import renamed_attributes
 from replog.statemachine import BytesSnapshot, CommandError, StateMachine
 from replog.testing.histories.history import Operation
 from replog.testing.histories.models import Model, RegisterModel
@@ -162,7 +161,6 @@ class KvModel(RegisterModel):
         return super().step(state, operation)
 
 
-@renamed_attributes(draw="generate")
 @dataclass(slots=True, kw_only=True)
 class KvWorkload:
     """Puts, gets, cas and deletes over a few keys.

@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, overload
 
-from replog.deprecated.aliases import add_renamed
 from replog.errors import WalCorrupt, WalEntriesLost, WalMissing
 from replog.filesystem import OS_FILE_SYSTEM, File, FileSystem, StrPath, join, path_text
 from replog.wal.format.codec import FRAME_OVERHEAD_BYTES_MAX, Codec, Stop, frame_end
@@ -79,8 +78,6 @@ class Inspection:
             (finding for finding in self.findings if finding.row.action in (Action.CUT, Action.KEEP_AND_CUT)), None
         )
 
-
-add_renamed(Inspection, "damage", "corruption")
 
 _OnBytes = Callable[[int], None]
 

@@ -9,7 +9,6 @@ depends on all steps before it.
 import dataclasses
 import hashlib
 import io
-import warnings
 from collections import OrderedDict, defaultdict, deque
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
@@ -437,14 +436,13 @@ def outcomes(version, *, restores=False):
             exact_machine, exact_log(), lambda machine: f"wakes at {machine.wakes_at()}", version, restores=restores
         )
     if version >= 5:
-        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
-            found["conversions"] = replay(
-                lambda: ObjectMachine(Crew(), announced=True),
-                conversion_log(),
-                lambda machine: str(machine.own_objects[0].workers),
-                version,
-                restores=restores,
-            )
+        found["conversions"] = replay(
+            lambda: ObjectMachine(Crew(), announced=True),
+            conversion_log(),
+            lambda machine: str(machine.own_objects[0].workers),
+            version,
+            restores=restores,
+        )
     if version >= 7:
         found["widening"] = widening(version, 2**53 + 1, restores=restores)
         found["digests"] = digests(version, restores=restores)

@@ -20,15 +20,16 @@ import time
 from typing import BinaryIO
 
 from replog.config import ClusterConfig, NodeConfig
-from replog.errors import SnapshotDamaged
+from replog.errors import SnapshotCorrupt
 from replog.kv.store import KeyValueStore
 from replog.node.node import Node
 from replog.replica.admission.directories import Directories
 from replog.server.config_file import Configuration, load
 from replog.server.process import run
 from replog.statemachine import StateMachine
+from replog.storage.changes import Change
 from replog.storage.data_directory import DiskStorage
-from replog.storage.interface import Storage, Write
+from replog.storage.interface import Storage
 from replog.types import Entry, NodeId, SnapshotWriter
 
 BLOCK_BYTES = 1024 * 1024
@@ -74,9 +75,9 @@ class LargeState(StateMachine):
         self._applied, blocks = _HEADER.unpack(source.read(_HEADER.size))
         for number in range(blocks):
             if source.read(BLOCK_BYTES) != block(number, self._applied):
-                raise SnapshotDamaged(f"block {number} of {blocks} is another one")
+                raise SnapshotCorrupt(f"block {number} of {blocks} is another one")
         if source.read(1):
-            raise SnapshotDamaged(f"bytes behind the {blocks} blocks")
+            raise SnapshotCorrupt(f"bytes behind the {blocks} blocks")
         self._restored_blocks = blocks
 
     def query(self, request: bytes) -> bytes:
@@ -89,7 +90,7 @@ class StallingStorage:
     def __init__(self, inner: Storage, path: str) -> None:
         self.inner, self._path = inner, path
 
-    def persist(self, write: Write) -> None:
+    def persist(self, write: Change) -> None:
         while os.path.exists(self._path):
             time.sleep(0.01)
         self.inner.persist(write)

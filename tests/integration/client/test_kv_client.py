@@ -20,7 +20,6 @@ from replog.rpc.etcd import api_pb2 as pb
 from replog.testing import virtual_time
 from replog.testing.shell import VirtualCluster, run
 from replog.types import CommandError
-from tests.compat.support import deprecated
 from tests.integration.cluster_of_nodes import NodeCluster
 from tests.integration.etcd.etcd_caller import EtcdCaller, etcd_nodes
 
@@ -277,28 +276,14 @@ async def test_put_many_raises_what_the_store_refused() -> None:
             await client.put_many([(b"k", b"v")])
 
 
-async def test_former_names_still_work() -> None:
-    async with store_of() as (client, etcd, _):
-        assert (await client.ask(Put(b"k", b"1"))).revision == 2
-        with deprecated("use execute"):
-            assert (await etcd.api.ask(Put(b"k", b"2"), needs_room=True)).revision == 3
-        with deprecated("use call_quotas"):
-            assert etcd.api.rooms is etcd.api.call_quotas
-        with pytest.deprecated_call():
-            assert etcd.api.group is etcd.api.node._group
-
-
 @virtual_time
-async def test_a_subclass_may_override_ask_and_have_its_own_execute():
+async def test_a_subclass_may_override_execute():
     seen = []
 
     class Logging(KeyValueClient):
-        async def ask(self, command, *, timeout=None):
+        async def execute(self, command, *, timeout=None):
             seen.append(type(command).__name__)
-            return await super().ask(command, timeout=timeout)
-
-        def execute(self, plan):
-            raise NotImplementedError
+            return await super().execute(command, timeout=timeout)
 
     async with VirtualCluster(KeyValueStore, count=1) as cluster, Logging(cluster.client()) as client:
         lease = await client.grant(5)

@@ -202,4 +202,4 @@ async def test_calls_as_json_count_for_their_client_and_the_metric_has_refusals(
     assert (await page(etcd, "/v3/lock/lock", {"name": "aw"}))[0] == 429
     url = f"http://{etcd.api.node.config.bind_address}/metrics"
     with await asyncio.to_thread(urllib.request.urlopen, url) as metrics:
-        assert b"replog_requests_refused_for_room_total 1" in await asyncio.to_thread(metrics.read)
+        assert b"replog_requests_refused_for_quota_total 1" in await asyncio.to_thread(metrics.read)

@@ -15,8 +15,9 @@ import pytest
 
 from replog import AddVoter, ClusterConfig, Node, NodeConfig, NodeStopped, OutcomeUnknown, ReplogError, UpdateMember
 from replog.errors import ConfigError, MembershipRefused, PortTaken, StorageFailed
+from replog.storage.changes import Change
 from replog.storage.data_directory import DiskStorage
-from replog.storage.interface import Storage, Write
+from replog.storage.interface import Storage
 from replog.testing.disks.memory_storage import MemoryStorage
 from tests.integration.cluster_of_nodes import NodeCluster, nodes
 from tests.unit.replica.harness import Register
@@ -53,7 +54,7 @@ class _FailingDisk:
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
 
-    def persist(self, write: Write) -> None:
+    def persist(self, write: Change) -> None:
         if self.fails:
             raise StorageFailed("the disk is gone")
         self._storage.persist(write)

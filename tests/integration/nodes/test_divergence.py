@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager
 import pytest
 from prometheus_client import generate_latest
 
-from replog.errors import SnapshotDamaged, Unavailable
+from replog.errors import SnapshotCorrupt, Unavailable
 from replog.kv import commands
 from replog.kv.commands import TO_THE_END, Delete, Found, Item, Range
 from replog.kv.store import KeyValueStore
@@ -145,7 +145,7 @@ async def test_memory_that_went_bad_is_found_when_a_snapshot_is_taken_and_never_
         await until(lambda: store_of(victim).applied_index >= 10)
         flip_bit(store_of(victim).versions.newest[b"a3"].put, -1)
 
-        with pytest.raises(SnapshotDamaged, match=r"the item of key b'a3' at revision \d+ has changed in memory"):
+        with pytest.raises(SnapshotCorrupt, match=r"the item of key b'a3' at revision \d+ has changed in memory"):
             await victim.take_snapshot()
         assert victim.status().snapshot_index == 0
         assert "could not be written and will be retried: the item of key b'a3'" in caplog.text

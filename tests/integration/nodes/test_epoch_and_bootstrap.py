@@ -12,9 +12,9 @@ import pytest
 from replog.errors import NodeStopped
 from replog.raft.rules.membership import AddLearner
 from replog.replica.admission.admission import BOOTSTRAP_TIMEOUTS
+from replog.storage.changes import LogWrite
 from replog.storage.codec import encode_membership
 from replog.storage.entry_frames import EntryFrameCodec
-from replog.storage.interface import Write
 from replog.testing.disks.memory_storage import MemoryStorage
 from replog.types import EntryKind, HardState, Member, Membership
 from tests.integration.cluster_of_nodes import NodeCluster, nodes, until
@@ -43,7 +43,7 @@ def recover(cluster: NodeCluster, name: str) -> None:
     frames = EntryFrameCodec.of(cluster.cluster).encode(
         storage.last_index + 1, term, EntryKind.MEMBERSHIP, [encode_membership(membership)]
     )
-    storage.persist(Write(hard_state=HardState(term=term, vote=name), frames=(frames,)))
+    storage.persist(LogWrite(hard_state=HardState(term=term, vote=name), frames=(frames,)))
     storage.close()
 
 

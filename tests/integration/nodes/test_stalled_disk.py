@@ -13,7 +13,8 @@ import pytest
 
 from replog.client import ReplogClient
 from replog.errors import NodeStopped, NotLeader, OutcomeUnknown, StorageFailed, Unavailable
-from replog.storage.interface import Storage, Write
+from replog.storage.changes import Change
+from replog.storage.interface import Storage
 from tests.integration.cluster_of_nodes import NodeCluster, metric, running, until
 from tests.integration.nodes.test_node import machine
 
@@ -29,7 +30,7 @@ class StallingStorage:
         self.gate.set()
         self.fails = False
 
-    def persist(self, write: Write) -> None:
+    def persist(self, write: Change) -> None:
         self.gate.wait(20)
         if self.fails:
             raise StorageFailed("fdatasync: told to fail")

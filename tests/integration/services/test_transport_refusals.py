@@ -90,10 +90,7 @@ def test_refusals_of_ever_new_names_are_not_remembered_for_ever(
 
 
 async def test_a_wiped_peer_is_noticed_in_both_directions() -> None:
-    seen_by_a: list[tuple[str, int]] = []
-    a = Endpoint(
-        "a", expected_incarnation=lambda _: 1, on_incarnation_seen=lambda node, number: seen_by_a.append((node, number))
-    )
+    a = Endpoint("a", expected_incarnation=lambda _: 1)
     wiped = Endpoint("b", incarnation=2)
     async with running(a, wiped):
         a.transport.set_peers({"b": wiped.address})
@@ -103,7 +100,6 @@ async def test_a_wiped_peer_is_noticed_in_both_directions() -> None:
         await until(lambda: wiped.transport.peer_error("a"))
 
         assert "incarnation: found '2', expected '1'" in wiped.transport.peer_error("a")
-        assert ("b", 2) in seen_by_a
 
 
 async def test_another_node_at_the_address_is_refused() -> None:

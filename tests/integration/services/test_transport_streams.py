@@ -8,7 +8,6 @@ import time
 
 import pytest
 
-from replog.compat.identity import DurableHistory
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import ConfigError
 from replog.raft.messages import AppendEntries
@@ -227,12 +226,13 @@ async def test_a_mistake_of_ours_is_told_and_does_not_cost_the_peer(caplog: pyte
     """Its task would end without a word, and the peer stay silent until a restart."""
     mistakes = [ValueError("ours")]
 
-    def mistaken() -> DurableHistory:
+    def mistaken(target: str) -> object:
         if mistakes:
             raise mistakes.pop()
-        return DurableHistory()
+        return hello(target)
 
-    a, b = Endpoint("a", promises=mistaken), Endpoint("b")
+    a, b = Endpoint("a"), Endpoint("b")
+    hello, a.identity.hello = a.identity.hello, mistaken
     async with running(a, b):
         a.transport.set_peers({"b": b.address})
         await until(lambda: a.transport.connected)

@@ -11,7 +11,6 @@ from io import BufferedRWPair
 from threading import Thread
 from typing import Any
 
-from replog.compat.identity import Identity
 from replog.config import ClusterConfig
 from replog.net.certificates import Certificates
 from replog.net.frames import LENGTH
@@ -24,6 +23,7 @@ from replog.rpc.methods import PEER_PROTOCOL
 from replog.storage.entry_frames import EntryFrameCodec
 from replog.transport import PeerTransport, WireLimits
 from replog.types import EntryKind, Index
+from tests.support.handshakes import FakeHandshake
 
 CLUSTER = ClusterConfig(cluster_id="test")
 CODEC = EntryFrameCodec.of(CLUSTER)
@@ -44,7 +44,7 @@ class Endpoint:
         **identity: Any,
     ) -> None:
         fields: dict[str, Any] = {"cluster_id": "test", "fingerprint": CLUSTER.fingerprint(), "incarnation": 1}
-        self.identity = Identity(node_id=name, **{**fields, **identity})
+        self.identity = FakeHandshake(node_id=name, **{**fields, **identity})
         self.transport = PeerTransport(
             self.identity,
             decode_frames=CODEC.decode,

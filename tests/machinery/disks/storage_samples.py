@@ -10,8 +10,9 @@ from replog.config import ClusterConfig, NodeConfig
 from replog.errors import (
     ReplogError,
 )
+from replog.storage.changes import LogWrite
 from replog.storage.entry_frames import EntryFrameCodec
-from replog.storage.interface import Storage, Write
+from replog.storage.interface import Storage
 from replog.types import EntryFrames, EntryKind, Index, Member, Membership, SnapshotMeta, Term
 
 CLUSTER: Final = ClusterConfig(cluster_id="suite")
@@ -49,7 +50,7 @@ def frames_of(
 def append(storage: Storage, first: Index, count: int, term: Term = 1, *, batch: int = 10) -> None:
     """Write `count` entries from `first` on, in batches."""
     for start in range(first, first + count, batch):
-        storage.persist(Write(frames=(frames_of(start, min(batch, first + count - start), term),)))
+        storage.persist(LogWrite(frames=(frames_of(start, min(batch, first + count - start), term),)))
 
 
 def read_all(storage: Storage, bytes_max: int = 1000) -> list[tuple[Index, Term, bytes]]:

@@ -12,8 +12,9 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from replog.filesystem import FileSystem
+from replog.storage.changes import LogWrite
 from replog.storage.data_directory import DiskStorage
-from replog.storage.interface import Storage, Write
+from replog.storage.interface import Storage
 from replog.types import HardState, Index, SnapshotMeta, Term
 from tests.machinery.disks.enumerator import Mark
 from tests.machinery.disks.storage_samples import (
@@ -78,23 +79,23 @@ class StorageScript:
         self.state = state
         self.mark(("done", state))
 
-    def write(self, state: ExpectedState, write: Write) -> None:
+    def write(self, state: ExpectedState, write: LogWrite) -> None:
         self.step(state, lambda: self.storage.persist(write))
 
     def elect(self, term: Term, vote: str | None = "n1") -> None:
         hard_state = HardState(term=term, vote=vote)
-        self.write(replace(self.state, hard_state=hard_state), Write(hard_state=hard_state))
+        self.write(replace(self.state, hard_state=hard_state), LogWrite(hard_state=hard_state))
 
     def append(self, count: int, term: Term, *, batches: int = 1) -> None:
         first = self.state.last + 1
         state = self.state.with_entries(first, count * batches, term)
         frames = tuple(frames_of(first + count * number, count, term) for number in range(batches))
-        self.write(state, Write(frames=frames))
+        self.write(state, LogWrite(frames=frames))
 
     def conflict(self, first: Index, count: int, term: Term) -> None:
         hard_state = HardState(term=term)
         state = replace(self.state.with_entries(first, count, term), hard_state=hard_state)
-        self.write(state, Write(hard_state=hard_state, discard_from=first, frames=(frames_of(first, count, term),)))
+        self.write(state, LogWrite(hard_state=hard_state, discard_from=first, frames=(frames_of(first, count, term),)))
 
     def snapshot(self, index: Index, term: Term) -> None:
         meta = SnapshotMeta(index=index, term=term, membership=VOTERS)
@@ -117,7 +118,7 @@ class StorageScript:
             snapshot=(index, term),
             terms=self.state.terms if keeps else {},
         )
-        self.write(state, Write(hard_state=hard_state, install=meta))
+        self.write(state, LogWrite(hard_state=hard_state, install=meta))
 
     def reopen(self) -> None:
         def again() -> None:

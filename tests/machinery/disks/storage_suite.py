@@ -18,8 +18,9 @@ from dataclasses import replace
 
 from replog.config import NodeConfig
 from replog.errors import DirectoryLocked, IdentityMismatch, MalformedMessage, SnapshotCorrupt, StorageError
+from replog.storage.changes import LogWrite, Notes
 from replog.storage.codec import encode_membership
-from replog.storage.interface import Storage, Write
+from replog.storage.interface import Storage
 from replog.types import EntryKind, HardState, SnapshotMeta
 from tests.machinery.disks.storage_samples import (
     CLUSTER,
@@ -52,7 +53,7 @@ class StorageSuite(ABC):
         """
         place = self.place()
         storage = place.open(CLUSTER, NODE)
-        storage.persist(Write(hard_state=HardState(term=1)))
+        storage.persist(LogWrite(hard_state=HardState(term=1)))
         return place, storage
 
     def again(self, place: StoragePlace, storage: Storage, *, cleanly: bool = True, node: NodeConfig = NODE) -> Storage:
@@ -82,8 +83,8 @@ class StorageSuite(ABC):
     def test_the_highest_epoch_that_was_met_is_remembered(self) -> None:
         place, storage = self.opened()
         assert storage.recovered.epoch == 0
-        storage.persist(Write(epoch=3))
-        storage.persist(Write(epoch=2))
+        storage.persist(Notes(epoch=3))
+        storage.persist(Notes(epoch=2))
 
         storage = self.again(place, storage, cleanly=False)
 
@@ -113,7 +114,7 @@ class StorageSuite(ABC):
 
         place.open(CLUSTER, NODE).close()
         storage.close()
-        refused(StorageError, storage.persist, Write(hard_state=HardState(term=1)))
+        refused(StorageError, storage.persist, LogWrite(hard_state=HardState(term=1)))
 
     # --- Persisting
 
@@ -121,7 +122,7 @@ class StorageSuite(ABC):
         for cleanly in (True, False):
             place, storage = self.opened()
             storage.persist(
-                Write(hard_state=HardState(term=3, vote="n2"), frames=(frames_of(1, 5, 1), frames_of(6, 2, 3)))
+                LogWrite(hard_state=HardState(term=3, vote="n2"), frames=(frames_of(1, 5, 1), frames_of(6, 2, 3)))
             )
 
             storage = self.again(place, storage, cleanly=cleanly)
@@ -134,8 +135,8 @@ class StorageSuite(ABC):
 
     def test_a_vote_alone_is_durable(self) -> None:
         place, storage = self.opened()
-        storage.persist(Write(hard_state=HardState(term=9, vote="n1")))
-        storage.persist(Write(hard_state=HardState(term=10, vote=None)))
+        storage.persist(LogWrite(hard_state=HardState(term=9, vote="n1")))
+        storage.persist(LogWrite(hard_state=HardState(term=10, vote=None)))
 
         assert self.again(place, storage, cleanly=False).recovered.hard_state == HardState(term=10, vote=None)
 
@@ -143,8 +144,8 @@ class StorageSuite(ABC):
         _, storage = self.opened()
         append(storage, 1, 3)
 
-        storage.persist(Write())
-        storage.persist(Write(frames=(CODEC.encode(4, 1, EntryKind.COMMAND, []),)))
+        storage.persist(LogWrite())
+        storage.persist(LogWrite(frames=(CODEC.encode(4, 1, EntryKind.COMMAND, []),)))
 
         assert read_all(storage) == expected(1, 3)
 
@@ -152,21 +153,21 @@ class StorageSuite(ABC):
         place, storage = self.opened()
         append(storage, 1, 300, 1)
 
-        storage.persist(Write(hard_state=HardState(term=2), discard_from=101, frames=(frames_of(101, 4, 2),)))
+        storage.persist(LogWrite(hard_state=HardState(term=2), discard_from=101, frames=(frames_of(101, 4, 2),)))
         assert read_all(storage) == [*expected(1, 100), *expected(101, 104, 2)]
 
         storage = self.again(place, storage, cleanly=False)
         assert storage.recovered.terms == ((1, 1), (101, 2))
-        storage.persist(Write(discard_from=1))
+        storage.persist(LogWrite(discard_from=1))
         assert (storage.first_index, storage.last_index) == (1, 0)
-        storage.persist(Write(frames=(frames_of(1, 2, 2),)))
+        storage.persist(LogWrite(frames=(frames_of(1, 2, 2),)))
         assert read_all(self.again(place, storage)) == expected(1, 2, 2)
 
     def test_memberships_in_the_log_are_found(self) -> None:
         place, storage = self.opened()
         one, two = VOTERS, replace(VOTERS, epoch=4)
         storage.persist(
-            Write(
+            LogWrite(
                 frames=(
                     frames_of(1, 3),
                     CODEC.encode(4, 1, EntryKind.MEMBERSHIP, [encode_membership(one)]),
@@ -278,7 +279,7 @@ class StorageSuite(ABC):
             append(storage, 1, entries)
 
             assert send(storage, meta, body) == (len(body), True)
-            storage.persist(Write(hard_state=HardState(term=4), install=meta))
+            storage.persist(LogWrite(hard_state=HardState(term=4), install=meta))
 
             for _ in range(2):
                 assert (storage.first_index, storage.last_index, storage.newest_snapshot()) == (901, 900, meta)
@@ -294,7 +295,7 @@ class StorageSuite(ABC):
         meta = SnapshotMeta(index=150, term=2, membership=VOTERS, size_bytes=5)
         send(storage, meta, b"state")
 
-        storage.persist(Write(hard_state=HardState(term=2), install=meta))
+        storage.persist(LogWrite(hard_state=HardState(term=2), install=meta))
 
         storage = self.again(place, storage)
         assert (storage.first_index, storage.last_index) == (151, 150)
@@ -305,7 +306,7 @@ class StorageSuite(ABC):
         meta = SnapshotMeta(index=150, term=1, membership=VOTERS, size_bytes=5)
         send(storage, meta, b"state")
 
-        storage.persist(Write(install=meta))
+        storage.persist(LogWrite(install=meta))
 
         for _ in range(2):
             assert storage.first_index <= 151
@@ -320,7 +321,7 @@ class StorageSuite(ABC):
         meta = SnapshotMeta(index=150, term=1, membership=VOTERS, size_bytes=5)
         send(storage, meta, b"state")
 
-        storage.persist(Write(hard_state=HardState(term=2), install=meta, discard_from=151))
+        storage.persist(LogWrite(hard_state=HardState(term=2), install=meta, discard_from=151))
         append(storage, 151, 10, 2)
 
         assert read_all(self.again(place, storage))[-10:] == expected(151, 160, 2)
@@ -346,7 +347,7 @@ class StorageSuite(ABC):
         assert send(storage, new, body, start=320, stop=330) == (0, False)
         assert send(storage, old, body, start=320, stop=330) == (384, False)
         assert send(storage, new, body) == (len(body), True)
-        storage.persist(Write(install=new))
+        storage.persist(LogWrite(install=new))
         assert storage.newest_snapshot() == new
 
     def test_chunks_that_break_a_rule_are_refused_and_change_nothing(self) -> None:

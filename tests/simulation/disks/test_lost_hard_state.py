@@ -8,7 +8,7 @@ import struct
 
 import pytest
 
-from replog.errors import HardStateDamaged
+from replog.errors import HardStateCorrupt
 from replog.testing.disks.memory_files import MemoryFile
 from replog.testing.shell import run
 from tests.machinery.mutants.planting import Edit, edited
@@ -139,7 +139,7 @@ async def test_a_sole_voter_without_its_hard_state_does_not_give_up_the_end_of_i
         CORRUPTIONS[corruption](scene, "n1", *scene.find("n1", 115))
         before = scene.cluster.disks["n1"].files()
 
-        with pytest.raises(HardStateDamaged, match="nothing was changed"):
+        with pytest.raises(HardStateCorrupt, match="nothing was changed"):
             await scene.cluster.start()
 
         assert scene.cluster.disks["n1"].files() == before

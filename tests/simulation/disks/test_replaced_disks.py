@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from replog import Node
-from replog.errors import HardStateDamaged
+from replog.errors import HardStateCorrupt
 from replog.raft.events import MembershipCommitted
 from replog.raft.rules.membership import AddLearner, RemoveNode
 from replog.testing.shell import VirtualCluster, run
@@ -81,7 +81,7 @@ async def test_the_setting_leaves_both_faults_to_an_operator():
     async with cluster_of(auto_readmit=False) as cluster:
         leader, victim, _ = await whole(cluster)
         lose_hard_state(cluster, victim)
-        with pytest.raises(HardStateDamaged, match="replog reset data --yes"):
+        with pytest.raises(HardStateCorrupt, match="replog reset data --yes"):
             await cluster.start(victim)
         wipe(cluster, victim)
         await cluster.start(victim)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 import re
 
 import pytest
@@ -122,7 +121,7 @@ def entry_points_of(scene):
     yield from (name for name in api.needs if not re.match(r"/v3(alpha|beta)?/", name))  # JSON has the methods of gRPC
     yield from (in_session(field.name) for field in client_pb2.Request.DESCRIPTOR.oneofs_by_name["content"].fields)
     for name in dir(Node):
-        if not name.startswith("_") and not (inspect.getattr_static(Node, name).__doc__ or "").startswith("Deprecated"):
+        if not name.startswith("_"):
             yield f"Node.{name}"
 
 

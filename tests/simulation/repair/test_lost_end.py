@@ -7,7 +7,7 @@ import pytest
 
 from replog import wal
 from replog.config import MIB
-from replog.errors import CommittedEntriesLost, HardStateDamaged, WalCorrupt
+from replog.errors import CommittedEntriesLost, HardStateCorrupt, WalCorrupt
 from replog.raft.rules.membership import AddLearner
 from replog.storage.corruption.offline_repair import plan_repair, repair
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
@@ -271,7 +271,7 @@ def test_a_single_node_does_not_forget_it_with_its_hard_state():
             scene.remove("n1", "data/applied", "data/hard_state")
             scene.truncate("n1", *scene.find("n1", 10))
 
-            with pytest.raises(HardStateDamaged, match="corrupt or incomplete"):
+            with pytest.raises(HardStateCorrupt, match="corrupt or incomplete"):
                 await scene.cluster.start()
 
     run(main())

@@ -14,7 +14,6 @@ from replog import blocking, events, kv
 from replog.blocking.access import Caller
 from replog.blocking.recipes import Working
 from replog.client import object_access as access
-from replog.deprecated.aliases import is_deprecated
 from replog.objects import caller, changes
 from replog.objects.recipes import barriers, election, lease, lock, queue
 
@@ -46,7 +45,7 @@ ASYNC_NAMES = {"__aenter__": "__enter__", "__aexit__": "__exit__", "__aiter__": 
 def names(cls: type) -> set[str]:
     """What a program may use of a class."""
     special = {name for name in (*ASYNC_NAMES, *ASYNC_NAMES.values()) if hasattr(cls, name)}
-    return {name for name in dir(cls) if not name.startswith("_") and not is_deprecated(getattr(cls, name))} | special
+    return {name for name in dir(cls) if not name.startswith("_")} | special
 
 
 def parameters(function: Callable[..., Any]) -> list[str]:

@@ -11,10 +11,10 @@ import pytest
 
 from replog.config import ClusterConfig, NodeConfig
 from replog.statemachine import BytesSnapshot
+from replog.storage.changes import LogWrite
 from replog.storage.codec import encode_membership
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import EntryFrameCodec
-from replog.storage.interface import Write
 from replog.types import EntryKind, HardState, Member, Membership, SnapshotMeta
 
 Replog = Callable[..., Any]
@@ -46,7 +46,7 @@ def directory(tmp_path: Path, cluster: ClusterConfig) -> str:
     codec = EntryFrameCodec.of(cluster)
     frames = [codec.encode(1, 2, EntryKind.MEMBERSHIP, [encode_membership(MEMBERSHIP)])]
     frames.append(codec.encode(2, 2, EntryKind.COMMAND, [b"%d" % number for number in range(39)]))
-    storage.persist(Write(hard_state=HardState(term=2), frames=frames))
+    storage.persist(LogWrite(hard_state=HardState(term=2), frames=frames))
     for index, body in BODIES.items():
         storage.write_snapshot(SnapshotMeta(index=index, term=2, membership=MEMBERSHIP), BytesSnapshot(body))
     storage.close()

@@ -462,7 +462,7 @@ FIELDS_OF_FORMAT_1 = (
     *("node_id", "cluster_id", "role", "term", "leader", "leader_address", "committed_index", "applied_index"),
     *("persisted_index", "first_index", "last_index", "snapshot_index", "log_bytes", "incarnation", "membership"),
     *("membership_index", "peers", "transfer_target", "removed", "diverged_since", "divergences", "incarnations_seen"),
-    *("peer_errors", "failure", "fenced_by_epoch", "founding"),
+    *("peer_errors", "failure", "fenced_by_epoch", "bootstrap_pending"),
 )
 
 

@@ -17,7 +17,7 @@ from cluster.tools import cli as cluster_cli
 from replog.cli import etcd, output, up
 from replog.cli.cluster.calls import ClusterCalls
 from replog.cli.rendering import TextConsole
-from replog.errors import DirectoryCopied, HardStateDamaged, MembershipRefused
+from replog.errors import DirectoryCopied, HardStateCorrupt, MembershipRefused
 from replog.server.local import LocalCluster
 from replog.storage.repairs import with_remedy
 from replog.text.escaping import escape, quote
@@ -196,7 +196,7 @@ def test_the_live_table_of_up_fits_80_columns():
 
 @pytest.mark.parametrize("directory", ["/my data", HOSTILE, "\udcff\\1\x011"])
 def test_commands_in_the_errors_of_the_library_can_be_pasted(directory):
-    errors = f"{DirectoryCopied(directory, 'n1')} {with_remedy(HardStateDamaged('gone'), directory, 'n1')}"
+    errors = f"{DirectoryCopied(directory, 'n1')} {with_remedy(HardStateCorrupt('gone'), directory, 'n1')}"
 
     commands = re.findall(r"`(replog (?:moved|recover|reset) .*?)`", errors)
 

@@ -6,10 +6,10 @@ import pytest
 
 from replog.config import ClusterConfig, NodeConfig
 from replog.statemachine import BytesSnapshot
+from replog.storage.changes import LogWrite
 from replog.storage.codec import decode_recovery
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import EntryFrameCodec
-from replog.storage.interface import Write
 from replog.types import EntryKind, HardState, Member, Membership, SnapshotMeta
 
 CLUSTER = ClusterConfig(cluster_id="orders")
@@ -24,7 +24,7 @@ def opened(path, node_id):
 def test_only_the_sole_voter_is_recovered_by_an_import(replog, tmp_path, node_id, is_recovered):
     storage = opened(tmp_path / "old", "n1")
     frames = EntryFrameCodec.of(CLUSTER).encode(1, 1, EntryKind.COMMAND, [b""] * 5)
-    storage.persist(Write(hard_state=HardState(term=1), frames=[frames]))
+    storage.persist(LogWrite(hard_state=HardState(term=1), frames=[frames]))
     alone = Membership(voters=("n1",), members={"n1": Member(address="h:1", incarnation=7)})
     storage.write_snapshot(SnapshotMeta(index=5, term=1, membership=alone), BytesSnapshot(b"state"))
     storage.close()

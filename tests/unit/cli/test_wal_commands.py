@@ -127,7 +127,7 @@ def test_verify_and_dump_name_the_damage_and_its_place(replog: Replog, log_direc
     assert (verified.code, told["ok"], dumped.code) == (1, False, 1)
     assert [finding["severity"] for finding in told["findings"]] == ["damage"]
     finding = told["findings"][0]
-    assert (finding["segment"], finding["error"]) == (damaged.name, "WalEntryDamaged")
+    assert (finding["segment"], finding["error"]) == (damaged.name, "WalEntryCorrupt")
     assert len(dumped.out.splitlines()) == finding["sequence"] == told["next_sequence"]
     assert damaged.name in dumped.err
     assert dumped.err.count("\n") == 1

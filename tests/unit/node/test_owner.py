@@ -24,7 +24,7 @@ from replog.node.driver.waiters import fail
 from replog.raft.messages import AppendEntries, AppendEntriesReply, Heartbeat, HeartbeatReply
 from replog.replica.messages import Message, SnapshotChunk
 from replog.replica.pending import Interrupted
-from replog.storage.interface import Write
+from replog.storage.changes import Change
 from replog.transport.interface import PeerLost, Receive
 from replog.types import Entry, NodeId, SnapshotMeta
 from tests.unit.replica.harness import LocalCluster, LocalNode, Register
@@ -138,7 +138,7 @@ async def test_a_disk_that_fails_in_a_turn_taken_at_once_ends_the_owner_without_
     append = append_for(cluster, "n2")
     error = DiskFull("no space is left")
 
-    def fail(_: Write) -> None:
+    def fail(_: Change) -> None:
         raise error
 
     monkeypatch.setattr(cluster["n2"].storage, "persist", fail)
@@ -188,7 +188,7 @@ async def test_a_node_that_has_failed_says_why_and_keeps_no_messages(
     cluster = LocalCluster()
     append = append_for(cluster, "n2")
 
-    def fail(_: Write) -> None:
+    def fail(_: Change) -> None:
         raise error
 
     monkeypatch.setattr(cluster["n2"].storage, "persist", fail)

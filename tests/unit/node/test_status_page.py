@@ -219,10 +219,3 @@ def test_a_node_can_be_imported_without_the_file_of_its_page() -> None:
         "assert view.load_page().status == 404\n"
     )
     subprocess.run([sys.executable, "-c", program], check=True, timeout=120)
-
-
-def test_the_page_is_still_available_as_a_constant() -> None:
-    with pytest.deprecated_call(match="load_page"):
-        from replog.node.status_page.view import PAGE
-
-    assert PAGE is load_page()

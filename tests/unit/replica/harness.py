@@ -29,7 +29,6 @@ from replog.replica.messages import Message
 from replog.replica.replica import Replica, ReplicaConfig
 from replog.replica.start import restore_state
 from replog.statemachine import BytesSnapshot, StateMachine
-from replog.storage.data_directory import persist_change
 from replog.testing.disks.memory_storage import MemoryDisk, MemoryStorage
 from replog.types import Entry, SnapshotWriter
 
@@ -108,10 +107,10 @@ class LocalNode:
                     case ReadAndSend(read, done):
                         sent += done(read())[0]
                     case Append(write):
-                        persist_change(self.storage, write)
+                        self.storage.persist(write)
                         effect.is_durable = True
                     case Persist(write):
-                        persist_change(self.storage, write)
+                        self.storage.persist(write)
                     case DiskWork(work):
                         work()
                     case RestoreState(meta):

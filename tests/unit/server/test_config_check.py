@@ -85,12 +85,3 @@ def test_a_variable_of_etcd_gets_a_warning_that_names_the_setting(check, monkeyp
         "ROOT_PASSWORD: replog has no such setting",
     ]
     assert [name for name in SETTINGS.values() if name not in printed] == []
-
-
-def test_the_json_keeps_the_former_key_of_a_renamed_setting(check):
-    text = NODE + 'tls_certificate = "c"\ntls_key = "k"\ntls_ca = "ca.pem"\n'
-
-    node = json.loads(check(text, "--skip-certificates", "--json")[1])["node"]
-
-    assert node["tls_authority"] == node["tls_ca"] == "ca.pem"
-    assert "tls_authority" not in check(text, "--skip-certificates")[1]

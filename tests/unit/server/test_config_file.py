@@ -214,15 +214,6 @@ def test_settings_for_joining_that_cannot_work_are_refused(variables: dict[str, 
     assert says in refusal(None, NODE | variables)
 
 
-def test_the_former_name_of_tls_ca_still_works() -> None:
-    given = {"NODE_ID": "n1", "DATA_DIR": "data", "TLS_CERTIFICATE": "c", "TLS_KEY": "k", "TLS_AUTHORITY": "ca.pem"}
-
-    with pytest.warns(DeprecationWarning, match="use tls_ca"):
-        node = load(None, {f"REPLOG_{name}": value for name, value in given.items()}).node
-
-    assert node.tls_ca == node.certificate_files.authority == "ca.pem"
-
-
 @pytest.mark.parametrize("name", ["REPLOG_BACKUP_RECIPENTS", "REPLOG_BACKUPS_TO", "REPLOG_BACKUP_T0"])
 def test_a_misspelt_variable_keeps_the_node_from_starting(name, monkeypatch):
     node = {"REPLOG_NODE_ID": "n1", "REPLOG_DATA_DIR": "data", "REPLOG_INSECURE": "true"}

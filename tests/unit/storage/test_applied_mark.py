@@ -5,7 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from replog.storage import applied_mark
-from replog.storage.interface import AppliedMark, Write
+from replog.storage.changes import LogWrite
+from replog.storage.interface import AppliedMark
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.types import EntryId, HardState
 from tests.machinery.disks.storage_samples import frames_of
@@ -18,8 +19,8 @@ PATH = "data/applied"
 def marked():
     files = MemoryFileSystem(directories=["data"])
     storage = open_storage(files)
-    storage.persist(Write(hard_state=HardState(term=3), frames=(frames_of(1, 70, 3),)))
-    storage.persist(Write(applied=FINAL))
+    storage.persist(LogWrite(hard_state=HardState(term=3), frames=(frames_of(1, 70, 3),)))
+    storage.persist(FINAL)
     storage.close()
     return files, storage.hard_state
 

@@ -13,8 +13,8 @@ import pytest
 
 from replog.errors import CommittedEntriesLost, DiskFull, ReplogError
 from replog.storage import extent
+from replog.storage.changes import LogWrite
 from replog.storage.data_directory import DiskStorage
-from replog.storage.interface import Write
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.virtual import VirtualDisk
 from replog.types import HardState
@@ -208,7 +208,7 @@ def changing_the_checksum(files, mark):
     other = replace(CLUSTER, checksum_type="crc64")
     storage = DiskStorage.open("data", other, PREALLOCATING, files, draw_run_key=int, prepare_segments=False)
     frames = storage._codec.from_wal(Frames(4, frames_of(4, 1).buffer, frames_of(4, 1).ends, CODEC.codec))
-    script.step(script.state.with_entries(4, 1, 1), lambda: storage.persist(Write(frames=(frames,))))
+    script.step(script.state.with_entries(4, 1, 1), lambda: storage.persist(LogWrite(frames=(frames,))))
 
 
 def recovering_from_a_torn_write(files, mark):
@@ -261,10 +261,10 @@ def test_a_record_that_outlives_its_truth_is_found(run):
 def test_a_power_cut_on_a_full_disk_is_not_taken_for_it(free_bytes):
     disk = VirtualDisk(Random(free_bytes))
     storage = open_storage(disk)
-    storage.persist(Write(hard_state=HardState(term=1)))
+    storage.persist(LogWrite(hard_state=HardState(term=1)))
     disk.free_bytes = free_bytes
     for _ in range(30):
-        write = Write(frames=(frames_of((durable := storage.last_index) + 1, 7),))
+        write = LogWrite(frames=(frames_of((durable := storage.last_index) + 1, 7),))
         try:
             storage.persist(write)
         except DiskFull:
@@ -295,8 +295,10 @@ OLD_RELEASE = """
 import os, sys
 from replog.storage.data_directory import DiskStorage
 from replog.storage.interface import Write
-from tests.machinery.disks.storage_samples import CLUSTER, NODE
-DiskStorage.open(sys.argv[1], CLUSTER, NODE).persist(Write(discard_from=2))  # it does not preallocate
+from replog.config import ClusterConfig, NodeConfig
+cluster = ClusterConfig(cluster_id="suite")
+node = NodeConfig(node_id="n1", data_dir="data", segment_bytes_max=4096, preallocate=False)
+DiskStorage.open(sys.argv[1], cluster, node).persist(Write(discard_from=2))  # it does not preallocate
 os._exit(0)
 """
 
@@ -305,7 +307,7 @@ os._exit(0)
 def test_the_file_does_not_mislead_after_an_older_release_has_run(tmp_path):
     directory = tmp_path / "data"
     storage = DiskStorage.open(str(directory), CLUSTER, PREALLOCATING)
-    storage.persist(Write(hard_state=HardState(term=1), frames=(frames_of(1, 3),)))
+    storage.persist(LogWrite(hard_state=HardState(term=1), frames=(frames_of(1, 3),)))
     left_by_a_crash = (directory / "extent").read_bytes()
     storage.close()
     (directory / "extent").write_bytes(left_by_a_crash)

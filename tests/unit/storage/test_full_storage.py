@@ -13,8 +13,8 @@ from replog.config import ClusterConfig, NodeConfig
 from replog.errors import DiskFull, HardStateCorrupt
 from replog.replica.replica import ReplicaConfig
 from replog.storage import hard_state
+from replog.storage.changes import LogWrite, Notes
 from replog.storage.entry_frames import EntryFrameCodec
-from replog.storage.interface import Write
 from replog.storage.suspects import SuspectsFile
 from replog.testing.disks.virtual import VirtualDisk, open_virtual_storage
 from replog.types import EntryKind, HardState, Member, Membership, SnapshotMeta
@@ -29,7 +29,7 @@ def entries(first, count, term=1):
 
 def used(disk, count=30):
     storage = open_virtual_storage(disk, CONFIG)
-    storage.persist(Write(hard_state=HardState(term=1), frames=(entries(1, count),)))
+    storage.persist(LogWrite(hard_state=HardState(term=1), frames=(entries(1, count),)))
     return storage
 
 
@@ -40,7 +40,7 @@ def snapshot(storage, index):
 def test_compaction_needs_no_room_for_the_hard_state():
     disk = VirtualDisk(Random(1))
     storage = used(disk)
-    storage.persist(Write(frames=(entries(31, 1),)))
+    storage.persist(LogWrite(frames=(entries(31, 1),)))
     snapshot(storage, 31)
     disk.free_bytes = 0
     assert storage.compact(31) > 20
@@ -69,7 +69,7 @@ def test_a_write_that_runs_out_of_space_at_any_step_can_be_repeated(installs):
             checksum = source.snapshot_checksum(meta)
             storage.receive_chunk(meta, 0, b"state", checksum=checksum, body_checksum=checksum, done=True)
         frames = entries(first, 24, term=2)
-        write = Write(hard_state=HardState(term=2), install=meta, discard_from=first, frames=(frames,))
+        write = LogWrite(hard_state=HardState(term=2), install=meta, discard_from=first, frames=(frames,))
         disk.free_bytes = room_bytes
         try:
             storage.persist(write)
@@ -90,7 +90,7 @@ def test_a_write_that_runs_out_of_space_at_any_step_can_be_repeated(installs):
 
 
 def test_a_fencing_epoch_is_durable_after_a_repeated_write():
-    disk, write = VirtualDisk(Random(1)), Write(epoch=3)
+    disk, write = VirtualDisk(Random(1)), Notes(epoch=3)
     storage = used(disk)
     disk.free_bytes = 0
     with pytest.raises(DiskFull):

@@ -9,9 +9,9 @@ import pytest
 
 from replog.config import ClusterConfig, NodeConfig
 from replog.filesystem import Bytes
+from replog.storage.changes import LogWrite
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import EntryFrameCodec
-from replog.storage.interface import Write
 from replog.testing.disks.memory_files import MemoryFile, MemoryFileSystem
 from replog.types import EntryFrames, EntryKind, HardState
 
@@ -43,7 +43,7 @@ def test_large_batches_are_written_as_they_are_and_small_ones_joined(written: li
     storage = DiskStorage.open_for(CLUSTER, CONFIG, filesystem=MemoryFileSystem())
     written.clear()
 
-    storage.persist(Write(frames=frames))
+    storage.persist(LogWrite(frames=frames))
 
     assert [len(data) for data in written] == [
         sum(one.size_bytes for one in part) for part in (frames[:2], frames[2:3], frames[3:4], frames[4:])
@@ -65,7 +65,7 @@ def test_zeros_go_ahead_of_medium_batches_once_and_only_into_reserved_blocks(
     written.clear()
 
     for batch in frames:
-        storage.persist(Write(hard_state=HardState(term=1), frames=[batch]))
+        storage.persist(LogWrite(hard_state=HardState(term=1), frames=[batch]))
     storage.close()
 
     zeros = sum(len(data) for data in written if not any(data))
@@ -85,6 +85,6 @@ def test_the_system_gets_the_memory_of_each_mib_back_unless_it_will_be_read(
     released: list[int] = []
     monkeypatch.setattr(os, "posix_fadvise", lambda _file, _offset, length, _advice: released.append(length))
     for frames in batches(*[600_000] * 4):
-        storage.persist(Write(frames=[frames], will_be_read=will_be_read))
+        storage.persist(LogWrite(frames=[frames], will_be_read=will_be_read))
     storage.close()
     assert released == expected

@@ -19,10 +19,10 @@ from replog.errors import (
     WalCorrupt,
 )
 from replog.filesystem import FileSystem
+from replog.storage.changes import LogWrite
 from replog.storage.codec import encode_membership
 from replog.storage.corruption.offline_repair import plan_repair, repair
 from replog.storage.data_directory import DiskStorage
-from replog.storage.interface import Write
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.types import EntryKind, HardState, Member, Membership, SnapshotMeta
@@ -35,9 +35,9 @@ def survivor(*, snapshot: bool = True, membership: bool = True) -> MemoryFileSys
     """The directory of a stopped node: membership at 1, entries to 150, snapshot at 100."""
     files = MemoryFileSystem(directories=["data"])
     storage = open_storage(files)
-    storage.persist(Write(hard_state=HardState(term=4, vote="n2")))
+    storage.persist(LogWrite(hard_state=HardState(term=4, vote="n2")))
     kind = EntryKind.MEMBERSHIP if membership else EntryKind.NO_OP
-    storage.persist(Write(frames=(CODEC.encode(1, 1, kind, [encode_membership(VOTERS) if membership else b""]),)))
+    storage.persist(LogWrite(frames=(CODEC.encode(1, 1, kind, [encode_membership(VOTERS) if membership else b""]),)))
     append(storage, 2, 149)
     if snapshot:
         storage.write_snapshot(SnapshotMeta(index=100, term=1, membership=VOTERS), BodyWriter(b"state"))
@@ -85,7 +85,7 @@ def test_the_node_becomes_a_cluster_of_its_own_in_a_new_epoch() -> None:
 def test_the_clusters_time_goes_on_from_the_end_of_the_log() -> None:
     files = survivor()
     storage = open_storage(files)
-    storage.persist(Write(frames=(CODEC.encode(151, 4, EntryKind.COMMAND, [b"x"], time=9_000),)))
+    storage.persist(LogWrite(frames=(CODEC.encode(151, 4, EntryKind.COMMAND, [b"x"], time=9_000),)))
     storage.close()
 
     execute_lost_quorum_recovery(plan_lost_quorum_recovery("data", fs=files), fs=files)
@@ -114,7 +114,7 @@ def test_a_node_that_is_no_member_is_refused() -> None:
     files = survivor()
     storage = open_storage(files)
     others = Membership(voters=("n2",), members={"n2": Member(address="h2:1")})
-    storage.persist(Write(frames=(CODEC.encode(151, 4, EntryKind.MEMBERSHIP, [encode_membership(others)]),)))
+    storage.persist(LogWrite(frames=(CODEC.encode(151, 4, EntryKind.MEMBERSHIP, [encode_membership(others)]),)))
     storage.close()
 
     with pytest.raises(UnknownNode, match="n2"):

@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 
 from replog.errors import BackupCorrupt, ConfigError, DirectoryLocked, StorageError
+from replog.storage.changes import LogWrite
 from replog.storage.codec import encode_membership
 from replog.storage.data_directory import DiskStorage
-from replog.storage.interface import Write
 from replog.storage.outcomes import Mark, OutcomesFile
 from replog.storage.restore import LastEntry, new_membership, restore_directory
 from replog.testing.disks.memory_files import MemoryFileSystem
@@ -44,7 +44,7 @@ def opened(files, cluster=NEW):
 def used_directory():
     files = MemoryFileSystem({"data/audit.log": b"kept"}, ["data"])
     storage = opened(files)
-    storage.persist(Write(hard_state=HardState(term=1)))
+    storage.persist(LogWrite(hard_state=HardState(term=1)))
     append(storage, 1, 120, batch=60)
     storage.write_snapshot(SNAPSHOT, BodyWriter(b"old"))
     storage.close()

@@ -11,7 +11,7 @@ import pytest
 
 from replog.errors import ReplogError
 from replog.filesystem import FileSystem
-from replog.storage.interface import Write
+from replog.storage.changes import LogWrite
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.types import HardState
 from tests.machinery.disks.enumerator import Image, Mark, enumerate_crashes
@@ -31,7 +31,7 @@ def check(image: Image, marks: Sequence[object]) -> bool:
     # It goes on from here, and the next run sees the same.
     term = storage.recovered.hard_state.term + 1
     first = storage.last_index + 1
-    storage.persist(Write(hard_state=HardState(term=term), frames=(frames_of(first, 3, term),)))
+    storage.persist(LogWrite(hard_state=HardState(term=term), frames=(frames_of(first, 3, term),)))
     storage.close()
     storage = open_storage(files)
     assert storage.recovered.hard_state.term == term

@@ -22,8 +22,8 @@ from replog.errors import (
     WalCorrupt,
 )
 from replog.storage import hard_state
+from replog.storage.changes import LogWrite, Notes
 from replog.storage.data_directory import DiskStorage
-from replog.storage.interface import Write
 from replog.storage.opening import wal_options
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.types import EntryKind, HardState, SnapshotMeta
@@ -326,8 +326,8 @@ def test_a_copy_written_over_the_files_in_their_place_is_noticed_once_the_node_h
     append(storage, 1, 10)
     backup = {path: path.read_bytes() for path in (tmp_path / "data").rglob("*") if path.is_file()}
     append(storage, 11, 10)
-    storage.persist(Write(record_durable_index=True))
-    storage.persist(Write(hard_state=HardState(term=9)))
+    storage.persist(Notes(record_durable_index=True))
+    storage.persist(LogWrite(hard_state=HardState(term=9)))
     storage.close()
 
     for path, content in backup.items():
@@ -342,7 +342,7 @@ def used_node(tmp_path: Path, *, snapshot: int = 0) -> tuple[NodeConfig, list[Pa
     """A stopped node with 200 entries, and its segments."""
     node = replace(NODE, data_dir=str(tmp_path / "data"), segment_bytes_max=4096)
     storage = DiskStorage.open_for(CLUSTER, node)
-    storage.persist(Write(hard_state=HardState(term=1)))
+    storage.persist(LogWrite(hard_state=HardState(term=1)))
     for first in range(1, 200, 10):
         append(storage, first, 10)
     if snapshot:

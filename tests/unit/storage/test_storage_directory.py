@@ -19,9 +19,9 @@ from replog.errors import (
     StorageFailed,
 )
 from replog.storage import hard_state
+from replog.storage.changes import LogWrite, Notes
 from replog.storage.data_directory import DiskStorage
 from replog.storage.entry_frames import EntryFrameCodec
-from replog.storage.interface import Write
 from replog.storage.process_runs import PeerRun, Run
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.types import HardState, Membership, SnapshotMeta
@@ -79,7 +79,7 @@ def test_what_is_made_is_for_its_user_alone(tmp_path: Path) -> None:
     mask = os.umask(0)
     try:
         storage = DiskStorage.open(str(tmp_path / "above" / "data"), CLUSTER, NODE)
-        storage.persist(Write(frames=(frames_of(1, 3),)))
+        storage.persist(LogWrite(frames=(frames_of(1, 3),)))
         storage.write_snapshot(SnapshotMeta(index=2, term=1, membership=Membership()), Nothing())
         storage.close()
     finally:
@@ -101,7 +101,7 @@ class Nothing:
 def test_nothing_in_it_may_be_written_by_others_or_lead_elsewhere(name: str, how: str, tmp_path: Path) -> None:
     data = tmp_path / "data"
     storage = DiskStorage.open(str(data), CLUSTER, NODE)
-    storage.persist(Write(frames=(frames_of(1, 3),)))
+    storage.persist(LogWrite(frames=(frames_of(1, 3),)))
     storage.write_snapshot(SnapshotMeta(index=2, term=1, membership=Membership()), Nothing())
     storage.close()
     [path] = data.glob(name)
@@ -124,10 +124,10 @@ def test_nothing_in_it_may_be_written_by_others_or_lead_elsewhere(name: str, how
 def test_one_persist_is_one_write_and_one_sync() -> None:
     faulty = FaultyFileSystem(MemoryFileSystem(directories=["data"]))
     storage = open_storage(faulty)
-    storage.persist(Write(hard_state=HardState(term=1), frames=(frames_of(1, 3),)))
+    storage.persist(LogWrite(hard_state=HardState(term=1), frames=(frames_of(1, 3),)))
     before = dict(faulty.calls)
 
-    storage.persist(Write(frames=(frames_of(4, 3), frames_of(7, 3), frames_of(10, 3))))
+    storage.persist(LogWrite(frames=(frames_of(4, 3), frames_of(7, 3), frames_of(10, 3))))
 
     made = {kind: count - before.get(kind, 0) for kind, count in faulty.calls.items() if count != before.get(kind, 0)}
     assert made == {"pwrite": 1, "sync": 1}
@@ -141,7 +141,7 @@ def test_a_log_of_another_encoding_is_read_and_goes_on_in_the_new_one() -> None:
     for _ in range(2):
         storage = DiskStorage.open("data", cluster, NODE, files, prepare_segments=False)
         first = storage.last_index + 1
-        storage.persist(Write(frames=(frames_of(first, 5, codec=codec),)))
+        storage.persist(LogWrite(frames=(frames_of(first, 5, codec=codec),)))
         for index in (1, 299, first):
             frames = storage.read_frames(index, index, 0)
             assert codec.decode(frames.buffer, index).payloads == [payload_of(index)]
@@ -167,7 +167,7 @@ def test_the_runs_of_others_outlive_this_one() -> None:
     files = used()
     storage = open_storage(files)
     for number in (4, 5):
-        storage.persist(Write(met=(PeerRun("n2", 7, Run(number, (number,))),)))
+        storage.persist(Notes(met=(PeerRun("n2", 7, Run(number, (number,))),)))
     storage.close()
 
     assert open_storage(files).recovered.met == (PeerRun("n2", 7, Run(5, (5,))),)
@@ -177,14 +177,19 @@ def test_a_log_that_is_cut_by_a_snapshot_is_durable_only_as_far_as_it_stays() ->
     """A crash between the write of the hard state and the cut must not look like lost entries."""
     files = MemoryFileSystem(directories=["data"])
     storage = open_storage(files)
-    storage.persist(Write(hard_state=HardState(term=3)))
+    storage.persist(LogWrite(hard_state=HardState(term=3)))
     append(storage, 1, 20)
     body = b"state" * 10
     meta = SnapshotMeta(index=10, term=1, membership=VOTERS, size_bytes=len(body))
     checksum = zlib.crc32(body)
     storage.receive_chunk(meta, 0, body, checksum=checksum, body_checksum=checksum, done=True)
 
-    storage.persist(Write(install=meta, discard_from=11))
+    storage.persist(LogWrite(install=meta, discard_from=11))
 
     assert storage.last_index == 10
     assert hard_state.load(files, "data").durable_index == 10
+
+
+def test_what_is_no_change_is_not_reported_as_durable() -> None:
+    with pytest.raises(TypeError, match="takes a Change, not list"):
+        open_storage(MemoryFileSystem()).persist([LogWrite()])

@@ -17,7 +17,7 @@ from replog.errors import (
 )
 from replog.filesystem import FileSystem
 from replog.storage import hard_state
-from replog.storage.interface import Write
+from replog.storage.changes import LogWrite, Notes
 from replog.storage.process_runs import PeerRun, Run
 from replog.storage.snapshots.store import SnapshotStore, verify_file
 from replog.testing.disks.memory_files import MemoryFileSystem
@@ -98,7 +98,7 @@ def test_a_disk_that_fills_up_anywhere_loses_nothing_and_goes_on_with_room(
         storage = open_storage(MemoryFileSystem(files.files(), files.directories))
         observe(storage, *states(marks))
         term = storage.recovered.hard_state.term + 1
-        storage.persist(Write(hard_state=HardState(term=term), frames=(frames_of(storage.last_index + 1, 2, term),)))
+        storage.persist(LogWrite(hard_state=HardState(term=term), frames=(frames_of(storage.last_index + 1, 2, term),)))
         room += 211
     assert full > 20
 
@@ -108,14 +108,14 @@ def test_a_failed_write_or_sync_is_final_and_what_was_there_stays_readable(kind:
     files = MemoryFileSystem(directories=["data"])
     faulty = FaultyFileSystem(files)
     storage = open_storage(faulty)
-    storage.persist(Write(hard_state=HardState(term=1), frames=(frames_of(1, 5),)))
+    storage.persist(LogWrite(hard_state=HardState(term=1), frames=(frames_of(1, 5),)))
     faulty.fault = Fault(kind=kind, number=faulty.calls[kind])
 
     with pytest.raises(StorageFailed):
-        storage.persist(Write(frames=(frames_of(6, 5),)))
+        storage.persist(LogWrite(frames=(frames_of(6, 5),)))
 
     faulty.fault = None
-    for write in (Write(), Write(hard_state=HardState(term=2)), Write(frames=(frames_of(6, 5),))):
+    for write in (LogWrite(), LogWrite(hard_state=HardState(term=2)), LogWrite(frames=(frames_of(6, 5),))):
         with pytest.raises(StorageFailed):
             storage.persist(write)
     assert storage.read_frames(1, 5, 10**6).payloads == [payload_of(index) for index in range(1, 6)]
@@ -129,14 +129,14 @@ def test_a_full_disk_under_a_snapshot_does_not_stop_the_log() -> None:
     files = MemoryFileSystem(directories=["data"])
     faulty = FaultyFileSystem(files)
     storage = open_storage(faulty)
-    storage.persist(Write(hard_state=HardState(term=1), frames=(frames_of(1, 5),)))
+    storage.persist(LogWrite(hard_state=HardState(term=1), frames=(frames_of(1, 5),)))
     faulty.room_bytes = 5000
 
     with pytest.raises(DiskFull):
         storage.write_snapshot(SnapshotMeta(index=5, term=1, membership=VOTERS), BodyWriter(bytes(10_000)))
 
     assert [path for path in files.files() if "snapshots" in path] == []
-    storage.persist(Write(frames=(frames_of(6, 5),)))
+    storage.persist(LogWrite(frames=(frames_of(6, 5),)))
     assert (
         storage.write_snapshot(SnapshotMeta(index=5, term=1, membership=VOTERS), BodyWriter(b"small")).size_bytes == 5
     )
@@ -149,7 +149,7 @@ def test_a_state_machine_that_fails_to_write_its_state_leaves_no_file() -> None:
 
     files = MemoryFileSystem(directories=["data"])
     storage = open_storage(files)
-    storage.persist(Write(hard_state=HardState(term=1), frames=(frames_of(1, 5),)))
+    storage.persist(LogWrite(hard_state=HardState(term=1), frames=(frames_of(1, 5),)))
 
     with pytest.raises(ZeroDivisionError):
         storage.write_snapshot(SnapshotMeta(index=5, term=1, membership=VOTERS), Failing())
@@ -164,12 +164,12 @@ def test_on_a_full_disk_whom_a_node_has_met_is_remembered_later() -> None:
     storage = open_storage(faulty)
     met = PeerRun("n2", 7, Run(3, (99,)))
     faulty.fault = Fault(kind="create", number=faulty.calls["create"], error=errno.ENOSPC)
-    storage.persist(Write(met=(met,)))
+    storage.persist(Notes(met=(met,)))
     append(storage, 1, 3)  # the log has room
     assert faulty.failed
 
     faulty.fault = None
-    storage.persist(Write(hard_state=HardState(term=4)))
+    storage.persist(LogWrite(hard_state=HardState(term=4)))
 
     assert hard_state.load(files, "data").met == (met,)
 

@@ -9,9 +9,10 @@ import pytest
 
 from replog.config import ClusterConfig, NodeConfig
 from replog.filesystem import OS_FILE_SYSTEM
+from replog.storage.changes import LogWrite
 from replog.storage.codec import encode_cluster_version
 from replog.storage.data_directory import DiskStorage
-from replog.storage.interface import Storage, Write
+from replog.storage.interface import Storage
 from replog.storage.opening import claim_copy
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.testing.disks.memory_storage import MemoryDisk, MemoryStorage
@@ -89,7 +90,7 @@ def test_a_logged_cluster_version_is_reported_before_it_is_applied(make_place):
     storage = place.open(CLUSTER, NODE)
     entry = CODEC.encode(1, 1, EntryKind.SYSTEM, [encode_cluster_version(5)])
 
-    storage.persist(Write(hard_state=HardState(term=1), frames=(entry,)))
+    storage.persist(LogWrite(hard_state=HardState(term=1), frames=(entry,)))
 
     assert storage.recovered.cluster_version == 5
     storage.close()

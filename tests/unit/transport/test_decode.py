@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any, get_args
 
 import msgspec
@@ -9,7 +10,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from replog.compat.identity import DurableHistory, Identity
 from replog.config import ClusterConfig
 from replog.errors import MalformedMessage
 from replog.raft.messages import (
@@ -44,6 +44,7 @@ from replog.replica.messages import (
 from replog.rpc import raft_pb2 as pb
 from replog.storage.codec import encode_membership
 from replog.storage.entry_frames import EntryFrameCodec
+from replog.transport.handshake import ReplicaHandshake
 from replog.transport.limits import WireLimits
 from replog.transport.messages import _KINDS, Gateway, encode_envelope, size_of
 from replog.types import INDEX_MAX, TERM_MAX, EntryFrames, EntryKind, Index, Member, Membership, SnapshotMeta, Term
@@ -389,22 +390,21 @@ def test_the_size_of_a_message_counts_what_is_large() -> None:
 )
 def test_what_no_member_can_have_reached_is_malformed(message: bytes, field: str) -> None:
     """A node that joins has reached nothing, and believes it."""
-    own = [(7, 100)]
-    ours = Identity(
-        node_id="b",
-        cluster_id="test",
-        fingerprint="",
-        members_fingerprint="members",
-        promises=lambda: DurableHistory(term=own[0][0], last_index=own[0][1]),
+    core, cluster = SimpleNamespace(term=7, last_index=100), SimpleNamespace(initial_members={"b": "b:1"})
+    replica = SimpleNamespace(
+        core=core,
+        config=SimpleNamespace(cluster=cluster, node=SimpleNamespace(node_id="b")),
+        storage=SimpleNamespace(recovered=SimpleNamespace(maybe_promised=0, salvaged_upto=0)),
+        admission=None,
     )
+    ours = ReplicaHandshake(replica, "", "", b"", lambda *_: None)
     gateway = Gateway("a", "b", LIMITS, CODEC.decode, ours.reach)
 
     with pytest.raises(MalformedMessage, match=field):
         gateway.decode(message)
 
     assert gateway.decode(wire(term=7 + 2**32, heartbeat=pb.Heartbeat(committed_index=100 + 2**48)))
-    own[0] = (TERM_MAX, INDEX_MAX)
+    core.term, core.last_index = TERM_MAX, INDEX_MAX
     assert gateway.decode(message), "it has come that far itself"
-    ours.members_fingerprint, ours.joining = "", lambda: True
-    own[0] = (0, 0)
+    core.term, core.last_index, cluster.initial_members = 0, 0, {}
     assert Gateway("a", "b", LIMITS, CODEC.decode, ours.reach).decode(message)

@@ -7,11 +7,12 @@ from dataclasses import replace
 
 import pytest
 
-from replog.compat.identity import DurableHistory, Identity
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import MalformedMessage, PeerRefused
+from replog.replica.admission.table import FieldMismatch
 from replog.rpc import raft_pb2 as pb
-from replog.transport.handshake import ReplicaHandshake, describe
+from replog.transport.handshake import ReplicaHandshake, describe, encode_refusal
+from tests.support.handshakes import FakeHandshake
 from tests.unit.replica.harness import LocalCluster, LocalNode, Register
 
 EDITED = {"n1": "h:1", "n2": "h:2", "n4": "h:4"}
@@ -54,14 +55,17 @@ def dial(caller, callee, target: str = "") -> pb.Refused | None:
     return refused
 
 
-def earlier_release(node: LocalNode, **fields) -> Identity:
+def earlier_release(node: LocalNode, **fields) -> FakeHandshake:
     defaults = {"cluster_id": node.cluster.cluster_id, "incarnation": node.disk.incarnation}
-    return Identity(node_id=node.name, fingerprint=node.cluster.fingerprint(), **defaults | fields)
+    return FakeHandshake(node_id=node.name, fingerprint=node.cluster.fingerprint(), **defaults | fields)
 
 
 def test_members_accept_each_other_also_across_releases(cluster):
-    promises = DurableHistory(term=1, last_index=cluster["n3"].disk.last_index)
-    for other in (side(cluster["n2"]), earlier_release(cluster["n3"], promises=lambda: promises)):
+    old = earlier_release(cluster["n3"])
+    old._identity = lambda: (
+        FakeHandshake._identity(old) | {"promises": pb.Promises(term=1, last_index=cluster["n3"].disk.last_index)}
+    )
+    for other in (side(cluster["n2"]), old):
         assert dial(other, side(cluster["n1"])) is None
         assert dial(side(cluster["n1"]), other) is None
 
@@ -123,11 +127,11 @@ def test_an_empty_node_adopts_no_history_from_a_leader_that_refuses_it(cluster):
 
 def test_a_member_that_insists_on_its_list_gets_one_hello_without_it(cluster):
     caller = side(cluster["n2"])
-    member = earlier_release(
-        cluster["n1"], members_fingerprint=ClusterConfig(initial_members=EDITED).members_fingerprint()
-    )
-    assert dial(caller, member)
-    assert dial(caller, member) is None
+    assert caller.hello("n1").members_fingerprint
+    caller.refused_by("n1", encode_refusal(FieldMismatch("initial_members.n3", "h:3", "(nothing)"), 1))
+    assert not (hello := caller.hello("n1")).members_fingerprint
+    assert side(cluster["n1"]).validate_hello(hello) is None
+    caller.validate_accepted(side(cluster["n1"]).accepted("n2"), "n1")
     assert caller.hello("n1").members_fingerprint
 
 

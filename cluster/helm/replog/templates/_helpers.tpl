@@ -53,7 +53,10 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | 
 
 {{/* The settings that all nodes share, as TOML. */}}
 {{- define "replog.settings" -}}
-{{- $managed := list "node_id" "data_dir" "bind_address" "peer_bind_address" "advertise_address" "initial_members" "join" "expected_size" "certificates" "tls_certificate" "tls_key" "tls_ca" "tls_authority" "app" "backup_to" -}}
+{{- if not (kindIs "invalid" .Values.initialReplicas) -}}
+{{- fail "initialReplicas was removed, and replicas sets the size: delete it, or pass --set initialReplicas=null with --reuse-values" -}}
+{{- end -}}
+{{- $managed := list "node_id" "data_dir" "bind_address" "peer_bind_address" "advertise_address" "initial_members" "join" "expected_size" "certificates" "tls_certificate" "tls_key" "tls_ca" "app" "backup_to" -}}
 {{- range $section, $settings := .Values.config -}}
 {{- range $name, $_ := $settings -}}
 {{- if and (ne $section "app") (has ($name | lower | replace "-" "_") $managed) -}}
@@ -97,22 +100,6 @@ priorityClassName: {{ quote . }}
 {{- $repository := required "image.repository is required: build the image of your nodes and push it to your registry" .Values.image.repository -}}
 {{- $tagged := printf "%s:%s" $repository (.Values.image.tag | default .Chart.AppVersion | toJson | trimAll "\"") -}}
 {{ list $tagged .Values.image.digest | compact | join "@" }}
-{{- end -}}
-
-{{/*
-The image, if the release has run it since a chart without `join`: it may not know that setting. Its
-empty nodes then wait for the leader, and never found a cluster. Maintenance relies on `join`.
-*/}}
-{{- define "replog.imageWithoutJoin" -}}
-{{- $name := include "replog.name" . -}}
-{{- $data := (lookup "v1" "ConfigMap" .Release.Namespace $name).data | default dict -}}
-{{- $image := get $data "imageWithoutJoin" -}}
-{{- if hasKey $data "initialReplicas" -}}
-{{- range dig "spec" "template" "spec" "containers" list (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) -}}
-{{- if eq .name "replog" }}{{ $image = .image }}{{ end -}}
-{{- end -}}
-{{- end -}}
-{{- if and (eq $image (include "replog.image" .)) (not .Values.maintenance) }}{{ $image }}{{ end -}}
 {{- end -}}
 
 {{- define "replog.container" -}}

@@ -1,7 +1,4 @@
-{{- $settings := include "replog.settings" . }}
-{{- if not (include "replog.imageWithoutJoin" .) }}
-{{- $settings = printf "%snode.join = [\"%s:7000\"]\n" $settings (include "replog.domain" .) }}
-{{- end }}
+{{- $settings := printf "%snode.join = [\"%s:7000\"]\n" (include "replog.settings" .) (include "replog.domain" .) }}
 # Validates the settings with the image that will run them, before anything else changes. They
 # include `join` if the nodes get it, so that an image that is too old fails here.
 apiVersion: batch/v1

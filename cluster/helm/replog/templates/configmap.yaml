@@ -1,6 +1,5 @@
 {{- $name := include "replog.name" . }}
 {{- $seeds := regexReplaceAll "[^,=]+=" (include "replog.members" .) "" | splitList "," }}
-{{- $imageWithoutJoin := include "replog.imageWithoutJoin" . }}
 # One file for every possible pod, so that scaling restarts none. An empty pod joins the others. It
 # founds a cluster only if all pods are empty.
 apiVersion: v1
@@ -11,9 +10,6 @@ metadata:
   labels: {{- include "replog.labels" . | nindent 4 }}
 data:
   size: {{ .Values.replicas | default (include "replog.installedSize" .) | quote }}
-  {{- with $imageWithoutJoin }}
-  imageWithoutJoin: {{ quote . }}
-  {{- end }}
   settings.toml: |
     {{- include "replog.settings" . | trim | nindent 4 }}
   {{- range $ordinal := until 7 }}
@@ -21,7 +17,7 @@ data:
     {{- include "replog.settings" $ | trim | nindent 4 }}
     node.node_id = "{{ $name }}-{{ $ordinal }}"
     node.advertise_address = "{{ $name }}-{{ $ordinal }}.{{ include "replog.domain" $ }}:7000"
-    {{- if and (lt $ordinal (int $.Values.replicas)) (not $imageWithoutJoin) }}
+    {{- if lt $ordinal (int $.Values.replicas) }}
     node.join = {{ toJson $seeds }}
     node.expected_size = {{ $.Values.replicas }}
     {{- end }}

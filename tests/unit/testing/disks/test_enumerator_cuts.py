@@ -13,7 +13,7 @@ from itertools import cycle, product
 import pytest
 
 from replog import wal
-from replog.errors import WalCorrupt, WalEntryDamaged, WalFormatUnknown, WalHeaderDamaged, WalLengthDamaged
+from replog.errors import WalCorrupt, WalEntryCorrupt, WalFormatUnknown, WalHeaderCorrupt, WalLengthCorrupt
 from replog.testing.disks.memory_files import MemoryFileSystem
 from replog.wal import ChecksumType, LengthEncoding, WalOptions
 from tests.support.log_workloads import payload, read_all, small_options
@@ -159,7 +159,7 @@ def test_one_flipped_byte_anywhere_is_refused_with_its_entry_and_nothing_is_chan
             content[offset] ^= mask
             if offset == written.end - 1 and not content[offset]:
                 continue  # the last byte of all, turned into a zero: as if the write had ended before it
-            with pytest.raises((WalEntryDamaged, WalLengthDamaged)) as caught:
+            with pytest.raises((WalEntryCorrupt, WalLengthCorrupt)) as caught:
                 written.open(bytes(content))
             assert (caught.value.segment, caught.value.sequence) == (NAME, sequence), (
                 f"{offset} ^ {mask}: {caught.value}"
@@ -178,7 +178,7 @@ def test_a_flip_in_an_empty_entry_over_a_sectors_end_is_no_lost_sector(
         for offset in range(written.entry_start(1), written.ends[1]):
             content = bytearray(written.content)
             content[offset] ^= 0x21
-            with pytest.raises((WalEntryDamaged, WalLengthDamaged)) as caught:
+            with pytest.raises((WalEntryCorrupt, WalLengthCorrupt)) as caught:
                 written.open(bytes(content))
             assert caught.value.sequence == 1
 
@@ -193,7 +193,7 @@ def test_one_flipped_byte_of_a_header_is_refused(encoding: LengthEncoding, check
             content[offset] ^= mask
             if content[6] in (1, 2, 3, 4) and content[7] in (1, 2) and offset in (6, 7):
                 continue  # another encoding or checksum: tested below
-            with pytest.raises((WalHeaderDamaged, WalFormatUnknown)) as caught:
+            with pytest.raises((WalHeaderCorrupt, WalFormatUnknown)) as caught:
                 written.open(bytes(content))
             assert caught.value.segment == NAME
 

@@ -14,7 +14,6 @@ from replog.replica.application import Application
 from replog.replica.effects import Append, Persist, Reply, Resolve
 from replog.replica.inputs import Inputs
 from replog.replica.replica import Replica, ReplicaConfig
-from replog.storage.data_directory import persist_change
 from replog.storage.interface import Storage
 from replog.testing.disks.virtual import VirtualDisk, open_virtual_storage
 from replog.testing.shell import run
@@ -45,10 +44,10 @@ class LoneNode:
         for effect in self.replica.turn(inputs):
             match effect:
                 case Append(write):
-                    await self._in_thread(persist_change, self.replica.storage, write)
+                    await self._in_thread(self.replica.storage.persist, write)
                     effect.is_durable = True
                 case Persist(write):
-                    await self._in_thread(persist_change, self.replica.storage, write)
+                    await self._in_thread(self.replica.storage.persist, write)
                 case Reply(_, replies):
                     results += replies
                 case Resolve():

@@ -1,4 +1,4 @@
-"""The state machine of the deprecated setting ``app = "counter"``."""
+"""The state machine that opens the data directories which were written with ``app = "counter"``."""
 
 from __future__ import annotations
 

@@ -1,1 +1,0 @@
-"""Features of earlier releases that have no successor. The library itself needs none of them."""

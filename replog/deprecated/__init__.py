@@ -1,1 +1,0 @@
-"""Aliases for the names of earlier releases. Every layer may import them."""
