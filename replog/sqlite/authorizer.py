@@ -10,11 +10,11 @@ from __future__ import annotations
 import sqlite3
 from typing import Final, NamedTuple, Protocol
 
-from replog.cluster_version import VERSION_6, VERSION_8, VERSION_11
 from replog.sqlite.catalog import SchemaInfo, compile_error, opcodes
 from replog.sqlite.foreign_keys import BOOLEANS, KEY_PRAGMAS, ORPHANS_PRAGMA, ForeignKeys
 from replog.sqlite.planner import STATISTICS_TABLE, Statistics
 from replog.sqlite.probe import IGNORED_TABLE, PROBE
+from replog.sqlite.rules import Rules
 from replog.sqlite.screening import ONE_TRANSACTION, PRAGMA, QUERY, RECORD_TABLE, TOKENIZER, Mode, Parameters, Screened
 from replog.sqlite.statements import has_keyword, is_explain, may_have_keyword
 from replog.sqlite.virtual_tables import IndexSettings
@@ -53,13 +53,10 @@ class Host(Protocol):
     def mode(self) -> Mode: ...
 
     @property
-    def cluster_version(self) -> int: ...
+    def rules(self) -> Rules: ...
 
     @property
     def catalog(self) -> SchemaInfo | None: ...
-
-    @property
-    def keeps_orphans(self) -> bool: ...
 
     @property
     def replicates_statistics(self) -> bool: ...
@@ -174,7 +171,7 @@ class Authorizer:
         """Whether SQLite is to skip the action, or to read NULL."""
         if action == sqlite3.SQLITE_REINDEX and first.startswith(f"sqlite_autoindex_{PROBE}"):
             return True  # a bare REINDEX covers attached databases too
-        if self._host.mode != "command" or self._host.cluster_version < VERSION_6:
+        if self._host.mode != "command" or not self._host.rules.allows_pragmas:
             return not self._host.mode and action == sqlite3.SQLITE_INSERT and first == IGNORED_TABLE
         if action == sqlite3.SQLITE_READ and self._is_in_action:
             self._is_in_action = False
@@ -184,7 +181,7 @@ class Authorizer:
             return True
         is_drop = self._keys.is_off and self.statement.change == "DROP"
         # A virtual table reads its storage as it opens, which not all nodes do in this statement.
-        if self._host.cluster_version >= VERSION_8 and first not in self._keys.children:
+        if self._host.rules.drop_ignores_only_children and first not in self._keys.children:
             return False
         return is_drop and action == sqlite3.SQLITE_READ and not first.startswith("sqlite_")
 
@@ -192,10 +189,10 @@ class Authorizer:
         if self._host.mode == "query" and name in _DIAGNOSTIC_PRAGMAS:
             return not (value and name == "schema_version")
         if name == ORPHANS_PRAGMA:
-            return self._host.mode == "query" and self._host.keeps_orphans
+            return self._host.mode == "query" and self._host.rules.keeps_orphans
         if name == "quick_check":  # ADD COLUMN uses it to check a new constraint
             return has_keyword(self.sql, r"^[\s;]*ALTER\b")
-        if self._host.mode == "query" or self._host.cluster_version >= VERSION_6:
+        if self._host.mode == "query" or self._host.rules.allows_pragmas:
             if name == "foreign_key_check":
                 return self._host.mode == "query" or has_keyword(self.sql, PRAGMA)
             if name in ("user_version", "foreign_keys"):
@@ -209,7 +206,7 @@ class Authorizer:
         if database == PROBE or first.startswith(PROBE) or second.startswith(PROBE):
             return f"the name {PROBE}: it is reserved"
         is_tokenizer = action == sqlite3.SQLITE_FUNCTION and second == "fts3_tokenizer"
-        if is_tokenizer and (self._host.mode == "query" or self._host.cluster_version >= VERSION_8):
+        if is_tokenizer and (self._host.mode == "query" or self._host.rules.refuses_tokenizer):
             return TOKENIZER
         if action == sqlite3.SQLITE_PRAGMA:
             is_allowed = self._allows_pragma(first, second) and (first, database) != ("user_version", "temp")
@@ -224,7 +221,7 @@ class Authorizer:
 
     def _objection_in_command(self, action: int, first: str, second: str, database: str | None) -> str:
         statement = self.statement
-        refuses_actions = self._keys.is_off and statement.write and self._host.cluster_version < VERSION_11
+        refuses_actions = self._keys.is_off and statement.write and not self._host.rules.turns_actions_off
         if refuses_actions and self._keys.may_be_action(action, first, second, statement.target):
             return f"a change of {first} {MAY_BE_ACTION}"
         if action == sqlite3.SQLITE_CREATE_TRIGGER and self.statement.is_trigger and second in self._index_tables:

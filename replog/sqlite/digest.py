@@ -19,9 +19,9 @@ from zlib import crc32
 
 import msgspec
 
-from replog.cluster_version import VERSION_6, VERSION_7
 from replog.sqlite.failures import suggests_corruption
 from replog.sqlite.rowids import clustered_index, quoted, rowid_of
+from replog.sqlite.rules import rules_of
 from replog.sqlite.screening import RECORD_TABLE
 from replog.statemachine.digests import Digest, Parts
 
@@ -68,10 +68,11 @@ class Table(NamedTuple):
 def digest(connection: sqlite3.Connection, sweep: int, clock: Callable[[], float], cluster_version: int) -> Digest:
     """A statement that fails leaves out the remaining parts, unless it suggests corruption."""
     began, parts, all_parts = clock(), Parts(), None
+    is_complete = rules_of(cluster_version).has_complete_digest
     try:
-        tables = survey(connection, parts, cluster_version)
+        tables = survey(connection, parts, is_complete=is_complete)
         all_parts = partial(_all_parts, [*parts], tables)
-        connection.text_factory = _as_text if cluster_version >= VERSION_7 else bytes
+        connection.text_factory = _as_text if is_complete else bytes
         _digest_rows(connection, tables, sweep, parts, clock)
     except sqlite3.Error as error:
         if suggests_corruption(error):
@@ -93,22 +94,23 @@ def _block_name(table: Table, block: int) -> str:
 def count_rows(connection: sqlite3.Connection) -> int:
     """The number of rows in all tables, which is the same on every node.
 
-    Outcomes depend on it (`replog.sqlite.budget`), so it keeps the tables of cluster version 6.
+    Outcomes depend on it (`replog.sqlite.budget`), so the choice of tables must never change.
     """
-    return sum(_count(connection, each.name) for each in _definitions(connection, VERSION_6) if each.is_stored)
+    return sum(_count(connection, each.name) for each in _definitions(connection, by_module=False) if each.is_stored)
 
 
 def has_index_without_content(connection: sqlite3.Connection) -> bool:
     """Whether a full-text table stores only its index, which no digest covers."""
-    return any(each.uses(r"using '?fts[45]\b.*[(,] content =") for each in _definitions(connection, VERSION_7))
+    definitions = _definitions(connection, by_module=True)
+    return any(each.uses(r"using '?fts[45]\b.*[(,] content =") for each in definitions)
 
 
 def _count(connection: sqlite3.Connection, table: str) -> int:
     return int(connection.execute(f"SELECT count(*) FROM main.{quoted(table)}").fetchall()[0][0])  # noqa: S608 - quoted
 
 
-def _definitions(connection: sqlite3.Connection, cluster_version: int) -> list[_Definition]:
-    """The replicated objects. Before version 7, a table's name alone made it part of an index."""
+def _definitions(connection: sqlite3.Connection, *, by_module: bool) -> list[_Definition]:
+    """The replicated objects. Without `by_module`, its name alone makes a table an index's part."""
     rows = connection.execute(
         "SELECT name, tbl_name, ifnull(sql, ''), type = 'table' AND rootpage, type = 'table' AND NOT rootpage"
         " FROM main.sqlite_master WHERE name != ? ORDER BY name, type",
@@ -120,18 +122,18 @@ def _definitions(connection: sqlite3.Connection, cluster_version: int) -> list[_
         for each in objects
         if each.is_virtual
         for module, suffixes in _INDEX_SUFFIXES.items()
-        if cluster_version < VERSION_7 or each.uses(module)
+        if not by_module or each.uses(module)
         for suffix in suffixes
     }
     return [each for each in objects if each.table not in indexes]
 
 
-def survey(connection: sqlite3.Connection, parts: Parts, cluster_version: int, *, counts: bool = True) -> list[Table]:
+def survey(connection: sqlite3.Connection, parts: Parts, *, is_complete: bool, counts: bool = True) -> list[Table]:
     """Add the checksums of the schema to `parts`, and return the tables.
 
     With `counts`, which reads every page, it also finds the tables' sizes, and adds them.
     """
-    definitions, is_complete = _definitions(connection, cluster_version), cluster_version >= VERSION_7
+    definitions = _definitions(connection, by_module=is_complete)
     parts["the schema"] = _checksum((each.name, _tokens(each.sql)) for each in definitions)
     if is_complete:
         parts["the user_version"] = _checksum(connection.execute("PRAGMA main.user_version").fetchall())

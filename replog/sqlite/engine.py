@@ -24,15 +24,6 @@ from typing import Any, Final, NoReturn, TypeVar
 
 from replog.cluster_version import (
     VERSION_2,
-    VERSION_5,
-    VERSION_6,
-    VERSION_8,
-    VERSION_10,
-    VERSION_11,
-    VERSION_12,
-    VERSION_13,
-    VERSION_14,
-    VERSION_17,
 )
 from replog.sqlite.authorizer import MAY_BE_ACTION, Authorizer
 from replog.sqlite.budget import (
@@ -57,6 +48,7 @@ from replog.sqlite.recursive_statements import RecursiveStatements
 from replog.sqlite.replaced_functions import ReplacedFunctions
 from replog.sqlite.rowids import TOO_LARGE, guard_rowids, has_large_sequence, unguard_rowids
 from replog.sqlite.rows import SHIFTED_ROWS_MAX, SHIFTS_MAX, Rows, fetch
+from replog.sqlite.rules import rules_of
 from replog.sqlite.screening import PRAGMA, QUERY, Mode, Parameters, Screened, screen
 from replog.sqlite.statements import has_keyword, renames_table, split
 from replog.sqlite.stored_dates import StoredDates
@@ -129,7 +121,7 @@ class Engine:
         """The command's first statements."""
         self.tick = TICK_STEPS
         """The steps between two calls of `on_tick`."""
-        self.cluster_version = VERSION_2
+        self.cluster_version, self.rules = VERSION_2, rules_of(VERSION_2)
         self._settings = IndexSettings()
         self._statistics = Statistics()
         self._authorizer = Authorizer(connection, self, self._keys, self._settings, self._statistics)
@@ -163,9 +155,10 @@ class Engine:
         load_afresh(self._connection)  # the schema was parsed without the functions
 
     def use_rules_of(self, cluster_version: int) -> None:
-        if (self.cluster_version >= VERSION_11) != (cluster_version >= VERSION_11):
+        rules = rules_of(cluster_version)
+        if rules.guards_only_rowid_updates != self.rules.guards_only_rowid_updates:
             self.internally(unguard_rowids)
-        self.cluster_version, self.catalog = cluster_version, None
+        self.cluster_version, self.rules, self.catalog = cluster_version, rules, None
         self._schema_reloads = 0
         self.internally(self._guard_rowids)
 
@@ -215,7 +208,7 @@ class Engine:
         self.check_command()
 
     def begin_batch(self) -> None:
-        self.internally(partial(self._settings.begin_batch, reloads=self.cluster_version >= VERSION_5))
+        self.internally(partial(self._settings.begin_batch, reloads=self.rules.reloads_index_settings))
         self._is_schema_changed = self._statistics.is_changed_in_batch = False
 
     @property
@@ -253,7 +246,7 @@ class Engine:
     # -- foreign keys --
 
     def switch_keys(self, *, is_off: bool, checks_while_off: bool) -> None:
-        checks_while_off &= self.keeps_orphans
+        checks_while_off &= self.rules.keeps_orphans
         if (is_off, checks_while_off) != (self._keys.is_off, self._keys.checks_while_off):
             self._keys.checks_while_off = checks_while_off
             self.execute(f"PRAGMA foreign_keys = {int(not is_off)}")
@@ -325,7 +318,7 @@ class Engine:
         return self._rows(cursor.execute(sql, parameters))
 
     def _rows(self, cursor: sqlite3.Cursor) -> Rows:
-        is_limited = cursor.description and (self.mode == "query" or self.cluster_version >= VERSION_6)
+        is_limited = cursor.description and (self.mode == "query" or self.rules.limits_results)
         bytes_max = self.query_bytes_max if self.mode == "query" else RESULT_BYTES_MAX
         memory_bytes = self.memory_bytes / (1 if self.mode == "query" else 3)  # a dry run also encodes them
         try:
@@ -335,7 +328,7 @@ class Engine:
                 cursor.execute("")  # an active statement would block the trial's savepoint
             raise
         rows.rowcount = cursor.rowcount
-        if len(rows) > SHIFTED_ROWS_MAX and self.defers_row_removal:
+        if len(rows) > SHIFTED_ROWS_MAX and (self.mode == "query" or self.rules.defers_row_removal):
             rows._shifts_left = SHIFTS_MAX
         return rows
 
@@ -361,7 +354,7 @@ class Engine:
 
         def execute(each: Parameters, sql: str) -> int:
             # Versions of `executemany` differ on a statement with rows, and some leave it active.
-            if self.cluster_version < VERSION_8:
+            if not self.rules.ends_returning_writes:
                 return cursor.executemany(sql, [each]).rowcount
             with closing(self._connection.cursor()) as own:
                 if not statement.returns_rows:
@@ -411,17 +404,17 @@ class Engine:
             self.execute(statement)
 
     def set_clock(self, unix_seconds: float) -> None:
-        self._require_version_6("set_clock")
+        self._require_clock_and_seed("set_clock")
         self._functions.set_clock(unix_seconds)
 
     def set_seed(self, seed: bytes) -> None:
-        self._require_version_6("set_seed")
+        self._require_clock_and_seed("set_seed")
         self._functions.set_randomness(bytes(memoryview(seed)))
 
-    def _require_version_6(self, method: str) -> None:
+    def _require_clock_and_seed(self, method: str) -> None:
         if not self.mode:
             raise RefusedSQL("the database was used outside of a command or query")
-        if self.mode == "command" and self.cluster_version < VERSION_6:
+        if self.mode == "command" and not self.rules.has_clock_and_seed:
             raise RefusedSQL(f"{method} needs cluster version 6; upgrade all nodes")
 
     def allow_steps(self, steps: int) -> None:
@@ -466,7 +459,7 @@ class Engine:
             self.abort(sqlite3.OperationalError("interrupted"))
         statement = QUERY
         if self.mode == "command":
-            statement = screen(sql, self.cluster_version, is_schema=self._is_schema)
+            statement = screen(sql, self.rules, is_schema=self._is_schema)
             self.count_distinct(sql)
             if self._keys.are_hidden and (statement.is_definition or statement.is_pragma):
                 raise RefusedSQL("refused a schema change or a pragma in the parameters of this executemany")
@@ -479,14 +472,21 @@ class Engine:
         rows = self._run_statement(run, sql, parameters, statement)
         if self._authorizer.key_pragma is not None:
             apply = partial(
-                self._keys.apply_pragma, *self._authorizer.key_pragma, self.catalog, keeps_orphans=self.keeps_orphans
+                self._keys.apply_pragma,
+                *self._authorizer.key_pragma,
+                self.catalog,
+                keeps_orphans=self.rules.keeps_orphans,
             )
             self.internally(apply)
         return rows
 
     def _spares_children_of(self, table: str) -> bool:
         """SQLite would first delete the rows of the dropped table, and run `ON DELETE` actions."""
-        return self.drops_keep_children and not self._keys.is_off and self.internally(partial(is_parent, parent=table))
+        return (
+            self.rules.drops_keep_children
+            and not self._keys.is_off
+            and self.internally(partial(is_parent, parent=table))
+        )
 
     def _drop_parent(self, drop: Callable[[], Rows], table: str) -> Rows:
         """Drop a table with keys off. The command fails if it ends with rows that lack it."""
@@ -517,31 +517,15 @@ class Engine:
         return f"SELECT column1 AS optimize FROM (VALUES (NULL){values}) WHERE column1 NOT NULL"  # noqa: S608 - quoted
 
     @property
-    def keeps_orphans(self) -> bool:
-        return self.cluster_version >= VERSION_12
-
-    @property
-    def drops_keep_children(self) -> bool:
-        return self.cluster_version >= VERSION_17
-
-    @property
-    def refuses_stored_clock(self) -> bool:
-        return self.cluster_version >= VERSION_17
-
-    @property
-    def defers_row_removal(self) -> bool:
-        return self.mode == "query" or self.cluster_version >= VERSION_17
-
-    @property
     def replicates_statistics(self) -> bool:
-        return self.mode == "command" and self.cluster_version >= VERSION_14
+        return self.mode == "command" and self.rules.replicates_statistics
 
     def _prepare(self, sql: str, statement: Screened) -> None:
         self._authorizer.begin(sql, statement)
         self._may_recurse = False
-        if self.cluster_version >= VERSION_8 and self.mode == "command":
+        if self.rules.limits_values and self.mode == "command":
             catalog = self.current_catalog()
-            if self.refuses_stored_clock and not statement.is_pragma:
+            if self.rules.refuses_stored_clock and not statement.is_pragma:
                 self._guard_stored_dates(sql, catalog, is_definition=statement.is_definition)
             if self._limits_recursion and not statement.is_pragma:  # that takes effect when it is compiled
                 self._may_recurse = statement.may_recurse or catalog.may_recurse
@@ -566,7 +550,7 @@ class Engine:
         self._prepare(sql, statement)
         cursor, hidden, text = self._connection.cursor(), None, sql
         try:
-            if self.keeps_orphans and (own := statement.own_write) and self._keys.may_cascade_to(own):
+            if self.rules.keeps_orphans and (own := statement.own_write) and self._keys.may_cascade_to(own):
                 self._measure_period(sql, statement, own)
             if self._keys.is_off and self._is_hindered_by_keys(sql, statement):
                 hidden, self._keys.are_hidden = self._or_abort(partial(HiddenKeys, sql)), True
@@ -598,7 +582,7 @@ class Engine:
                 if statement.change != "ALTER" or statement.outdates_guards:
                     self.internally(self._guard_rowids)
             if statement.is_definition and self._failure is None:
-                if not statement.change and self.cluster_version >= VERSION_10:  # it may be about a trigger
+                if not statement.change and self.rules.tracks_actions_by_target:  # it may be about a trigger
                     self.internally(self._keys.find_actions)
                 self._check_definition()
             if self._settings.written and self.mode == "command" and self._failure is None:
@@ -624,7 +608,7 @@ class Engine:
         """
         keys = self._keys
         # After a reload of the schema, an outer statement would be compiled with this one's rules.
-        if self.cluster_version < VERSION_13 or self._is_nested:
+        if not self.rules.hides_keys or self._is_nested:
             return False
         if statement.change == "ALTER":  # the keys are stored unseen, so SQLite must have accepted them
             is_legacy_rename = sql.startswith(KEEPS_REFERENCES) and renames_table(sql)
@@ -665,7 +649,7 @@ class Engine:
             raise RefusedSQL("refused PRAGMA foreign_keys = OFF as the last statement: it ends with its command")
         if self._keys.is_deferred or self._probe.may_defer:
             try:
-                self.internally(partial(self._keys.check, keeps_orphans=self.keeps_orphans))
+                self.internally(partial(self._keys.check, keeps_orphans=self.rules.keeps_orphans))
             except sqlite3.IntegrityError as error:
                 if self._dropped_parent:
                     error.args = (f"{error}; {_DROP_ADVICE.format(table=self._dropped_parent)}",)
@@ -699,7 +683,7 @@ class Engine:
         raise self._failure from error
 
     def _guard_rowids(self, connection: sqlite3.Connection) -> None:
-        guard_rowids(connection, self.cluster_version)
+        guard_rowids(connection, self.rules)
 
     def internally(self, work: Callable[[sqlite3.Connection], _T]) -> _T:
         """Run statements that the authorizer would refuse the application."""

@@ -13,7 +13,7 @@ from functools import partial
 from threading import Lock, get_ident
 from typing import Any, BinaryIO, ClassVar, Final, NamedTuple, TypeVar
 
-from replog.cluster_version import VERSION_2, VERSION_17
+from replog.cluster_version import VERSION_2
 from replog.errors import LocalFailure, QueryFailed
 from replog.service.query_deadline import current_deadline, run_query
 from replog.sqlite.budget import Budget
@@ -22,6 +22,7 @@ from replog.sqlite.engine import Engine
 from replog.sqlite.failures import NoSpace, free_bytes_in
 from replog.sqlite.files import Copy, DatabaseFile
 from replog.sqlite.memory import HEAP, SpareMemory
+from replog.sqlite.rules import rules_of
 from replog.sqlite.screening import RECORD_TABLE
 from replog.sqlite.transaction import OpenTransaction
 from replog.sqlite.whole_digest import WholeDigest
@@ -357,7 +358,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         return self._submit_at_applied(partial(self._replog_commit, checkpoint)).result
 
     def _replog_commit(self, checkpoint: Checkpoint, kept_wal_bytes: int = 0) -> None:
-        stamps_schema = self._cluster_version >= VERSION_17
+        stamps_schema = rules_of(self._cluster_version).stamps_schema
         self.__open_transaction.commit(checkpoint.encode(), kept_wal_bytes, stamps_schema=stamps_schema)
 
     def needs_checkpoint(self) -> bool:

@@ -14,7 +14,6 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, Final, NoReturn, Protocol
 
-from replog.cluster_version import VERSION_6
 from replog.sqlite.authorizer import Authorizer
 from replog.sqlite.budget import BYTES_PER_STEP, Budget
 from replog.sqlite.dates import replace_date_function
@@ -30,6 +29,7 @@ from replog.sqlite.functions import (
     at_time,
     reads_clock,
 )
+from replog.sqlite.rules import Rules
 from replog.sqlite.screening import Mode
 from replog.system import sqlite_connection
 from replog.types import Entry
@@ -47,7 +47,7 @@ class Host(Protocol):
     def mode(self) -> Mode: ...
 
     @property
-    def cluster_version(self) -> int: ...
+    def rules(self) -> Rules: ...
 
     @property
     def budget(self) -> Budget: ...
@@ -116,10 +116,10 @@ class ReplacedFunctions:
     def _volatile(self, name: str, *arguments: object) -> Any:
         if name in OF_CONNECTION:
             self.refuse(f"{name}(): it changes at a restart; use RETURNING or rowcount")
-        is_new = self._host.mode == "query" or self._host.cluster_version >= VERSION_6
-        if is_new and name in CLOCK_KEYWORDS and not arguments:
+        is_available = self._host.mode == "query" or self._host.rules.has_clock_and_seed
+        if is_available and name in CLOCK_KEYWORDS and not arguments:
             return self._date_at_clock(CLOCK_KEYWORDS[name])
-        if is_new and self._random is not None and (name, len(arguments)) in (("random", 0), ("randomblob", 1)):
+        if is_available and self._random is not None and (name, len(arguments)) in (("random", 0), ("randomblob", 1)):
             stream = self._random_stream()
             return stream.blob(self._blob_size(arguments)) if arguments else stream.integer()
         if self._host.mode != "query":
@@ -142,7 +142,7 @@ class ReplacedFunctions:
     def _date_at_clock(self, name: str, *given: object) -> Any:
         arguments = at_time(self._now, name, given) if self._now else given
         if self._host.mode != "query" and reads_clock(name, arguments):
-            remedy = USE_SET_CLOCK if self._host.cluster_version >= VERSION_6 else USE_ENTRY_TIME
+            remedy = USE_SET_CLOCK if self._host.rules.has_clock_and_seed else USE_ENTRY_TIME
             self.refuse(f"{name}() of the local clock or time zone, which is not deterministic: {remedy}")
         return self.built_in(name, arguments)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import sqlite3
 from typing import Final
 
-from replog.cluster_version import VERSION_6, VERSION_11
+from replog.sqlite.rules import Rules
 
 ROWID_MAX: Final = 2**63 - 2**40
 """The largest rowid that a command may choose. The rest is left for SQLite to count up."""
@@ -26,18 +26,13 @@ _UNGUARDED: Final = r"""
 """
 
 
-def guard_rowids(connection: sqlite3.Connection, cluster_version: int) -> None:
-    """Add the triggers to each ordinary table that lacks them.
-
-    From cluster version 6 on, a table with AUTOINCREMENT counts as ordinary whatever its name.
-    From version 11 on, only an update that may set the rowid has a trigger, which would make any
-    other several times slower.
-    """
-    for (table,) in connection.execute(_UNGUARDED, [cluster_version >= VERSION_6]).fetchall():
+def guard_rowids(connection: sqlite3.Connection, rules: Rules) -> None:
+    """Add the triggers to each ordinary table that lacks them."""
+    for (table,) in connection.execute(_UNGUARDED, [rules.guards_autoincrement]).fetchall():
         rowid = rowid_of(connection, table)
         if rowid is None:
             continue
-        of = f" OF {', '.join(_rowid_aliases(connection, table))}" if cluster_version >= VERSION_11 else ""
+        of = f" OF {', '.join(_rowid_aliases(connection, table))}" if rules.guards_only_rowid_updates else ""
         for event, columns, is_changed in (("INSERT", "", "1"), ("UPDATE", of, f"new.{rowid} != old.{rowid}")):
             connection.execute(
                 f"CREATE TEMP TRIGGER {quoted(f'_replog_{event}_{table}')} BEFORE {event}{columns}"

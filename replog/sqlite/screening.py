@@ -12,10 +12,10 @@ from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import Any, Final, Literal, NamedTuple
 
-from replog.cluster_version import VERSION_6, VERSION_8, VERSION_10, VERSION_11, VERSION_14
 from replog.sqlite.failures import RefusedSQL
 from replog.sqlite.foreign_keys import REPLACES, OwnWrite
 from replog.sqlite.planner import Analysis, analysis_in
+from replog.sqlite.rules import Rules
 from replog.sqlite.statements import calls, keywords, may_recurse, target_table, write_verb, written_table
 
 RECORD_TABLE: Final = "_replog_checkpoint"
@@ -79,29 +79,29 @@ QUERY: Final = Screened()
 
 
 @lru_cache(maxsize=256)
-def screen(sql: str, cluster_version: int, *, is_schema: bool) -> Screened:
+def screen(sql: str, rules: Rules, *, is_schema: bool) -> Screened:
     """Describe a statement of a command by its text. Raises `RefusedSQL`."""
-    words, may_defer = keywords(sql), is_schema or cluster_version >= VERSION_6
-    if cluster_version >= VERSION_6:
+    words, may_defer = keywords(sql), is_schema or rules.allows_deferred_keys
+    if rules.classifies_statements:
         words = words.replace("\ufeff", " ")  # as SQLite reads it
     for pattern, reason in _KEYWORDS:
         if not (may_defer and pattern == _DEFERRED) and re.search(pattern, words, re.IGNORECASE):
             raise RefusedSQL(f"refused {reason}")
     found = re.match(r"[\s;]*(?:CREATE\s+)?(CREATE|VIRTUAL|ALTER|DROP)\s+TABLE\b", words, re.IGNORECASE)
     change = found[1].upper() if found else ""
-    if cluster_version < VERSION_6:
+    if not rules.classifies_statements:
         return Screened(change)
     if change and re.match(rf"(?is)(?>.*?\bREFERENCES\b).*\b{RECORD_TABLE}\b", sql):
         raise RefusedSQL(f"refused a reference to {RECORD_TABLE}: it would block checkpoints")
-    if change and cluster_version >= VERSION_8 and calls(sql, "fts3_tokenizer"):
+    if change and rules.refuses_tokenizer and calls(sql, "fts3_tokenizer"):
         raise RefusedSQL(f"refused {TOKENIZER}")  # the authorizer misses some definitions of columns
-    if cluster_version >= VERSION_14 and (analysis := analysis_in(sql)):
+    if rules.replicates_statistics and (analysis := analysis_in(sql)):
         return Screened(is_pragma=True, analysis=analysis)
-    target = target_table(sql) if cluster_version >= VERSION_10 else ""
+    target = target_table(sql) if rules.tracks_actions_by_target else ""
     if write := write_verb(words):
         is_uncounted = not re.match(r"(?i)[ \t\n]*(?:INSERT|REPLACE|UPDATE|DELETE)", sql)
         is_upsert = "CONFLICT" in words.upper()
-        returns_rows = cluster_version >= VERSION_8 and bool(re.search(r"(?i)\bRETURNING\b", words))
+        returns_rows = rules.ends_returning_writes and bool(re.search(r"(?i)\bRETURNING\b", words))
         return Screened(
             write=write,
             is_upsert=is_upsert,
@@ -109,7 +109,7 @@ def screen(sql: str, cluster_version: int, *, is_schema: bool) -> Screened:
             may_recurse=may_recurse(sql),
             returns_rows=returns_rows,
             target=target,
-            own_write=_own_write(sql, words, write) if cluster_version >= VERSION_11 else None,
+            own_write=_own_write(sql, words, write) if rules.turns_actions_off else None,
         )
     return Screened(
         change,
@@ -118,7 +118,7 @@ def screen(sql: str, cluster_version: int, *, is_schema: bool) -> Screened:
         is_pragma=bool(re.match(PRAGMA, words, re.IGNORECASE)),
         may_recurse=may_recurse(sql),
         target=target,
-        adds_column=change == "ALTER" and cluster_version >= VERSION_11 and bool(re.match(_ADDS_COLUMN, sql)),
+        adds_column=change == "ALTER" and rules.guards_only_rowid_updates and bool(re.match(_ADDS_COLUMN, sql)),
     )
 
 

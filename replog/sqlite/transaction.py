@@ -26,7 +26,6 @@ from traceback import clear_frames
 from typing import Final, NamedTuple, TypeVar
 from zlib import crc32
 
-from replog.cluster_version import VERSION_5, VERSION_6
 from replog.errors import ApplicationOutdated, DiskFull, LocalFailure, QueryFailed
 from replog.sqlite.budget import STEPS_MAX, Budget
 from replog.sqlite.engine import Engine
@@ -40,6 +39,7 @@ from replog.sqlite.failures import (
 )
 from replog.sqlite.files import DatabaseFile
 from replog.sqlite.memory import OUT_OF_MEMORY
+from replog.sqlite.rules import rules_of
 from replog.sqlite.space import is_full
 from replog.types import CommandError, Entry
 
@@ -135,8 +135,8 @@ class OpenTransaction:
 
     def apply(self, entries: Sequence[Entry], cluster_version: int) -> list[bytes | CommandError]:
         """Run a batch of commands, which `undo` can take back. Raises `NoSpace`."""
-        began, batch = time.monotonic(), self._begin_batch(cluster_version)
-        allowed = STEPS_MAX if cluster_version >= VERSION_6 else math.inf
+        began, batch, rules = time.monotonic(), self._begin_batch(cluster_version), rules_of(cluster_version)
+        allowed = STEPS_MAX if rules.limits_steps else math.inf
         results: list[bytes | CommandError] = []
         for entry in entries:
             try:
@@ -144,7 +144,7 @@ class OpenTransaction:
             except LocalFailure:
                 raise
             except BaseException as error:
-                is_outdated = isinstance(error, ApplicationOutdated) and cluster_version >= VERSION_5
+                is_outdated = isinstance(error, ApplicationOutdated) and rules.stops_outdated_application
                 if is_outdated or isinstance(error, NoSpace):
                     self._batch_seconds = time.monotonic() - began
                     self.undo()  # the node counts none of the batch as applied

@@ -14,7 +14,6 @@ from zlib import crc32
 
 import msgspec
 
-from replog.cluster_version import VERSION_7
 from replog.sqlite.digest import Table, has_index_without_content, survey
 from replog.sqlite.failures import suggests_corruption
 from replog.statemachine.digests import Parts
@@ -55,7 +54,7 @@ class WholeDigest:
                 if has_index_without_content(connection):
                     return True
                 surveyed = Parts()
-                self._tables = survey(connection, surveyed, VERSION_7, counts=False)[::-1]
+                self._tables = survey(connection, surveyed, is_complete=True, counts=False)[::-1]
                 self.parts["the schema"] = crc32(_encode(list(surveyed.items())))
             while self._tables:
                 self._read_table(connection, ends)
