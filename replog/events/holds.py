@@ -16,6 +16,7 @@ from replog.events.ledger import Ledger
 from replog.events.pools import Loss, Output, Pools
 from replog.events.protocol import Refusal
 from replog.events.removals import Removals
+from replog.events.rules import Rules
 from replog.events.setbacks import Setbacks
 from replog.events.streams import Deletion
 from replog.events.values import ConsumerInfo
@@ -53,7 +54,7 @@ class Holds:
 
     # -- both kinds of consumer -------------------------------------------------------------------
 
-    def claim(self, claim: protocol.Claim, time: int, *, is_15: bool) -> int | None:
+    def claim(self, claim: protocol.Claim, time: int, rules: Rules) -> int | None:
         name, consumer = claim.consumer, self._consumers.get(claim.consumer)
         prefix, is_shared = (claim.prefix, claim.is_shared) if isinstance(claim, protocol.Join) else ("", False)
         created = f"with which consumer {name!r} was created"
@@ -76,7 +77,7 @@ class Holds:
         elif consumer.holder not in (None, claim.holder):
             return None
         elif consumer.follows_oldest:
-            if is_15 and name not in self.pools.by_name and (missed := self._missed(consumer)):
+            if rules.tracks_setbacks and name not in self.pools.by_name and (missed := self._missed(consumer)):
                 self._ledger.extension().setbacks.setdefault(name, Setbacks()).expired += missed
             consumer.move_to(self._ledger.start(consumer.stream))
         if is_shared:
@@ -84,7 +85,7 @@ class Holds:
         else:
             consumer.holder, consumer.ttl_ms = claim.holder, claim.ttl_ms
             self._extend(consumer, time)
-            if is_15 and prefix and 1 < self._head.oldest.position == consumer.committed + 1:
+            if rules.tracks_setbacks and prefix and 1 < self._head.oldest.position == consumer.committed + 1:
                 # In a log that is at its limit, that position is gone before the holder reads it.
                 return self._backlogs.first(name, consumer.committed + 1, self._head.last_position + 1)
         return consumer.committed + 1
@@ -152,20 +153,20 @@ class Holds:
         self._deleted = {each: self._deleted[each] for each in self._head.consumed_streams()}
         return consumer is not None
 
-    def delete_stream(self, command: protocol.DeleteStream, *, is_15: bool) -> bool:
+    def delete_stream(self, command: protocol.DeleteStream, rules: Rules) -> bool:
         """Delete records, and take them from the consumers. A loss stays counted."""
         stream, pools = command.stream, self.pools
-        losses = pools.losses_in(stream) if is_15 else {}
+        losses = pools.losses_in(stream) if rules.tracks_setbacks else {}
         deletion = self._ledger.delete(stream, command.before_version, command.expected_version)
         if deletion is not None:
             if stream in self._deleted:
                 self._deleted[stream] = deletion.version
-            pools.stream_deleted(stream, deletion, is_15=is_15)
+            pools.stream_deleted(stream, deletion, rules)
             self._backlogs.stream_deleted(stream, deletion.before)
-        elif command.before_version is None and is_15:
+        elif command.before_version is None and rules.tracks_setbacks:
             # A forgotten stream has nothing to hide, but a dead letter could bring a record back.
             newest = self._ledger.newest(stream)
-            pools.stream_deleted(stream, Deletion(self._head.last_position + 1, newest, newest), is_15=is_15)
+            pools.stream_deleted(stream, Deletion(self._head.last_position + 1, newest, newest), rules)
         if any(losses.values()):
             pools.keep_losses(losses, pools.losses_in(stream))
         return deletion is not None

@@ -195,13 +195,13 @@ class Pool:
 
     # -- attempts ---------------------------------------------------------------------------------
 
-    def take(self, holder: int, ticket: int, deadline: int, *, is_16: bool) -> Lane | None:
+    def take(self, holder: int, ticket: int, deadline: int, *, notes_former_holder: bool) -> Lane | None:
         """Give the oldest free record to a worker, and return its lane."""
         if (key := self.lane_of(holder, ticket)) is None:
             if (key := self.first_free) is None:
                 return None
             lane = self.lanes[key]
-            if lane.holder is not None and is_16:
+            if lane.holder is not None and notes_former_holder:
                 self.former_holders.add(lane.numbers[0], lane.holder)
             self._release(lane)
             lane.holder, lane.ticket, lane.attempts = holder, ticket, lane.attempts + 1

@@ -25,6 +25,7 @@ from replog.events.pages import RECORD
 from replog.events.pool import Lane, Pool, PoolState
 from replog.events.protocol import CONSUMER_HEADER, DEAD_LETTERS_HEADER, Refusal
 from replog.events.removals import Removals
+from replog.events.rules import Rules
 from replog.events.setbacks import Endings, Letter, Setbacks
 from replog.events.streams import NO_DELETION, Deletion, key_of
 
@@ -47,7 +48,7 @@ class Loss(NamedTuple):
 
 
 class Pools:
-    """The shared consumers of one `Ledger`. `is_15` and `is_16` select a version's rules."""
+    """The shared consumers of one `Ledger`."""
 
     def __init__(self, ledger: Ledger, removals: Removals) -> None:
         self._removals = removals
@@ -128,10 +129,10 @@ class Pools:
             self._removals.touch(name)
             self.by_name[name].setbacks.expired += count
 
-    def stream_deleted(self, stream: str, deletion: Deletion, *, is_15: bool) -> None:
+    def stream_deleted(self, stream: str, deletion: Deletion, rules: Rules) -> None:
         """The stream may have records of a pool, or its dead letters."""
         key, oldest = key_of(stream), self._head.oldest.position
-        if is_15 and self.by_name and self._ledger.start(stream) > deletion.version + 1:
+        if rules.tracks_setbacks and self.by_name and self._ledger.start(stream) > deletion.version + 1:
             # The truncation ends among the expired records, and `before` is merely the first
             # retained one. No position is known to be deleted, since the versions have expired too.
             deletion = deletion._replace(before=0)
@@ -144,7 +145,7 @@ class Pools:
         for name, pool in self.by_name.items():
             first_kept, setbacks = _first_kept(self._consumers[name], deletion), pool.setbacks
             pool.drop(key, first_kept.__gt__)
-            if is_15 and self._consumers[name].stream == stream:  # the log may forget the deletion
+            if rules.tracks_setbacks and self._consumers[name].stream == stream:  # the log may forget the deletion
                 pool.state.next_number = max(pool.state.next_number, first_kept)
             expired_letters = setbacks.count_before(oldest)  # the next `advance` would count them
             setbacks.drop_letters(is_gone := partial(is_deleted, first_kept), key)
@@ -156,10 +157,10 @@ class Pools:
         if deletion.version == deletion.newest:
             self._ledger.extension().letter_streams.pop(stream, None)
 
-    def expire(self, time: int, *, is_15: bool) -> None:
+    def expire(self, time: int, rules: Rules) -> None:
         if self.deadlines and min(self.deadlines.values()) <= time:
             for name in [name for name, deadline in self.deadlines.items() if deadline <= time]:
-                self.by_name[name].expire(time, notes_failures=is_15)
+                self.by_name[name].expire(time, notes_failures=rules.tracks_setbacks)
                 self._note_change(name)
 
     # -- retention --------------------------------------------------------------------------------
@@ -197,12 +198,12 @@ class Pools:
 
     # -- offers -----------------------------------------------------------------------------------
 
-    def offer(self, source: protocol.Source, *, is_15: bool) -> protocol.Offer | bool:
+    def offer(self, source: protocol.Source, rules: Rules) -> protocol.Offer | bool:
         """Answer `GetOffer`."""
         consumer, pool = self._shared(source)
         if not pool.wants_records:
             return pool.has_free_lane
-        skips_gaps = _skips_gaps(consumer, pool) if is_15 else consumer.follows_oldest
+        skips_gaps = _skips_gaps(consumer, pool) if rules.tracks_setbacks else consumer.follows_oldest
         start = following = max(pool.state.next_number, self._ledger.start(source.stream) if skips_gaps else 0)
         scan = protocol.Scan(source.stream, start, None, False, OFFER_RECORDS, None, source.prefix)
         for _ in range(_OFFER_PAGES_MAX):  # passing other streams costs a command for each offer
@@ -220,14 +221,14 @@ class Pools:
                 records.append((record.version if source.stream else record.position, key_of(record.stream)))
         return protocol.Offer(start, following, self._head.anchor_at(self._head.last_position), records)
 
-    def _accept(self, offer: protocol.Offer, consumer: ConsumerState, pool: Pool, *, is_15: bool) -> None:
+    def _accept(self, offer: protocol.Offer, consumer: ConsumerState, pool: Pool, rules: Rules) -> None:
         """The offer is outdated if another worker was first, or the log was restored meanwhile."""
         state = pool.state
         if offer.start <= state.next_number < offer.end and self._head.has(offer.anchor) and pool.wants_records:
             deletions = self._ledger.store.view.deletions_by_key({key for _, key in offer.records})
             for number, key in offer.records:
                 if number >= max(state.next_number, _first_kept(consumer, deletions.get(key, NO_DELETION))):
-                    if not is_15:
+                    if not rules.tracks_setbacks:
                         pool.add(key, number)
                     elif number < offer.end:  # whatever a client sends, no number is queued twice
                         pool.add(key, number)
@@ -236,17 +237,19 @@ class Pools:
 
     # -- attempts ---------------------------------------------------------------------------------
 
-    def take(self, take: protocol.Take, time: int, *, is_15: bool, is_16: bool) -> protocol.Delivery | int | None:
+    def take(self, take: protocol.Take, time: int, rules: Rules) -> protocol.Delivery | int | None:
         (consumer, pool), head = self._shared(take.source), self._head
         self._removals.touch(take.source.consumer)
         try:
-            if is_15:
+            if rules.tracks_setbacks:
                 self._pass_expired(take, consumer, pool)
             else:
-                self._check_retention_before_15(consumer, pool)
+                self._check_retention_without_setbacks(consumer, pool)
             if take.offer is not None:
-                self._accept(take.offer, consumer, pool, is_15=is_15)
-            lane = pool.take(take.holder, take.ticket, time + take.ttl_ms, is_16=is_16)
+                self._accept(take.offer, consumer, pool, rules)
+            lane = pool.take(
+                take.holder, take.ticket, time + take.ttl_ms, notes_former_holder=rules.notes_former_holders
+            )
         finally:
             self._note_change(take.source.consumer)
         if lane is None:
@@ -271,7 +274,7 @@ class Pools:
             expired=pool.setbacks.expired,
         )
 
-    def _check_retention_before_15(self, consumer: ConsumerState, pool: Pool) -> None:
+    def _check_retention_without_setbacks(self, consumer: ConsumerState, pool: Pool) -> None:
         if consumer.follows_oldest:
             oldest = self._ledger.start(consumer.stream)
             pool.state.next_number = max(pool.state.next_number, oldest)
@@ -323,11 +326,11 @@ class Pools:
             pool.retry(retry.holder, retry.ticket, time + retry.delay_ms if retry.delay_ms else None)
             self._note_change(retry.consumer)
 
-    def leave(self, leave: protocol.Leave, *, is_15: bool) -> None:
+    def leave(self, leave: protocol.Leave, rules: Rules) -> None:
         if (pool := self.by_name.get(leave.consumer)) is not None:
             if isinstance(leave, protocol.Stop):
                 pool.note_stop(leave.holder, leave.unused_ticket)
-            elif is_15 and leave.has_failed:
+            elif rules.tracks_setbacks and leave.has_failed:
                 pool.note_failure(leave.holder, leave.unused_ticket)
             pool.leave(leave.holder, leave.unused_ticket, has_failed=leave.has_failed)
             self._note_change(leave.consumer)

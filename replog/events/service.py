@@ -24,6 +24,7 @@ from replog.events.on_node import EventsOnNode
 from replog.events.pool import Pool
 from replog.events.pools import Loss
 from replog.events.protocol import QUERIES, Refusal, encode, unpack
+from replog.events.rules import Rules, rules_of
 from replog.events.segments import Place
 from replog.events.store import Store
 from replog.events.values import ConsumerInfo, LogInfo
@@ -43,12 +44,6 @@ from replog.statemachine.kinds import HasTraits, MachineKind, Traits
 from replog.types import CommandError, Entry, EntryKind
 
 _STREAMS_PER_PAGE: Final = 1000
-_VERSION_14: Final = 14
-"""The cluster version that has added the files' hashes, and the commands of the `Extension`."""
-_VERSION_15: Final = 15
-"""The cluster version that has added the `Setbacks` of shared consumers, and their commands."""
-_VERSION_16: Final = 16
-"""The cluster version that has added `FormerHolders`, and the view and the end of backoffs."""
 
 
 @HasServices.register  # as a base, it would conflict with a subclass that lists the mixin first
@@ -65,7 +60,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
         self._head = Head()
         self._cluster_version = 0
         self._opened: Store | None = None
-        self._commands = protocol.COMMANDS_BEFORE_14
+        self._rules = rules_of(0)
         self._is_loaded = False
         self._waiters = Waiters()
         self._failure: LocalFailure | None = None
@@ -79,19 +74,14 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
 
     def set_cluster_version(self, version: int) -> None:
         """Select the rules for the following entries."""
-        self._cluster_version, self._waiters.is_15 = version, version >= _VERSION_15
-        if version < _VERSION_14:
-            self._commands = protocol.COMMANDS_BEFORE_14
-        elif version < _VERSION_15:
-            self._commands = protocol.COMMANDS_BEFORE_15
-        else:
-            self._commands = protocol.COMMANDS_BEFORE_16 if version < _VERSION_16 else protocol.COMMANDS
+        self._cluster_version = version
+        self._rules = self._waiters.rules = rules_of(version)
         if self._opened is not None:
-            self._opened.keeps_hashes = version >= _VERSION_14
+            self._opened.keeps_hashes = self._rules.keeps_hashes
 
     def apply(self, entry: Entry) -> bytes:
         """Apply a command of `replog.events.protocol`."""
-        return self._execute(unpack(self._commands, entry.payload), entry)
+        return self._execute(unpack(self._rules.commands, entry.payload), entry)
 
     def apply_batch(
         self, first_index: int, term: int, time: int, payloads: Sequence[bytes]
@@ -106,7 +96,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
         ledger, batch = self._ledger, Batch()
         for payload in payloads:
             try:
-                command = unpack(self._commands, payload)
+                command = unpack(self._rules.commands, payload)
             except ValueError as error:
                 results.append(CommandError.of(error))
                 continue
@@ -128,26 +118,26 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
         return results
 
     def _execute(self, command: protocol.Command, entry: Entry) -> bytes:
-        ledger, holds, pools, is_15 = self._ledger, self._holds, self._holds.pools, self._cluster_version >= _VERSION_15
+        ledger, holds, pools, rules = self._ledger, self._holds, self._holds.pools, self._rules
         result: object = None
         try:
             match command:
                 case protocol.Append() | protocol.AppendFull():
                     result = self._append(command, entry)
                 case protocol.Claim():
-                    result = holds.claim(command, entry.time, is_15=is_15)
+                    result = holds.claim(command, entry.time, rules)
                 case protocol.Renew():
                     result = holds.renew(command, entry.time)
                 case protocol.Release():
                     holds.release(command)
                 case protocol.Take():
-                    result = pools.take(command, entry.time, is_15=is_15, is_16=self._cluster_version >= _VERSION_16)
+                    result = pools.take(command, entry.time, rules)
                 case protocol.Extend():
                     result = pools.extend(command, entry.time)
                 case protocol.Retry():
                     pools.retry(command, entry.time)
                 case protocol.Leave():
-                    pools.leave(command, is_15=is_15)
+                    pools.leave(command, rules)
                 case protocol.SettleLetters():
                     result = pools.settle(command)
                 case protocol.EndBackoffs():
@@ -155,7 +145,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
                 case protocol.DeleteConsumer():
                     result = holds.delete(command.consumer)
                 case protocol.ResetConsumer():
-                    result = holds.reset(command, may_follow_oldest=self._cluster_version >= _VERSION_14)
+                    result = holds.reset(command, may_follow_oldest=rules.may_follow_oldest)
                 case protocol.AcceptLoss():
                     result = holds.accept_loss(command.consumer)
                 case protocol.DeleteStream():
@@ -177,7 +167,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
             self._holds.check_commit(command.commit, command.records)
         result = self._ledger.accept(command, batch := Batch())
         if command.commit is not None:
-            self._holds.commit(command.commit, batch.records if self._cluster_version >= _VERSION_15 else ())
+            self._holds.commit(command.commit, batch.records if self._rules.tracks_setbacks else ())
         if batch.records:
             if isinstance(command, protocol.AppendFull):
                 self._ledger.extension()
@@ -187,7 +177,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
 
     def _delete(self, command: protocol.DeleteStream) -> bool:
         """A whole stream takes its dead letters along, since they are copies of its records."""
-        is_deleted = self._holds.delete_stream(command, is_15=self._cluster_version >= _VERSION_15)
+        is_deleted = self._holds.delete_stream(command, self._rules)
         if command.before_version is None:
             for name in self._ledger.extension().ever_shared:
                 if self._ledger.newest(copies := protocol.dead_letters_of(name, command.stream)):
@@ -208,7 +198,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
         A holder may be ahead of the restored position. Its next commit would cover the records in
         between, whose output was undone.
         """
-        if self._cluster_version >= _VERSION_14:
+        if self._rules.voids_holds_after_recovery:
             self._holds.void()
 
     # -- time -------------------------------------------------------------------------------------
@@ -220,7 +210,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
     def advance(self, time: int) -> None:
         """Expire the holds of consumers, old records, and the streams that have none left."""
         self._holds.expire(time)
-        self._holds.pools.expire(time, is_15=self._cluster_version >= _VERSION_15)
+        self._holds.pools.expire(time, self._rules)
         self._ledger.remove_old(time)
         self._holds.pools.drop_expired_letters()
         self._ledger.forget_streams()
@@ -257,11 +247,11 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
                 return self._holds.is_free(name)
             case protocol.ListConsumers():
                 consumers = self._holds.describe(self._replog_survey(is_complete=True))
-                return [_without_unused_fields(each, self._cluster_version) for each in consumers]
+                return [_without_unused_fields(each, self._rules) for each in consumers]
             case protocol.ListBackoffs():
                 return self._holds.pools.backoffs(query)
             case protocol.GetOffer(source):
-                offer = self._holds.pools.offer(source, is_15=self._cluster_version >= _VERSION_15)
+                offer = self._holds.pools.offer(source, self._rules)
                 return offer if self._waiters.may_answer(source, offer) else False
             case protocol.GetClusterVersion():
                 return self._cluster_version
@@ -329,14 +319,10 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
 
     def _replog_survey(self, *, is_complete: bool = False) -> Mapping[str, Loss]:
         """See `Holds.survey`. The node asks for its warnings, and so for this, before a scrape."""
-        return (
-            self._holds.survey(is_complete=is_complete)
-            if self._is_loaded and self._cluster_version >= _VERSION_15
-            else {}
-        )
+        return self._holds.survey(is_complete=is_complete) if self._is_loaded and self._rules.tracks_setbacks else {}
 
     def _before_removal(self, end: int) -> None:
-        if self._cluster_version >= _VERSION_15:
+        if self._rules.tracks_setbacks:
             self._holds.removals.before_removal(end)
 
     def _current_head(self) -> Head:
@@ -366,7 +352,7 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
     def open(self, directory: str) -> bytes | None:
         """Load the last checkpoint. This reads no records."""
         self._opened = Store(directory)
-        self._opened.keeps_hashes = self._cluster_version >= _VERSION_14
+        self._opened.keeps_hashes = self._rules.keeps_hashes
         record, head = self._store.open() or (None, Head())
         self._adopt(head)
         return record
@@ -436,8 +422,8 @@ class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallCloc
             self._opened.close()
 
 
-def _without_unused_fields(info: ConsumerInfo, cluster_version: int) -> tuple[object, ...]:
+def _without_unused_fields(info: ConsumerInfo, rules: Rules) -> tuple[object, ...]:
     """Give the response of the earliest release that can express it."""
-    if info.in_backoff and cluster_version >= _VERSION_16:
+    if info.in_backoff and rules.lists_backoffs:
         return astuple(info)
     return astuple(info)[: 9 if info.expired or info.dead_letters else 7 if info.prefix or info.is_shared else 5]

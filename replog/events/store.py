@@ -81,7 +81,7 @@ class Store:
         self._connections: list[Index] = []
         self._frozen_views = weakref.WeakSet[FrozenView]()
         self.keeps_hashes = False
-        """From cluster version 14 on, the checkpoint has the hash of each file."""
+        """See `replog.events.rules.Rules.keeps_hashes`."""
         self.files: tuple[StateFile, ...] = ()
         self.index_bytes = 0
         self._has_unhashed = False

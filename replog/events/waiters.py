@@ -22,6 +22,7 @@ from replog.events.ledger import Ledger
 from replog.events.pages import PAGE_BYTES
 from replog.events.pools import Pools
 from replog.events.protocol import Offer, Refusal, Source
+from replog.events.rules import rules_of
 from replog.service.built_in import GroupedCondition
 from replog.service.leases.idle_workers import OFFER_SECONDS, IdleWorkers
 
@@ -85,8 +86,8 @@ class Waiters:
 
     state: tuple[Ledger, Pools]
     """A restore replaces it, possibly in another thread."""
-    is_15 = False
-    """Whether the rules of cluster version 15 are in force."""
+    rules = rules_of(0)
+    """The service keeps them current."""
 
     def __init__(self) -> None:
         self._readers = _Interests[asyncio.Future[Any]]()
@@ -161,7 +162,7 @@ class Waiters:
         """Identify up to `count` things that each need a `Take`."""
         pools = self.state[1]
         try:
-            offer = pools.offer(source, is_15=self.is_15)
+            offer = pools.offer(source, self.rules)
         except Refusal:  # every worker must learn of it
             return [object() for _ in range(count)]
         pool = pools.by_name[source.consumer]

@@ -13,6 +13,7 @@ from replog.events.backlogs import Backlogs
 from replog.events.holds import Holds
 from replog.events.pools import Pools
 from replog.events.removals import Removals
+from replog.events.rules import rules_of
 from replog.testing.shell import VirtualCluster, run
 from tests.unit.events.support import shrink
 
@@ -242,7 +243,7 @@ def a_deletion_clears_the_losses_of_its_stream(monkeypatch):
 
 def a_truncation_deletes_all_expired_records(monkeypatch):
     stream_deleted = Pools.stream_deleted
-    monkeypatch.setattr(Pools, "stream_deleted", lambda *given, **_: stream_deleted(*given, is_15=False))
+    monkeypatch.setattr(Pools, "stream_deleted", lambda *given: stream_deleted(*given[:-1], rules_of(14)))
 
 
 def deleted_records_stay_in_the_cache(monkeypatch):
@@ -256,9 +257,9 @@ def an_idle_consumer_is_carried_over_its_new_records(monkeypatch):
 def a_consumer_that_was_reset_skips_records_without_counting_them(monkeypatch):
     claim = Holds.claim
 
-    def forgetting(self, command, time, *, is_15):
+    def forgetting(self, command, time, rules):
         is_reset = command.consumer in self._consumers and self._consumers[command.consumer].follows_oldest
-        return claim(self, command, time, is_15=is_15 and not is_reset)
+        return claim(self, command, time, rules_of(14) if is_reset else rules)
 
     monkeypatch.setattr(Holds, "claim", forgetting)
 
