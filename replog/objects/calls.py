@@ -27,7 +27,7 @@ from typing import Any, Final, Union
 
 import msgspec
 
-from replog.cluster_version import NEWEST_VERSION, VERSION_17
+from replog.cluster_version import NEWEST_VERSION
 from replog.errors import QueryFailed, WrongClass
 from replog.objects.converted_results import ConvertedResults
 from replog.objects.deferred_annotations import signature_of
@@ -50,6 +50,7 @@ from replog.objects.encoding.shapes import RECORDS, Command
 from replog.objects.encoding.values import UNENCODABLE, ValueCodec, decode_extension, describe
 from replog.objects.exceptions import exception_of
 from replog.objects.replicated import NEEDS_VERSION_4, RENEWS, Exported, Replicated, exported
+from replog.objects.rules import rules_of
 from replog.validation.arguments import WrongArgument
 
 encode: Final = msgspec.msgpack.Encoder().encode
@@ -151,10 +152,10 @@ class ObjectMethod:
     def result_encoder(self, call_type: type[msgspec.Struct], cluster_version: int) -> Callable[[Any], bytes]:
         if call_type is not self.exact_arguments:
             return self._encode_plain_result
-        if self.kind == "query" or cluster_version >= VERSION_17:
+        if self.kind == "query" or (rules := rules_of(cluster_version)).keeps_values_exact:
             return self._encode_result
         if cluster_version not in self._converted_results:
-            made = ConvertedResults(self._result, self._encode_plain_result, cluster_version)
+            made = ConvertedResults(self._result, self._encode_plain_result, rules)
             self._converted_results[cluster_version] = made
         return self._converted_results[cluster_version].encode
 
@@ -228,7 +229,8 @@ class ObjectMethod:
         """Decode each argument with its codec. Raises `msgspec.DecodeError`."""
         if len(arguments) != len(self.codecs):
             raise msgspec.ValidationError(f"Expected {len(self.codecs)} arguments, got {len(arguments)}")
-        codecs = self.codecs if self.kind == "query" or cluster_version >= VERSION_17 else self._logged_codecs
+        is_exact = self.kind == "query" or rules_of(cluster_version).keeps_values_exact
+        codecs = self.codecs if is_exact else self._logged_codecs
         values = [codec.decode(each) for codec, each in zip(codecs, arguments, strict=True)]
         return (self.exact_arguments if exact else self.arguments)(*values)
 

@@ -11,20 +11,20 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from replog.cluster_version import VERSION_5, VERSION_15
 from replog.objects.encoding.canonical import with_sorted_sets
 from replog.objects.encoding.converters import Mismatch
 from replog.objects.encoding.values import UNENCODABLE, ValueCodec
+from replog.objects.rules import Rules
 
 
 class ConvertedResults:
     """Encodes the results of one command under one of those cluster versions."""
 
-    def __init__(self, codec: ValueCodec, encode_plain: Callable[[Any], bytes], cluster_version: int) -> None:
+    def __init__(self, codec: ValueCodec, encode_plain: Callable[[Any], bytes], rules: Rules) -> None:
         """`encode_plain` is msgspec's encoding, which a plain call of the command uses."""
-        self._codec = codec.lenient().for_loading() if cluster_version >= VERSION_15 else codec.lenient()
+        self._codec = codec.lenient().for_loading() if rules.loads_values_as_stored else codec.lenient()
         self._encode_plain = encode_plain
-        self._converts = codec.is_native and cluster_version >= VERSION_5
+        self._converts = codec.is_native and rules.converts_native_results
 
     def encode(self, value: Any) -> bytes:
         """Raises like `ValueCodec.encode` if the caller could not decode the converted value."""

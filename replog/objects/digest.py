@@ -22,7 +22,6 @@ from zlib import crc32
 
 import msgspec
 
-from replog.cluster_version import VERSION_7, VERSION_14
 from replog.objects.encoding import tags
 from replog.objects.encoding.conversion import within
 from replog.objects.encoding.mistyped import AttributeCodec, has_mistyped_object
@@ -241,10 +240,10 @@ class _DigestPlan(NamedTuple):
     record: RecordedState
     generation: Generation
     defaulting: frozenset[str]
-    is_version_6: bool
+    is_partial: bool
 
 
-def _plan(record: RecordedState, generation: Generation, defaulting: frozenset[str], is_version_6: bool) -> _DigestPlan:
+def _plan(record: RecordedState, generation: Generation, defaulting: frozenset[str], is_partial: bool) -> _DigestPlan:
     state = generation.schema.state
     lost = [each.path for each in differences(record.state, state, "") if each.kind == "removed"]
     # An attribute without an agreed initial value differs between the members by design.
@@ -253,10 +252,10 @@ def _plan(record: RecordedState, generation: Generation, defaulting: frozenset[s
     for name, shape in field_shapes(record.state).items():
         if name in compared:
             has_defaultdict = current_name(state, name) in defaulting
-            layout = (_Version6Layout if is_version_6 else Layout)([shape])
-            layout.skips_empty = is_version_6 and has_defaultdict
+            layout = (_Version6Layout if is_partial else Layout)([shape])
+            layout.skips_empty = is_partial and has_defaultdict
             layouts[name] = name + _DEFAULTDICT * has_defaultdict, layout
-    return _DigestPlan(layouts, record, generation, defaulting, is_version_6)
+    return _DigestPlan(layouts, record, generation, defaulting, is_partial)
 
 
 def _held_attributes(lineage: ObjectLineage, versions: Versions) -> list[str]:
@@ -303,7 +302,7 @@ class Digests:
         found, strict = Parts(), Parts()
         while captured:
             name, raw, layout = captured.pop(0)
-            if versions.cluster_version >= VERSION_14 and not layout.declares_sets and not name.endswith(_DEFAULTDICT):
+            if versions.rules.has_strict_digest and not layout.declares_sets and not name.endswith(_DEFAULTDICT):
                 strict[name] = crc32(raw)
             steps = _normal_in_steps(raw, layout)
             del raw
@@ -320,15 +319,15 @@ class Digests:
         if stored is None or stored.state is None:
             return  # its values are provisional, or members may know no schemas
         record = versions.recorded[stored.name]
-        is_version_6 = versions.cluster_version < VERSION_7
-        basis = active, frozenset(active.hosted.state.with_defaultdicts()), is_version_6
+        is_partial = not versions.rules.has_complete_digest
+        basis = active, frozenset(active.hosted.state.with_defaultdicts()), is_partial
         plan = self._plans.get(stored.name)
         if plan is None or plan.record is not record or plan[2:] != basis:
             plan = self._plans[stored.name] = _plan(record, *basis)
         try:
             attributes = active.downgraded(encoded or active.hosted.state.encode(active.hosted.instance), stored.state)
         except Exception:  # noqa: BLE001 - encoding may call the application; a snapshot reports it
-            attributes = {} if is_version_6 else _one_by_one(active, stored.state)
+            attributes = {} if is_partial else _one_by_one(active, stored.state)
         for name, (part, layout) in plan.layouts.items():
             if name in attributes:
                 # A corrected annotation may encode the value differently, without a divergence.

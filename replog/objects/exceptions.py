@@ -25,12 +25,13 @@ from typing import Any, Final
 import msgspec
 from msgspec import Raw
 
-from replog.cluster_version import NEWEST_VERSION, VERSION_14
+from replog.cluster_version import NEWEST_VERSION
 from replog.errors import CommandFailed, QueryFailed, ReplogError, UnknownCall, UpgradePending, WrongClass
 from replog.objects import validation_errors
 from replog.objects.code_search import is_application
 from replog.objects.encoding.records import cached_per_class, field_names
 from replog.objects.encoding.values import ValueCodec
+from replog.objects.rules import rules_of
 from replog.text.escaping import readable
 
 Scope = Mapping[str, Any]
@@ -83,7 +84,7 @@ def with_details(error: BaseException, scope: Scope, cluster_version: int = NEWE
     details = _Exception(_class_of(type(error), scope), omitted=["arguments", "attributes"])
     with suppress(Exception):  # the application's exception may fail in many ways
         details = _pack_exception(error, scope, text)
-        if cluster_version >= VERSION_14 and validation_errors.is_validation_error(type(error)):
+        if rules_of(cluster_version).packs_validation_errors and validation_errors.is_validation_error(type(error)):
             details = _pack_validation_error(error, scope)
     while len(data := _encode(details)) > _DETAILS_BYTES_MAX and (details.attributes or details.arguments):
         name = max(details.attributes, key=lambda each: len(_encode(details.attributes[each])), default=None)

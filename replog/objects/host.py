@@ -8,7 +8,6 @@ from typing import Any, Protocol
 
 import msgspec
 
-from replog.cluster_version import VERSION_15, VERSION_16
 from replog.objects.calls import ObjectMethod
 from replog.objects.drift import DriftSearch
 from replog.objects.evolution.lineage import ObjectLineage
@@ -61,11 +60,11 @@ class ObjectHost:
 
     def focus(self, hosted: Hosted) -> None:
         self.focused = hosted
-        version = self.machine.cluster_version
-        step.is_running = not hosted.is_built_in and version >= VERSION_15
-        step.refuses_unhosted = step.is_running and version != VERSION_16  # logs of version 16 have such calls
+        rules = self.machine.rules
+        step.is_running = not hosted.is_built_in and rules.joins_objects
+        step.refuses_unhosted = step.is_running and rules.refuses_unhosted
         self.touched.clear()
-        self.router.focus(hosted.instance, may_touch=not hosted.is_built_in, collects=version >= VERSION_16)
+        self.router.focus(hosted.instance, may_touch=not hosted.is_built_in, collects=rules.separates_shared_values)
 
     def begin_read(self, hosted: Hosted, on_touch: Callable[[Hosted], object]) -> None:
         self._on_read = on_touch
@@ -97,7 +96,7 @@ class ObjectHost:
     def recorded_copy(self, instance: Replicated) -> Replicated:
         lineage, versions = self._by_instance[id(instance)], self._versions()
         stored = versions.stored(lineage.names)
-        attributes = lineage.migrated(stored, stored.version, keeps_ints=versions.keeps_ints)[1] if stored else {}
+        attributes = lineage.migrated(stored, stored.version, keeps_ints=versions.rules.keeps_ints)[1] if stored else {}
         return lineage.active.detached(attributes)
 
     def previous_state(self, instance: Replicated) -> Replicated:
@@ -145,7 +144,7 @@ class ObjectHost:
         objects = dict.fromkeys(each.active.hosted for each in self._by_instance.values())
         return self._drift.cause(list(objects), attribute)
 
-    def begin_version_16(self, objects: Sequence[Hosted]) -> None:
+    def begin_separating_values(self, objects: Sequence[Hosted]) -> None:
         """Separate the values that earlier versions have shared, and renew the shadow copies."""
         if len(objects) > 1:
             separate_all([vars(each.instance) for each in objects])
@@ -209,7 +208,7 @@ class ObjectHost:
         """
         if not hosted.rolls_back:
             return True  # the shadow copy exists only for other objects' commands
-        if method is None or method.undo or self.machine.cluster_version < VERSION_15:
+        if method is None or method.undo or not self.machine.rules.keeps_changes_without_undo:
             return False
         try:
             hosted.state.check_names(hosted.instance)

@@ -12,7 +12,6 @@ from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 
-from replog.cluster_version import VERSION_4, VERSION_5, VERSION_10, VERSION_14, VERSION_16
 from replog.errors import SnapshotCorrupt, WrongClass
 from replog.objects.calls import CallDecoder, ObjectMethod, methods_of
 from replog.objects.code_search import SpecialMethods, may_vary
@@ -172,7 +171,7 @@ class Hosted:
         if self.shadow is None or self._prepared.get(method.name) == count:
             return
         has_run = not self.shadow.is_proven or any(type(each) is not Moment for each in self.shadow.steps)
-        if not (self.shadow.may_differ or (has_run and self._verifies)):
+        if not (self.shadow.may_differ or (has_run and self._by.rules.verifies_rollbacks)):
             return
         self._prepared[method.name] = count
         if self._is_first_suspect(method, count) or not has_more_values(vars(self.instance), SMALL // count):
@@ -182,14 +181,9 @@ class Hosted:
             self.shadow.reset()
             self.shadow.steps += moment
 
-    @property
-    def _verifies(self) -> bool:
-        """Whether a rollback distrusts the shadow copy even if no command visibly varies."""
-        return self._by.cluster_version >= VERSION_16
-
     def _is_first_suspect(self, method: ObjectMethod, count: int) -> bool:
         """A pass over a large state is affordable for a command that is likely to fail."""
-        return count == 1 and self._by.cluster_version >= VERSION_10 and method.name in self.suspects
+        return count == 1 and self._by.rules.refuses_unrepeatable and method.name in self.suspects
 
     def check_call(self, method: ObjectMethod, payload: bytes, count: int, seconds: float = 0.0) -> None:
         """Check and record the `count`th call of `method`, which has just run for `seconds`.
@@ -198,7 +192,7 @@ class Hosted:
         """
         # The shrinking limit keeps all checks of one method together at about `SMALL` values. They
         # are counted first, because the order in which a survey finds errors differs between nodes.
-        if self._by.cluster_version < VERSION_5 or not has_more_values(vars(self.instance), SMALL // count):
+        if not self._by.rules.checks_only_small_states or not has_more_values(vars(self.instance), SMALL // count):
             self._check_state(payload)
         if self.shadow is not None:
             is_slow = self._is_slow(seconds)
@@ -208,7 +202,7 @@ class Hosted:
             self.skip_replay(seconds)
 
     def _is_slow(self, seconds: float) -> bool:
-        return seconds >= SLOW_SECONDS and self._by.cluster_version >= VERSION_14
+        return seconds >= SLOW_SECONDS and self._by.rules.copies_after_slow_commands
 
     def is_copy_faster(self, seconds: float) -> bool:
         """Whether to copy the state instead of repeating commands that took `seconds`."""
@@ -270,15 +264,15 @@ class Hosted:
     @property
     def suspects(self) -> set[str]:
         """The commands whose code refers to a clock or to randomness, and `advance` if its does."""
-        cls, is_exact = type(self.instance), self._by.cluster_version >= VERSION_14
-        if is_exact not in self._suspects_by_rule:
+        cls, tells_attributes = type(self.instance), self._by.rules.tells_attributes
+        if tells_attributes not in self._suspects_by_rule:
             commands = {each.name: function for function, each in self.methods.items() if each.kind == "command"}
-            self._suspects_by_rule[is_exact] = {
+            self._suspects_by_rule[tells_attributes] = {
                 name
                 for name, each in {**commands, _ADVANCE: cls.advance}.items()
-                if may_vary(each, cls, tells_attributes=is_exact)
+                if may_vary(each, cls, tells_attributes=tells_attributes)
             }
-        return self._suspects_by_rule[is_exact]
+        return self._suspects_by_rule[tells_attributes]
 
     @cached_property
     def _classes(self) -> set[type]:
@@ -324,7 +318,7 @@ class Hosted:
                     self.name,
                     changed,
                     *_excerpts(vars(self.instance)[changed], state.get(changed)),
-                    f"{self._host.cause_of_drift(changed)}. " if self._verifies else "",
+                    f"{self._host.cause_of_drift(changed)}. " if self._by.rules.verifies_rollbacks else "",
                     REPLACEMENTS,
                 )
             shadow.reset()
@@ -437,7 +431,7 @@ class Hosted:
             return
         try:
             close_generators(error)
-            if self._by.cluster_version < VERSION_4:
+            if not self._by.rules.undoes_from_shadow:
                 self.shadow.undo_before_version_4()
             elif not self.shadow.catch_up():
                 pass  # the previous state is unknown
@@ -456,10 +450,10 @@ class Hosted:
 
     def roll_back(self, shadow: ShadowCopy, attempt: Attempt, copy_back: Callable[[], None]) -> None:
         """Undo `attempt`, with `copy_back` unless that would replace acknowledged values."""
-        if self._verifies:
+        if self._by.rules.verifies_rollbacks:
             self._host.roll_back([self], partial(shadow.repeat_failure, attempt, shadow.instance))
             return
-        if self._by.cluster_version >= VERSION_10 and shadow.may_differ:
+        if self._by.rules.refuses_unrepeatable and shadow.may_differ:
             after, difference = shadow.after_failure(attempt), ""
             with suppress(TypeError, ValueError, OverflowError, RecursionError):  # the command has left a mess
                 difference = self.difference(after) if after.keys() == vars(self.instance).keys() else ""
@@ -576,7 +570,7 @@ class Hosted:
             copied = None if kept else copy
             # A copy of a set has another order than the set. `reset` gives both sides the same.
             sets = (codec.model.has_sets for name, codec in self.state.codecs.items() if name not in kept)
-            needs_reset = copy is None and self._verifies and any(sets)
+            needs_reset = copy is None and self._by.rules.verifies_rollbacks and any(sets)
             if kept and shadow is not None and not needs_reset and shadow.catch_up() and not shadow.may_differ:
                 copied = (Copier().one(attributes) if copy is None else copy) | kept_in(shadow.instance)
             set_state(self.instance, attributes | kept_in(self.instance))

@@ -14,7 +14,6 @@ from typing import Any, Final
 
 import msgspec
 
-from replog.cluster_version import VERSION_15, VERSION_16
 from replog.objects.calls import ObjectMethod
 from replog.objects.encoding.survey import check_disjoint, has_more_values
 from replog.objects.hosted import ADVICE, CHECKED_CALLS, REPEATED_CALLS, SLOW_SECONDS, Host, Hosted
@@ -151,7 +150,7 @@ class JointStep:
             logger.exception("a failed command of %s could not be rolled back", owner.name)
 
     def _roll_back(self) -> None:
-        if self._host.machine.cluster_version >= VERSION_16:
+        if self._host.machine.rules.verifies_rollbacks:
             self._host.roll_back(self._members, partial(self._repeat, self._previous))
         else:
             for each, shadow in zip(self._members, self._shadows, strict=True):
@@ -171,7 +170,7 @@ class JointStep:
         """
         if not self._knows_previous:
             return
-        is_strict = self._host.machine.cluster_version < VERSION_16
+        is_strict = not self._host.machine.rules.separates_shared_values
         for each, shadow in zip(self._members, self._shadows, strict=True):
             try:
                 if not has_more_values(vars(each.instance), SMALL // count):
@@ -189,7 +188,7 @@ class JointStep:
         """The copies share no value beforehand, so every node finds the same ones afterwards."""
         rerun = partial(self._states_after_rerun, name)
         states = rerun()
-        if self._host.machine.cluster_version == VERSION_15 and not is_large:
+        if self._host.machine.rules.refuses_shared_values and not is_large:
             check_disjoint(states)
         tiny = [
             each for each in self._members if count <= REPEATED_CALLS and each.state.encode_small(each.instance, TINY)

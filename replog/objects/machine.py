@@ -17,7 +17,7 @@ from typing import Any, BinaryIO, Final
 
 import msgspec
 
-from replog.cluster_version import VERSION_2, VERSION_4, VERSION_14, VERSION_15, VERSION_16
+from replog.cluster_version import VERSION_2
 from replog.errors import IncompatibleSchema, QueryFailed, ReplogError, UnknownCall
 from replog.objects.calls import HOW_TO_FIT, ObjectMethod, encode, is_of_result, tag_of
 from replog.objects.constructors import check_constructor
@@ -54,6 +54,7 @@ from replog.objects.recipes.barriers import BARRIERS_NAME, Barriers
 from replog.objects.recipes.locks import LOCKS_NAME, Locks
 from replog.objects.recipes.queue import Queue
 from replog.objects.references import link
+from replog.objects.rules import rules_of
 from replog.objects.snapshot import (
     Writer,
     changed_by_loading,
@@ -105,7 +106,8 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         self._replog_on_reset: Callable[[str], None] | None = None
         """Called with the path of each added attribute whose value a new schema resets."""
         self.cluster_version = VERSION_2
-        """Selects the rules of replog's own objects (`replog.cluster_version`)."""
+        self.rules = rules_of(VERSION_2)
+        """The rules of `cluster_version`."""
         self.versions = Versions()
         removed: list[str] = []
         everything = {**dict(named_objects(objects, removed)), LOCKS_NAME: Locks(), BARRIERS_NAME: Barriers()}
@@ -254,15 +256,16 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
                     yield f"{name}.{age}", cls
 
     def set_cluster_version(self, version: int) -> None:
-        if self.cluster_version < VERSION_4 <= version and self.versions.admitted:
+        before, rules = self.rules, rules_of(version)
+        if rules.tags_values and not before.tags_values and self.versions.admitted:
             for each in self.hosted.values():
                 each.normalize_numbers()
-        before, self.cluster_version = self.cluster_version, version
-        if before < VERSION_16 <= version:
-            self.__host.begin_version_16(self.own_hosted)
-        # A new cluster is at version 2 until all members are up. No earlier release had references.
+        self.cluster_version, self.rules = version, rules
+        if rules.separates_shared_values and not before.separates_shared_values:
+            self.__host.begin_separating_values(self.own_hosted)
+        # No release that lacked `routes_calls` had references.
         has_references = any(each._replog_references for each in self.own_objects)
-        self.__host.router.is_enabled = has_references or not VERSION_2 < version < VERSION_15
+        self.__host.router.is_enabled = has_references or rules.routes_calls
         for lineage in self.code.lineages.values():
             for generation in lineage.generations:
                 generation.hosted.state.set_cluster_version(version)
@@ -282,7 +285,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
 
     def is_announced(self, node: NodeId) -> bool:
         """Whether the cluster knows that `node` runs this version of the application."""
-        if self.cluster_version >= VERSION_4:
+        if self.rules.records_schemas:
             return self.versions.schemas.get(node) == self.code.schema
         return self.commands.items() <= self.versions.announced.get(node, {}).items()
 
@@ -315,10 +318,10 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
             self.__rehearsal = self.__switches.rehearse(self.versions, switch, self.cluster_version)
             self.__rehearsed = conditions
         news = Announcement(list(members), {node: self.commands}, {node: self.code.schema}, switch=switch)
-        if self.cluster_version >= VERSION_15:
+        if self.rules.records_added_objects:
             news.cluster_version = self.cluster_version
             news.switch = msgspec.structs.replace(switch, migrated=self.__rehearsal.migrated)
-        if self.cluster_version >= VERSION_16:
+        if self.rules.records_removals:
             news.starts = self.__rehearsal.starts
             self.code.add_history(news, self.versions)
         return encode(news)
@@ -355,7 +358,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
             for each, old, new, install in prepared:
                 if install is not None:
                     install()
-                if after.keeps_ints and (old != new or not before.keeps_ints):
+                if after.rules.keeps_ints and (old != new or not before.rules.keeps_ints):
                     each.restore_ints(new)
             self._admit()
             for each, _, _, install in prepared:
@@ -430,7 +433,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
                     instance.last_token = beyond_loss(instance.last_token, floor)
                 elif isinstance(instance, Queue):
                     instance.last_number = beyond_loss(instance.last_number, floor)
-                if isinstance(instance, Locks | Queue) and self.cluster_version >= VERSION_14:
+                if isinstance(instance, Locks | Queue) and self.rules.voids_holds_after_recovery:
                     instance._replog_void_holds()
 
     def wakes_at(self) -> Time | None:
@@ -451,7 +454,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
                 raise
             raised = error
             if is_of_result(error):
-                if self.cluster_version >= VERSION_14 and (data := method.encode_mistyped_result(result)):
+                if self.rules.stores_mistyped and (data := method.encode_mistyped_result(result)):
                     return data
                 raised = TypeError(f"the result of {method.name} cannot be encoded: {describe(error)}. {HOW_TO_FIT}")
             raise QueryFailed(

@@ -33,6 +33,7 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, Protocol, Self, TypeVar, get_origin, overload
 
 from replog.errors import WrongClass
+from replog.objects.rules import Rules
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 MARK: Final = "__replog__"
@@ -73,6 +74,7 @@ class Applying(Protocol):
     thread: int
     """The ID of the thread that is applying commands; 0 for none."""
     cluster_version: int
+    rules: Rules
 
 
 class _Watch(Protocol):

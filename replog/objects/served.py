@@ -10,6 +10,7 @@ from replog.objects.evolution.compatibility import Code
 from replog.objects.evolution.versions import Versions
 from replog.objects.hosted import Hosted
 from replog.objects.replicated import Replicated
+from replog.objects.rules import Rules
 from replog.types import NodeId
 
 
@@ -19,6 +20,7 @@ class ServedObjects(Protocol):
     code: Code
     versions: Versions
     cluster_version: int
+    rules: Rules
     hosted: dict[str, Hosted]
     own_hosted: list[Hosted]
     own_objects: list[Replicated]

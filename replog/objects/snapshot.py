@@ -87,7 +87,7 @@ def prepare_restore(code: Code, found: Snapshot) -> list[Callable[[], None]]:
         )
     if problems:
         raise code.refusal(problems, versions)
-    installs, keeps = [], always if versions.keeps_ints else None
+    installs, keeps = [], always if versions.rules.keeps_ints else None
     for lineage in code.lineages.values():
         stored = versions.stored(lineage.names)
         generation = lineage.holding(stored)
@@ -159,7 +159,7 @@ class Writer:
 
         The log is not compacted in that case, so nothing is lost.
         """
-        versions, keeps = self._versions, never if self._versions.keeps_ints else None
+        versions, keeps = self._versions, never if self._versions.rules.keeps_ints else None
         objects: dict[str, Attributes] = {}
         for names, generation, survey, attributes in self._states:
             generation.hosted.state.check_snapshot(survey, attributes)

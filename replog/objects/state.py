@@ -21,7 +21,7 @@ from typing import Any, Final, get_args
 
 import msgspec
 
-from replog.cluster_version import VERSION_4, VERSION_14, VERSION_15, VERSION_17
+from replog.cluster_version import VERSION_4
 from replog.errors import SnapshotCorrupt, WrongClass
 from replog.objects.calls import ObjectMethod, encode
 from replog.objects.encoding.annotations import attribute_types, check_constants, classes_in, type_variables
@@ -32,6 +32,7 @@ from replog.objects.encoding.survey import Survey, difference, survey
 from replog.objects.encoding.tags import is_extension, slices
 from replog.objects.encoding.values import ValueCodec, describe
 from replog.objects.replicated import Replicated
+from replog.objects.rules import Rules, rules_of
 from replog.text.loggers import named_logger
 
 Attributes = Mapping[str, msgspec.Raw]
@@ -93,17 +94,21 @@ class StateCodec:
             raise WrongClass(f"{error}; this is the initial state") from error
         self._version = version
 
+    @property
+    def _rules(self) -> Rules:
+        return rules_of(self._version())
+
     def _may_tag(self) -> bool:
-        return self._version() >= VERSION_4
+        return self._rules.tags_values
 
     def stores_mistyped(self) -> bool:
-        return self._version() >= VERSION_14
+        return self._rules.stores_mistyped
 
     def set_cluster_version(self, version: int) -> None:
         """Select the rules by which a command's state was checked under `version`."""
-        self._allow_extensions(allowed=version != VERSION_4)
+        self._allow_extensions(allowed=rules_of(version).takes_extensions)
         for codec in self.codecs.values():
-            codec.options.misreads_numbers = version < VERSION_17
+            codec.options.misreads_numbers = not rules_of(version).keeps_values_exact
 
     def _allow_extensions(self, *, allowed: bool) -> None:
         """Set whether a `msgspec.msgpack.Ext` under `Any` can be encoded."""
@@ -172,12 +177,12 @@ class StateCodec:
         return self._decode_given({**self._in_order, **self._initial, **encoded}, is_snapshot=is_snapshot)
 
     def _decode_given(self, encoded: Attributes, *, is_snapshot: bool = False) -> dict[str, Any]:
-        keeps_stored = self._version() >= (VERSION_4 if is_snapshot else VERSION_15)
+        keeps_stored = self._rules.loads_snapshots_as_stored if is_snapshot else self._rules.loads_values_as_stored
         with _without_collections():
             try:
                 return self._decode(encoded, keeps_stored=keeps_stored)
             except SnapshotCorrupt:
-                if not keeps_stored or self._version() >= VERSION_15:
+                if not keeps_stored or self._rules.loads_values_as_stored:
                     raise
                 return self._decode(encoded, keeps_stored=False)  # it has opened with `Enum._missing_` until now
 
@@ -218,7 +223,7 @@ class StateCodec:
             if not self._encodes_to(name, decoded.pop(name), encoded[name]):
                 cause = (
                     "A setter or the functions of a registered type change it when it is loaded"
-                    if self._version() >= VERSION_15
+                    if self._rules.loads_values_as_stored
                     else "Until all members have been up together on replog 0.17 or later, a __post_init__ runs again"
                     " when a snapshot is restored, so it must not change existing values"
                 )

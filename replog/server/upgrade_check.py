@@ -288,7 +288,7 @@ def _lost_writes(machine: TrialMachine) -> Iterator[str]:
 
 def _rounded(machine: ObjectMachine, snapshot: Snapshot, is_lost: Keeps) -> Iterator[str]:
     """The attributes in `snapshot` whose ints would change by a widening that is still pending."""
-    for lineage in () if snapshot.versions.keeps_ints else machine.code.lineages.values():
+    for lineage in () if snapshot.versions.rules.keeps_ints else machine.code.lineages.values():
         then, now = snapshot.versions.stored(lineage.names), machine.versions.stored(lineage.names)
         if then and now and now.state and widens(lineage.active.schema.state, now.state):
             upgraded = partial(lineage.holding(then).upgraded, snapshot.objects.get(then.name, {}), then.state)

@@ -8,7 +8,6 @@ from functools import lru_cache
 
 import msgspec
 
-from replog.cluster_version import VERSION_4, VERSION_5, VERSION_10, VERSION_14, VERSION_16
 from replog.errors import IncompatibleSchema
 from replog.objects.calls import encode
 from replog.objects.encoding.schema import Schema, names_in
@@ -27,6 +26,7 @@ from replog.objects.evolution.versions import (
 )
 from replog.objects.moments import Moment, at
 from replog.objects.rollback.muting import muted_logging
+from replog.objects.rules import rules_of
 from replog.text.loggers import named_logger
 from replog.types import NodeId
 
@@ -78,15 +78,15 @@ class Announcements:
                 commands[node], schema = _read(advertised)
                 if schema is not None:
                     schemas[node] = schema
-        if cluster_version >= VERSION_4:
+        if (rules := rules_of(cluster_version)).records_schemas:
             news = Announcement(list(members), {node: commands[node] for node in schemas}, schemas)
-            if follows_code and cluster_version >= VERSION_14:
+            if follows_code and rules.switches_schema_with_code:
                 news.switch = SchemaSwitch()
             else:
                 self._add_due_migrations(news, versions, {**versions.schemas, **schemas}, cluster_version)
-            if cluster_version >= VERSION_16:
+            if rules.records_removals:
                 self._code.add_history(news, versions)
-            if cluster_version >= VERSION_5 and cluster_version > versions.cluster_version:
+            if rules.checks_compound_defaults and cluster_version > versions.cluster_version:
                 news.cluster_version = cluster_version
             if not versions.schemas:
                 news.parameters = versions.parameters
@@ -129,8 +129,9 @@ class Announcements:
                 continue
             try:
                 if name not in self._rehearsed:
-                    with muted_logging, at(Moment.local() if cluster_version >= VERSION_10 else None):
-                        lineage.migrated(stored, agreed.version, keeps_ints=versions.keeps_ints)
+                    moment = Moment.local() if rules_of(cluster_version).rehearses_with_clock else None
+                    with muted_logging, at(moment):
+                        lineage.migrated(stored, agreed.version, keeps_ints=versions.rules.keeps_ints)
             except IncompatibleSchema as error:
                 logger.exception("%s stays at version %d: %s", name, stored.version, error.problems[0])
                 self.failures.append(" ".join(f"{name} stays at version {stored.version}: {error.problems[0]}".split()))

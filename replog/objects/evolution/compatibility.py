@@ -14,7 +14,6 @@ from typing import Any
 import msgspec
 from msgspec import Raw, msgpack
 
-from replog.cluster_version import VERSION_5
 from replog.errors import IncompatibleSchema
 from replog.objects.calls import EXACT, ObjectMethod, is_exact
 from replog.objects.encoding import tags
@@ -150,7 +149,7 @@ class Code:
             if problems := list(self._misreadings(versions, tag, parameters, own)):
                 raise IncompatibleSchema(problems)
             self._verified[tag] = versions.schemas
-            self._int_keepers[tag] = int_keeper(own, parameters, always if versions.keeps_ints else None)
+            self._int_keepers[tag] = int_keeper(own, parameters, always if versions.rules.keeps_ints else None)
         arguments = dict(zip(names_in(parameters), given, strict=True))
         call = reader.read(arguments, exact=exact, then=self._int_keepers[tag] if exact else None)
         if call is None:
@@ -295,7 +294,7 @@ class Code:
         known = {*self.by_any_name, *self.schema.removed}
         found = [remedies.missing_object(name) for name in versions.recorded if name not in known]
         found += self._learn_defaults(versions)
-        if versions.cluster_version >= VERSION_5:
+        if versions.rules.checks_compound_defaults:
             found += self._reassigned(versions)
         for lineage, stored, generation in self._held(versions):
             if len(both := [each for each in lineage.names if each in versions.recorded]) > 1:
@@ -311,7 +310,7 @@ class Code:
                 if old is not None and old.state is not None and old.state != stored.state:
                     found += _changed_defaults(versions, stored.name, old.state, generation)
                     self._extended.setdefault(generation, []).append(old.state)
-                if before.cluster_version < VERSION_5 <= versions.cluster_version:
+                if versions.rules.checks_compound_defaults and not before.rules.checks_compound_defaults:
                     for state in self._extended.get(generation, ()):
                         found += _changed_defaults(versions, stored.name, state, generation, only_compound=True)
             for each in (generation, lineage.newest):
@@ -444,7 +443,7 @@ class Code:
                         found.append(
                             UpgradeFinding(f"{each.path} changed {each.detail}; stored values must fit", is_untried)
                         )
-                    elif each.kind == "widened" and is_untried and not versions.keeps_ints:
+                    elif each.kind == "widened" and is_untried and not versions.rules.keeps_ints:
                         found.append(UpgradeFinding(remedies.rounded(each.path)))
                 for message in _initial_values(versions, stored.name, generation, set()):
                     found.append(UpgradeFinding(message, trial is None or not trial.has_snapshot))
@@ -608,10 +607,10 @@ def _initial_values(versions: Versions, name: str, generation: Generation, skipp
 def _comparable(versions: Versions, own: str, theirs: Iterable[str]) -> set[str]:
     """Return the members' defaults in `theirs` that must equal this node's default, `own`.
 
-    Before cluster version 5, a log may show a single value becoming a compound one, so that
-    difference is tolerated.
+    Without `checks_compound_defaults`, a log may show a single value becoming a compound one, so
+    that difference is tolerated.
     """
-    is_exempt = versions.cluster_version < VERSION_5 and is_compound(own)
+    is_exempt = not versions.rules.checks_compound_defaults and is_compound(own)
     return {each for each in theirs if is_compound(each) or not is_exempt}
 
 

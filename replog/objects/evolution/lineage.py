@@ -25,7 +25,6 @@ from typing import Any, NoReturn, TypeVar
 import msgspec
 from msgspec import Raw
 
-from replog.cluster_version import VERSION_14, VERSION_15
 from replog.errors import IncompatibleSchema, ReplogError, SnapshotCorrupt, UpgradePending, WrongClass
 from replog.objects import moments
 from replog.objects.binding import check_object, name_in_cluster
@@ -327,13 +326,17 @@ class ObjectLineage:
         has_migration = before.version < min(after.version, self.newest.schema.version)
         if not has_migration and before.state in (None, after.state):
             return None
-        kept = () if has_migration or versions.cluster_version < VERSION_14 else self.active.unchanged(before.state)
-        is_in_place = not has_migration and versions.cluster_version >= VERSION_15
+        kept = (
+            () if has_migration or not versions.rules.switches_schema_with_code else self.active.unchanged(before.state)
+        )
+        is_in_place = not has_migration and versions.rules.records_added_objects
         in_place = self.active.resets(before.state) if is_in_place and before.state is not None else {}
         kept = {*kept, *in_place}
         with moments.at(moment):
             # If the ints were not kept until now, some nodes have rounded them, so all must.
-            generation, attributes = self.migrated(before, after.version, keeps_ints=versions.keeps_ints, kept=kept)
+            generation, attributes = self.migrated(
+                before, after.version, keeps_ints=versions.rules.keeps_ints, kept=kept
+            )
         # After a migration, no field is missing.
         install = self.replace(generation, attributes, moment, is_older=not has_migration, kept=kept)
 

@@ -75,6 +75,6 @@ def _migrated(code: Code, versions: Versions, moment: Moment) -> dict[str, bytes
         stored, newest = versions.stored(lineage.names), lineage.newest.schema.version
         if stored is not None and stored.version < newest:
             with muted_logging, at(moment):
-                generation, attributes = lineage.migrated(stored, newest, keeps_ints=versions.keeps_ints)
+                generation, attributes = lineage.migrated(stored, newest, keeps_ints=versions.rules.keeps_ints)
                 states[name] = comparable(generation.hosted.state.decode(attributes))
     return states

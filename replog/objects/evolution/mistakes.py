@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from hashlib import blake2b
 
-from replog.cluster_version import VERSION_16
 from replog.objects.code_search import names_used
 from replog.objects.declarations import Migration, declared
 from replog.objects.encoding import records
@@ -74,10 +73,10 @@ class Mistakes:
     def possible_revivals(self, versions: Versions, discard: Mapping[str, str]) -> Iterator[str]:
         """Yield a note for each path of this code that the running release declares as removed.
 
-        Before cluster version 16 there is no other record, and a declaration looks the same as a
+        Without `records_removals` there is no other record, and a declaration looks the same as a
         `discard`, after which the name may return.
         """
-        if versions.cluster_version < VERSION_16 and versions.schemas and versions.recorded:
+        if not versions.rules.records_removals and versions.schemas and versions.recorded:
             removed = set.intersection(*(set(declared_removals(each)) for each in versions.schemas.values()))
             yield from map(remedies.possibly_revived, self._revived(versions, discard, removed))
 

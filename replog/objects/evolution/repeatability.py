@@ -72,7 +72,7 @@ def varying_migrations(code: Code, versions: Versions) -> Iterator[str]:
     for name, lineage in code.lineages.items():
         stored = versions.stored(lineage.names)
         is_due = versions.is_added(lineage.names) if stored is None else stored.version < lineage.newest.schema.version
-        if is_due and _varies(partial(_migrated, lineage, stored, versions.keeps_ints)):
+        if is_due and _varies(partial(_migrated, lineage, stored, versions.rules.keeps_ints)):
             yield f"the migration of {name} gives another state each time that it runs. {REPLACEMENTS}"
 
 

@@ -12,7 +12,6 @@ from typing import NamedTuple
 
 import msgspec
 
-from replog.cluster_version import VERSION_14
 from replog.errors import IncompatibleSchema
 from replog.objects.evolution.compatibility import Code
 from replog.objects.evolution.older_view import install_view, versions_of_view
@@ -87,4 +86,4 @@ def versions_after(versions: Versions, announcements: Sequence[tuple[Index, byte
 
 
 def _allows_suspension(versions: Versions) -> bool:
-    return versions.cluster_version >= VERSION_14 and len(versions.members) > 1
+    return versions.rules.switches_schema_with_code and len(versions.members) > 1

@@ -14,7 +14,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from replog.cluster_version import VERSION_14, VERSION_15, VERSION_16
 from replog.errors import IncompatibleSchema
 from replog.objects.encoding.schema import ObjectSchema, accepts, bare
 from replog.objects.evolution import remedies
@@ -24,6 +23,7 @@ from replog.objects.evolution.migration_records import MigrationRecord
 from replog.objects.evolution.versions import SchemaSwitch, Stored, Tag, Versions, agreed_objects, object_of
 from replog.objects.moments import Moment, at
 from replog.objects.rollback.muting import muted_logging
+from replog.objects.rules import rules_of
 
 
 class Rehearsal(NamedTuple):
@@ -36,7 +36,7 @@ class Rehearsal(NamedTuple):
 def has_pending_start(versions: Versions, lineage: ObjectLineage) -> bool:
     """Whether the object is added to the cluster, and a leader must decide where it starts."""
     schema = lineage.newest.schema
-    has_migrations = versions.cluster_version >= VERSION_15 and schema.version > 1 and versions.is_added(lineage.names)
+    has_migrations = versions.rules.records_added_objects and schema.version > 1 and versions.is_added(lineage.names)
     return has_migrations or versions.needs_start(lineage.names[0], schema)
 
 
@@ -48,18 +48,18 @@ class SchemaSwitches:
 
     def due(self, versions: Versions) -> SchemaSwitch | None:
         """Return what must be logged before this code decides a command, if anything."""
-        if versions.cluster_version < VERSION_14:
+        if not versions.rules.switches_schema_with_code:
             return None
         states = {}
         for name, lineage in self._code.lineages.items():
             stored = versions.stored(lineage.names)
-            is_reachable = versions.cluster_version >= VERSION_15 and self._has_own_classes(versions)
+            is_reachable = versions.rules.records_added_objects and self._has_own_classes(versions)
             if stored is None and (is_reachable or has_pending_start(versions, lineage)):
                 states[name] = self._state_at(versions, lineage.newest, lineage.newest.schema.version)
             elif stored is not None and (target := self._target(versions, lineage, stored)) is not None:
                 states[name] = target
         withdrawn = [tag for tag, _ in versions.commands() if not self._can_apply(versions, tag)]
-        admitted = sorted(set(self._new_signatures(versions))) if versions.cluster_version >= VERSION_15 else []
+        admitted = sorted(set(self._new_signatures(versions))) if versions.rules.records_added_objects else []
         return (
             SchemaSwitch(states, withdrawn, admitted)
             if states or withdrawn or admitted or self._code.mistakes(versions)
@@ -131,7 +131,7 @@ class SchemaSwitches:
                 with muted_logging, at(moment := Moment.local()):
                     if before.version < after.version:
                         records = rehearsal.migrated[name] = []
-                        lineage.migrated(before, after.version, keeps_ints=versions.keeps_ints, records=records)
+                        lineage.migrated(before, after.version, keeps_ints=versions.rules.keeps_ints, records=records)
                     elif problems := self._code.skipped_migrations(versions, lineage):
                         raise IncompatibleSchema(problems)  # noqa: TRY301 - it is remembered like the others
                     else:
@@ -149,7 +149,7 @@ class SchemaSwitches:
         except IncompatibleSchema as error:
             problem = self._failed[name, newest] = f"{name} cannot be added: {error}"
             raise IncompatibleSchema([problem]) from error
-        if cluster_version >= VERSION_16:
+        if rules_of(cluster_version).records_removals:
             rehearsal.starts[name] = start
             rehearsal.migrated.update({name: records} if records else {})
         elif records:

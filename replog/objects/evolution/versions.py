@@ -40,12 +40,12 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from replog.cluster_version import VERSION_7, VERSION_15, VERSION_16
 from replog.objects.encoding.schema import ObjectSchema, Schema, accepts, added_defaults, bare, differences, names_in
 from replog.objects.encoding.shapes import Command, Shape
 from replog.objects.evolution.history import KnownMigrations, absent, declared_removals, spellings, with_migrations
 from replog.objects.evolution.migration_records import MigrationRecord
 from replog.objects.evolution.renames import Renames, with_declared
+from replog.objects.rules import Rules, rules_of
 
 Tag = str
 Commands = dict[Tag, Command]
@@ -178,13 +178,13 @@ class Versions(msgspec.Struct, omit_defaults=True):
             return  # its leader had not applied the cluster version yet, and announces again
         if not self.schemas:
             self.parameters = dict(news.parameters) if news.schemas else news.parameters | self.parameters
-        if max(self.cluster_version, news.cluster_version) >= VERSION_15:
+        if rules_of(max(self.cluster_version, news.cluster_version)).records_added_objects:
             self.renames = with_declared(self.renames, [*self.schemas.values(), *news.schemas.values()])
         known, schemas = {**self.announced, **news.commands}, {**self.schemas, **news.schemas}
         self.members = news.members
         self.cluster_version = max(self.cluster_version, news.cluster_version)
         self.announced = {node: known[node] for node in news.members if node in known}
-        if self.cluster_version >= VERSION_16:
+        if self.rules.records_removals:
             self._note_never_stored(news)
         self.schemas = {node: schemas[node] for node in news.members if node in schemas}
         if self.schemas:
@@ -354,9 +354,9 @@ class Versions(msgspec.Struct, omit_defaults=True):
     # -- queries ----------------------------------------------------------------------------------
 
     @property
-    def keeps_ints(self) -> bool:
-        """Whether a recorded `int` stays one in code that declares a `float` in its place."""
-        return self.cluster_version >= VERSION_7
+    def rules(self) -> Rules:
+        """The rules of the cluster version that was last announced."""
+        return rules_of(self.cluster_version)
 
     def states(self) -> dict[str, Shape]:
         return {name: each.state for name, each in self.recorded.items()}
@@ -370,7 +370,7 @@ class Versions(msgspec.Struct, omit_defaults=True):
 
         It may have a migration to run, or stand for an object that was deleted.
         """
-        if self.cluster_version < VERSION_16 or not self.is_added([name, *schema.former]):
+        if not self.rules.records_removals or not self.is_added([name, *schema.former]):
             return False
         return schema.version > 1 or not set(self.deleted).isdisjoint(spellings(name, self.renames))
 

@@ -12,7 +12,6 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from replog.cluster_version import VERSION_4, VERSION_10, VERSION_17
 from replog.errors import LocalFailure
 from replog.objects.calls import EXACT, HOW_TO_FIT, ObjectMethod, is_exact, is_of_result, tag_of
 from replog.objects.encoding.values import describe
@@ -62,10 +61,10 @@ class Commands:
         """Prepare a runner for each of `methods` that the cluster has admitted."""
         self._methods = methods
         self._runners.clear()  # `apply` may hold this very dict
-        versions, has_version_4 = self._machine.versions, self._machine.cluster_version >= VERSION_4
+        versions, has_exact_calls = self._machine.versions, self._machine.rules.has_exact_calls
         for arguments, (_, method) in methods.by_call.items():
             needs_version_4 = method.needs_version_4 or arguments is method.exact_arguments
-            if versions.admits(method.tag) and (has_version_4 or not needs_version_4):
+            if versions.admits(method.tag) and (has_exact_calls or not needs_version_4):
                 self._runners[arguments] = self._runner(arguments)
 
     # -- applying ---------------------------------------------------------------------------------
@@ -103,7 +102,7 @@ class Commands:
         if isinstance(error, LocalFailure):
             raise error
         if call is None or type(call) not in self._runners:
-            exact = self._machine.cluster_version >= VERSION_4 and is_exact(payload)
+            exact = self._machine.rules.has_exact_calls and is_exact(payload)
             return self._apply_foreign(payload, is_decoded=call is not None, exact=exact)
         hosted, method = self._methods.by_call[type(call)]
         if self.checked.get(method.name) != _REFUSED:  # otherwise the state is restored, or was not touched
@@ -115,7 +114,7 @@ class Commands:
             return Declined(UPGRADE_PENDING, without_details(NEEDS_CLOCK))
         if is_of_result(error):
             # The message is part of the result, which a replay must not change.
-            remedy = f". {HOW_TO_FIT}" if self._machine.cluster_version >= VERSION_17 else ""
+            remedy = f". {HOW_TO_FIT}" if self._machine.rules.keeps_values_exact else ""
             error = TypeError(f"the result of {method.name} cannot be encoded: {describe(error)}{remedy}")
         is_outcome = isinstance(error, Exception) and not isinstance(error, BUGS)
         message = (
@@ -188,7 +187,7 @@ class Commands:
         try:
             hosted.check_call(method, payload, count, self._machine._step_clock() - self._call_began)
         except NotRepeatable as error:
-            if self._machine.cluster_version >= VERSION_10:
+            if self._machine.rules.refuses_unrepeatable:
                 self.checked[method.name] = _REFUSED
                 for call_type in self._runners.keys() & method.call_types:
                     self._runners[call_type] = self._runner(call_type)

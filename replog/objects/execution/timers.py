@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from replog.cluster_version import VERSION_15
 from replog.errors import LocalFailure
 from replog.objects.evolution.compatibility import Code
 from replog.objects.evolution.versions import Versions
@@ -14,6 +13,7 @@ from replog.objects.hosted import Hosted
 from replog.objects.moments import current
 from replog.objects.position import Position
 from replog.objects.recipes.queue import Queue
+from replog.objects.rules import rules_of
 from replog.types import Time
 
 _PAUSE_MS: Final = 1_000
@@ -35,7 +35,7 @@ class Timers:
         if self._host.router.is_enabled:
             # A timer may delay a job, so the queues need the new time first.
             self._advancing.sort(key=lambda each: (not isinstance(each.instance, Queue), each.name))
-        if cluster_version >= VERSION_15 and versions.recorded:
+        if rules_of(cluster_version).records_added_objects and versions.recorded:
             # Only some nodes have an unrecorded object, so its timer must not change the others.
             lineages = self._code.lineages
             self._advancing = [each for each in self._advancing if versions.stored(lineages[each.name].names)]

@@ -24,7 +24,6 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final, NoReturn
 
-from replog.cluster_version import VERSION_16
 from replog.objects.calls import encode
 from replog.objects.encoding.converters import MAPPINGS
 from replog.objects.moments import Moment, at, current, source_of
@@ -99,7 +98,7 @@ class ShadowCopy:
 
     def _copy_of_original(self) -> dict[str, Any]:
         """A copy of a set has another order than the set, so the original gets such a copy too."""
-        if self._machine.cluster_version < VERSION_16:
+        if not self._machine.rules.verifies_rollbacks:
             return _copy_state(self.original)
         try:
             return self._copy_with_sets(Copier)

@@ -16,7 +16,7 @@ OBJECT_MUTANTS = tuple(
         (
             "early_floats",
             "A snapshot's ints become floats before the widening is announced.",
-            *("replog.objects.snapshot", "prepare_restore", "always if versions.keeps_ints else None", "None"),
+            *("replog.objects.snapshot", "prepare_restore", "always if versions.rules.keeps_ints else None", "None"),
         ),
         (
             "tuple_unordered",
