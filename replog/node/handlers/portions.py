@@ -55,9 +55,9 @@ class Portions:
         The client waits for another `seconds`.
         """
         answers: list[bytes | Exception] = []
-        size = 0
+        count = size = 0
         while True:
-            following = requests[len(answers) : len(answers) + self._at_once]
+            following = requests[count : count + self._at_once]
             try:
                 some = run_query(seconds, first_answers_of, self._group.state_machine, following)
             except QueryOverdue as overdue:
@@ -73,7 +73,7 @@ class Portions:
             answers += done
             size += _bytes_of(done)
             if (
-                len(answers) == len(requests)
+                (count := len(answers)) == len(requests)
                 or size >= REPLIES_BYTES_TARGET
                 or done is not some
                 or not self.turns.time.is_left
