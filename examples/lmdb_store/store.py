@@ -18,7 +18,7 @@ from resp import RedisApi
 from table import RECORD, Table, TableSnapshot
 
 import replog
-from replog.service import HasServices, Service, ServiceContext
+from replog.service import Service, ServiceContext
 from replog.statemachine import beyond_loss
 
 HISTORY = 10_000  # a watcher can resume after missing this many changes
@@ -32,7 +32,7 @@ def checked(key: str) -> str:
     return key
 
 
-class Store(replog.DiskStateMachine, replog.LongPolling, replog.HasMetrics, HasServices):
+class Store(replog.DiskStateMachine, replog.LongPolling, replog.HasMetrics):
     def __init__(self) -> None:
         self.counters = {"revision": 0, "keys": 0, "keys_max": 1_000_000}
         self.deadlines: list[tuple[int, str]] = []  # a heap, which may hold outdated items

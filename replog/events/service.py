@@ -29,7 +29,7 @@ from replog.events.segments import Place
 from replog.events.store import Store
 from replog.events.values import ConsumerInfo, LogInfo
 from replog.events.waiters import Waiters
-from replog.service import HasServices, Service, ServiceContext
+from replog.service import Service, ServiceContext
 from replog.statemachine import (
     Checkpoint,
     DiskStateMachine,
@@ -46,7 +46,6 @@ from replog.types import CommandError, Entry, EntryKind
 _STREAMS_PER_PAGE: Final = 1000
 
 
-@HasServices.register  # as a base, it would conflict with a subclass that lists the mixin first
 class EventLogService(DiskStateMachine, HasStateFiles, LongPolling, UsesWallClock, HasMetrics, HasTraits):
     """The state machine that hosts the event log. Pass an instance to a node.
 

@@ -74,7 +74,7 @@ from replog.kv.versions.keyspace import CompactionPolicy, KeySpace
 from replog.kv.versions.past import HistoryCursor, written_to
 from replog.kv.versions.version import MARK_MASK, VERSION_BYTES
 from replog.kv.versions.versions import MemoryVersions
-from replog.service import HasServices, Service, ServiceContext
+from replog.service import Service, ServiceContext
 from replog.statemachine import AppliesInSteps, CommandError, ScreensCommands, beyond_loss
 from replog.statemachine.digests import Digest
 from replog.statemachine.hooks import BuiltInStateMachine, ReplayHooks, SpaceHooks
@@ -104,7 +104,6 @@ ALARMS_MAX: Final = 1000
 
 @AppliesInSteps.register  # as bases, these would conflict with a subclass that lists a mixin first
 @ScreensCommands.register
-@HasServices.register
 class KeyValueStore(BuiltInStateMachine, SpaceHooks, ReplayHooks):
     """The key-value state machine. `replog.kv.commands` defines its commands and queries."""
 

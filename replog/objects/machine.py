@@ -64,7 +64,7 @@ from replog.objects.snapshot import (
     prepare_restore,
 )
 from replog.objects.whole_digest import whole_digest
-from replog.service import HasServices, Service, ServiceContext
+from replog.service import Service, ServiceContext
 from replog.statemachine import CommandError, SnapshotWriter, beyond_loss
 from replog.statemachine.digests import Digest
 from replog.statemachine.hooks import BuiltInStateMachine
@@ -84,7 +84,6 @@ _CLOCK_WITHOUT_CLUSTER: Final = LoggedClock(1_735_689_600_000, b"")
 _as_tuple: Final = msgspec.structs.astuple
 
 
-@HasServices.register  # as a base, it would conflict with a subclass that lists the mixin first
 class ObjectMachine(BuiltInStateMachine, ObjectHooks):
     """Owns the objects and their recorded versions, and passes each call of the node to a part."""
 

@@ -1,10 +1,9 @@
 """Services: what a state machine needs of its node beyond commands and queries.
 
-A `Service` adds HTTP routes, roles, warnings, background work and a drain, and with mixins a start,
-a stop and a port. A state machine with the mixin `HasServices` gets its services on every node
-that hosts it, embedded or served::
+A `Service` adds HTTP routes, roles, warnings and background work, and with `HasPort` a port. Every
+node that hosts a state machine, embedded or served, gets its services from `node_services`::
 
-    class Store(replog.StateMachine, HasServices):
+    class Store(replog.StateMachine):
         def node_services(self, context):
             return [StoreService(context)]
 
@@ -22,14 +21,14 @@ from replog._exports import lazy
 if TYPE_CHECKING:
     from replog.security.identity import ClientRole
     from replog.service.http import HttpError, Request, Route
-    from replog.service.interface import HasLifecycle, HasServices, Service, ServiceContext
+    from replog.service.interface import Service, ServiceContext
     from replog.service.port import Connection, HasPort
 else:  # clients use `check`, `leases` and `requests`, and need none of these
     __getattr__, __dir__ = lazy(
         __name__,
         {
             "http": ["ClientRole", "HttpError", "Request", "Route"],
-            "interface": ["HasLifecycle", "HasServices", "Service", "ServiceContext"],
+            "interface": ["Service", "ServiceContext"],
             "port": ["Connection", "HasPort"],
         },
     )
@@ -37,9 +36,7 @@ else:  # clients use `check`, `leases` and `requests`, and need none of these
 __all__ = [
     "ClientRole",
     "Connection",
-    "HasLifecycle",
     "HasPort",
-    "HasServices",
     "HttpError",
     "Request",
     "Route",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
@@ -163,10 +162,6 @@ class Service:
         """
         return False
 
-
-class HasLifecycle:
-    """A mixin for a `Service` that prepares before its node serves. Every method is optional."""
-
     async def start(self) -> None:
         """Acquire what the service needs. An exception fails the start of the node.
 
@@ -187,16 +182,3 @@ class HasLifecycle:
 
         The node has cancelled `run`, and can no longer propose or query.
         """
-
-
-class HasServices(ABC):
-    """A mixin for a `StateMachine` that has services."""
-
-    @abstractmethod
-    def node_services(self, context: ServiceContext) -> Sequence[Service]:
-        """Create the services of a new node, which has not yet opened the state machine.
-
-        A subclass of a built-in state machine must include `super().node_services(context)`.
-        """
-        inherited = getattr(super(), "node_services", None)  # a subclass may list this mixin first
-        return inherited(context) if inherited is not None else ()

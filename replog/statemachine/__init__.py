@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Iterable, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, BinaryIO, Protocol
 
@@ -188,6 +188,21 @@ class StateMachine(ABC):
         so a digest that is maintained incrementally finds a divergence sooner.
         """
         return b""
+
+    def node_services(self, context: Any) -> Sequence[Any]:
+        """Create the services of a new node, which has not yet opened the state machine.
+
+        `context` is a `replog.service.ServiceContext`, and the result is a list of
+        `replog.service.Service`. A subclass of a built-in state machine must include
+        `super().node_services(context)`. By default there are none.
+        """
+        # Services enforce roles, so this default must not hide those of a mixin that is listed
+        # later, or of a state machine to which `__getattr__` forwards.
+        hidden = getattr(super(), "node_services", None)
+        if hidden is None and (forward := getattr(self, "__getattr__", None)) is not None:
+            with suppress(AttributeError):
+                hidden = forward("node_services")
+        return hidden(context) if hidden is not None else ()
 
     def frees_space(self, command: bytes) -> bool:  # noqa: ARG002 - for subclasses
         """Whether to accept `command` while disks or memory are nearly full. `False` by default.

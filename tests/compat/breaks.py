@@ -42,6 +42,8 @@ _ONLY_FOR_REPLOG_ITSELF = (
 BREAKS: dict[str, str] = {
     **dict.fromkeys(_ONLY_FOR_OLD_PROGRAMS, "each thing has one name"),
     **dict.fromkeys(_ONLY_FOR_REPLOG_ITSELF, "the wheel holds only what users use"),
+    "*replog.service.HasServices*": "no forgotten mixin disables roles",
+    "*replog.service.HasLifecycle*": "no forgotten mixin skips a start",
     "replog.*Storage.persist(*)": "each kind of change has a type, in place of one record with sixteen fields",
 }
 """Maps each name to what users gain. The changelog must have its upgrade step.

@@ -14,10 +14,10 @@ from prometheus_client.registry import Collector
 from replog.errors import StateMachineFailed
 from replog.node.attachment.containment import attempt
 from replog.node.attachment.lifecycle import Lifecycles
-from replog.node.attachment.roles import RequestRoles
+from replog.node.attachment.roles import RequestRoles, overrides
 from replog.node.driver.owner import Owner
 from replog.replica.application.failures import Failures
-from replog.service import HasLifecycle, HasPort, HasServices, Request, Route, Service, ServiceContext
+from replog.service import HasPort, Request, Route, Service, ServiceContext
 from replog.service.built_in import BuiltInService
 from replog.statemachine import StateMachine
 from replog.text.escaping import readable
@@ -61,7 +61,7 @@ class AttachedServices:
 
     def omit_resources(self) -> None:
         """For a node that only replays a log, while the real one holds the services' resources."""
-        self._all = [each for each in self._all if not isinstance(each, HasLifecycle | HasPort)]
+        self._all = [each for each in self._all if not _holds_resources(each)]
         self.with_port = None
         self.lifecycles = Lifecycles(self._all, self.failures)
 
@@ -81,11 +81,11 @@ class AttachedServices:
 
     def not_ready_reason(self) -> str:
         """Why a service is not ready now, or the last reason while its state must not be read."""
-        if (services := [each for each in self._all if isinstance(each, HasLifecycle)]) and self._may_read_state():
+        if (services := [each for each in self._all if overrides(each, "not_ready_reason")]) and self._may_read_state():
             self._not_ready_reason = "; ".join(filter(None, map(self._reason_of, services)))
         return self._not_ready_reason if services else ""
 
-    def _reason_of(self, service: HasLifecycle) -> str:
+    def _reason_of(self, service: Service) -> str:
         failed = "not_ready_reason has failed; see the node's log"
         reason = attempt(self.failures, "not_ready_reason", lambda: readable(service.not_ready_reason() or ""), failed)
         return reason and f"{type(service).__name__}: {reason}"
@@ -101,6 +101,12 @@ class AttachedServices:
         return attempt(
             self.failures, "continues_read", lambda: any(each.continues_read(request) for each in self._all), False
         )
+
+
+def _holds_resources(service: Service) -> bool:
+    return isinstance(service, HasPort) or any(
+        overrides(service, hook) for hook in ("start", "not_ready_reason", "stop")
+    )
 
 
 def _conditions_of(service: Service) -> dict[str, str]:
@@ -141,12 +147,11 @@ def _service_with_port(services: Sequence[Service]) -> HasPort | None:
 def _services_of(machine: StateMachine, context: ServiceContext) -> Sequence[Service]:
     """Raises `TypeError` for the mistakes that would leave admin commands unprotected."""
     name = f"{type(machine).__name__}.node_services"
-    create = getattr(machine, "node_services", None)  # a wrapper may forward it with `__getattr__`
-    found: object = create(context) if create is not None else ()
+    found: object = machine.node_services(context)
     services: list[Any] = [*found] if isinstance(found, list | tuple) else [found]
     if not all(isinstance(each, Service) for each in services):
         raise TypeError(f"{name} returned {found!r:.80}, not a list of instances of replog.service.Service")
-    definers = [each for each in type(machine).__mro__ if "node_services" in vars(each) and each is not HasServices]
+    definers = [each for each in type(machine).__mro__ if "node_services" in vars(each) and each is not StateMachine]
     extends_built_in = any(each.__module__.startswith("replog.") for each in definers)
     if extends_built_in and not any(isinstance(each, BuiltInService) for each in services):
         raise TypeError(f"{name} must include the services of super().node_services(context)")

@@ -11,7 +11,7 @@ from replog.net.scheduling import Tasks
 from replog.node.attachment.containment import OUTAGES, is_cancelling, reraise_unless_failure
 from replog.node.attachment.roles import overrides
 from replog.replica.application.failures import Failures
-from replog.service import HasLifecycle, Service
+from replog.service import Service
 from replog.text.escaping import readable
 from replog.text.loggers import named_logger
 
@@ -32,17 +32,18 @@ class Lifecycles:
     def __init__(self, services: Sequence[Service], failures: Failures) -> None:
         self._services = services
         self._failures = failures
-        self._started: list[HasLifecycle] = []
+        self._started: list[Service] = []
         self._tasks = Tasks()
 
     async def start(self) -> None:
         """Raises `StateMachineFailed`, or a service's own `CallerError` or `OperatorError`."""
         for service in self._services:
-            if isinstance(service, HasLifecycle):
+            if overrides(service, "start"):
                 await self._start(service)
+            if overrides(service, "stop"):
                 self._started.append(service)
 
-    async def _start(self, service: HasLifecycle) -> None:
+    async def _start(self, service: Service) -> None:
         hook = f"{type(service).__name__}.start"
         logger.info("waiting up to %g s for %s", _START_SECONDS_MAX, hook)
         task = self._tasks.start(self._error_of("start", service.start), "replog-service-start")

@@ -27,7 +27,7 @@ from prometheus_client.metrics_core import Metric
 from replog.cluster_version import VERSION_8
 from replog.config import check_range
 from replog.errors import LocalFailure
-from replog.service import HasServices, Service, ServiceContext
+from replog.service import Service, ServiceContext
 from replog.sqlite import protocol, unsupported
 from replog.sqlite.database import Database
 from replog.sqlite.engine import Engine
@@ -71,7 +71,6 @@ def _are_single_writes(entries: list[Entry]) -> bool:
 
 
 @final
-@HasServices.register
 @HasMetrics.register  # as a base, it would conflict with a subclass that lists the mixin first
 class SQLService(SQLiteStateMachine):
     """A SQL database for `replog.sqlite.dbapi`, SQLAlchemy and `replog sql`.

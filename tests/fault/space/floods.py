@@ -13,10 +13,10 @@ from replog.errors import ReplogError
 from replog.rpc import client_pb2 as pb
 from replog.rpc.etcd import api_pb2 as etcd
 from replog.rpc.methods import CLIENT_PROTOCOL, PROTOCOL_VERSION
-from replog.service import HasPort, HasServices, Route, Service
+from replog.service import HasPort, Route, Service
 
 
-class Sizes(StateMachine, HasServices, LongPolling):
+class Sizes(StateMachine, LongPolling):
     """Answers each command and query with as many bytes as it names."""
 
     def node_services(self, context):

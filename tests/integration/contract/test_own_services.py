@@ -10,7 +10,7 @@ from replog import AppliesInSteps, BytesSnapshot, ClusterConfig, Node, NodeConfi
 from replog.errors import CommandFailed, NodeStopped, PermissionDenied
 from replog.kv import EtcdApi, KeyValueStore
 from replog.kv.commands import Compact, encode_command
-from replog.service import ClientRole, HasServices, Route, Service
+from replog.service import ClientRole, Route, Service
 from replog.testing import StateMachineFault, virtual_time
 from replog.testing import cluster as simulated
 from replog.testing.shell import VirtualCluster
@@ -19,7 +19,7 @@ from tests.integration.contract.test_contract import Caller
 from tests.support.certificates import Authority
 
 
-class Lines(StateMachine, HasServices):
+class Lines(StateMachine):
     def __init__(self, service=Service):
         self.lines, self.service = [], service
 
@@ -226,7 +226,7 @@ async def test_a_command_in_steps_is_applied_once():
         assert (node.state_machine.lines, node.state_machine.steps) == ([b"long", b"b"], 5)
 
 
-class GuardedStore(HasServices, KeyValueStore):
+class GuardedStore(KeyValueStore):
     def node_services(self, context):
         return [*super().node_services(context), Careless(context)]
 
@@ -244,14 +244,17 @@ async def test_a_subclass_of_the_store_keeps_its_roles_in_the_api_of_etcd(tmp_pa
                 assert (await caller.http("POST", path, b'{"key": "aw=="}'))[0] == status
 
 
-def test_the_roles_apply_without_the_mixin_and_through_a_forwarding_wrapper(tmp_path):
-    def services(**methods):
-        machine = type("Own", (StateMachine,), dict.fromkeys(["apply", "snapshot", "restore"]) | methods)()
+def test_the_roles_apply_from_a_later_mixin_and_through_a_forwarding_wrapper(tmp_path):
+    def services(*mixins, **methods):
+        machine = type("Own", (StateMachine, *mixins), dict.fromkeys(["apply", "snapshot", "restore"]) | methods)()
         config = NodeConfig(node_id="n1", data_dir=str(tmp_path), bind_address="127.0.0.1:0")
         return Node(ClusterConfig(cluster_id="test"), config, machine)._group.services
 
     assert services(__getattr__=lambda _, name: getattr(Lines(Careless), name)).roles.for_admins([b"wipe"])
-    assert services(node_services=lambda _, context: [Careless(context)]).roles.for_admins([b"wipe"])
+    assert services(type("Mixin", (), {"node_services": lambda _, context: [Careless(context)]})).roles.for_admins(
+        [b"wipe"]
+    )
+    assert services(__getattr__=lambda _, name: getattr(object(), name)).find(Careless) is None
     store = KeyValueStore()
     assert services(__getattr__=lambda _, name: getattr(store, name)).roles.for_admins([encode_command(Compact(1))])
 

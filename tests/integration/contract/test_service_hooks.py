@@ -10,7 +10,7 @@ from prometheus_client.core import GaugeMetricFamily
 
 from replog.errors import ConfigError, StateMachineFailed
 from replog.server.state_machine import make_machine
-from replog.service import HasLifecycle, Route, Service
+from replog.service import Route, Service
 from replog.testing import cluster as simulated
 from replog.testing import virtual_time
 from replog.testing.shell import VirtualCluster
@@ -31,7 +31,7 @@ def failures_of(node):
 
 
 def recording(events, name, error=None):
-    class Recording(Service, HasLifecycle):
+    class Recording(Service):
         async def start(self):
             events.append(f"start {name}")
             if error is not None:
@@ -84,7 +84,7 @@ async def test_a_failed_start_fails_the_node_and_stops_the_earlier_services(erro
 
 @virtual_time
 async def test_a_start_that_never_returns_fails_the_node():
-    class Stuck(Service, HasLifecycle):
+    class Stuck(Service):
         async def start(self):
             await asyncio.Event().wait()
 
@@ -97,7 +97,7 @@ async def test_a_start_that_never_returns_fails_the_node():
 async def test_a_stop_that_never_returns_holds_up_neither_the_node_nor_another_service():
     events = []
 
-    class Stuck(Service, HasLifecycle):
+    class Stuck(Service):
         async def stop(self):
             await asyncio.Event().wait()
 
@@ -108,7 +108,7 @@ async def test_a_stop_that_never_returns_holds_up_neither_the_node_nor_another_s
 
 
 async def test_a_service_holds_back_the_readiness_of_its_node():
-    class Warming(Service, HasLifecycle):
+    class Warming(Service):
         reason = "the cache is cold"
 
         def not_ready_reason(self):
@@ -124,14 +124,12 @@ async def test_a_service_holds_back_the_readiness_of_its_node():
 
 
 @virtual_time
-async def test_namesakes_of_the_hooks_are_left_alone_without_the_mixins():
+async def test_namesakes_of_a_port_are_left_alone_without_its_mixin():
     class Released(Service):
         default_port = settings = port = "anything"
 
-        def start(self, *_):
+        def serve(self, *_):
             raise AssertionError
-
-        stop = serve = not_ready_reason = start
 
     async with VirtualCluster(lambda: Lines(Released), count=1) as cluster:
         node = cluster.nodes[await cluster.leader()]
@@ -153,7 +151,7 @@ async def test_no_exception_of_a_hook_reaches_the_node(kind, tmp_path, caplog):
         yield "first"
         fail()
 
-    class Faulty(Service, HasLifecycle):
+    class Faulty(Service):
         conditions = metrics = command_role = query_role = continues_read = not_ready_reason = fail
         run = drain = stop = fail_later
 

@@ -141,9 +141,9 @@ WITH_SERVICE = (
     TALLY
     + """
 import asyncio, sys, time
-from replog.service import HasLifecycle, HasServices, Service
+from replog.service import Service
 
-class Served(Tally, HasServices):
+class Served(Tally):
     def node_services(self, context):
         return [Mine(context)]
 """
@@ -191,7 +191,7 @@ class Mine(Service):
         await asyncio.sleep(3600)
 """
 FAILING = """
-class Mine(Service, HasLifecycle):
+class Mine(Service):
     async def start(self):
         open("licence.key")
 """
