@@ -83,6 +83,7 @@ if TYPE_CHECKING:
     from replog.objects.moments import random as random
     from replog.objects.replicated import Replicated, command, query
     from replog.raft.rules.membership import AddLearner, AddVoter, RemoveNode, UpdateMember
+    from replog.service.query_deadline import interruptible
     from replog.statemachine import (
         AppliesInSteps,
         BytesSnapshot,
@@ -115,6 +116,7 @@ else:
             "objects.replicated": ["Replicated", "command", "query"],
             "objects.encoding.scalars": ["register_type"],
             "raft.rules.membership": ["AddLearner", "AddVoter", "RemoveNode", "UpdateMember"],
+            "service.query_deadline": ["interruptible"],
             "statemachine": [
                 "AppliesInSteps",
                 "BytesSnapshot",
@@ -192,6 +194,7 @@ __all__ = [
     "command",
     "errors",
     "events",
+    "interruptible",
     "kv",
     "migration",
     "named",

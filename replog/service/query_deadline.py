@@ -1,11 +1,12 @@
-"""Ends a query that is still running when its caller stops waiting.
+"""Ends an `interruptible` query that is still running when its caller stops waiting.
 
 `run_query` registers a query, and the node's watchdog thread calls `RunningQuery.interrupt`. That
 raises an exception in the query's thread, as Ctrl-C would. Python delivers it between bytecodes, so
 a query that is inside a C function ends only if `QuerySignal` can break that call.
 
-A query that is half way through a change, such as filling a cache, is left to finish. Nothing could
-repair that cache: it may be anywhere in the process, and later queries would answer from it.
+Other code is left to finish, because it may be half way through a change such as filling a cache.
+Nothing could repair that cache: it may be anywhere in the process, and later queries would answer
+from it.
 """
 
 from __future__ import annotations
@@ -15,16 +16,16 @@ import signal
 import sys
 import threading
 from collections.abc import Callable
-from functools import lru_cache
+from functools import wraps
 from time import monotonic, sleep
-from types import CodeType, FrameType
-from typing import Any, Final, TypeVar
+from types import FrameType
+from typing import Any, Final, ParamSpec, TypeVar
 
 from replog.errors import DeadlineExceeded, LocalFailure
-from replog.system.shared_writes import SharedWrites, Verdict
 from replog.system.stacks import Stack, called_by, of_application, package_of, places, stack_of
 
 _T = TypeVar("_T")
+_P = ParamSpec("_P")
 A_QUERY: Final = "a query"
 """Begins the description of a slow query, by which peers and `replog status` recognize one."""
 _SIGNAL_SECONDS: Final = 0.1
@@ -56,17 +57,11 @@ class RunningQuery:
     """`interrupt` has begun. It sets this before it checks that the query is still running."""
     error = ""
     """Where the query was first interrupted."""
-    unfinished_write = ""
-    """The place of the write that has prevented the latest interrupt."""
+    spared_in = ""
+    """Where the query was when an interrupt first found it outside of `interruptible` code."""
 
     def _stack(self) -> Stack:
         return called_by((run_query.__code__,), stack_of(self.thread))
-
-    def examine(self) -> None:
-        """Read the query's source ahead of time, so that `interrupt` is not late."""
-        with _interrupting:
-            if own := of_application(self._stack()):
-                _judge(own)
 
     def interrupt(self) -> bool:
         """Interrupt the query from another thread, and return whether that was possible."""
@@ -74,13 +69,11 @@ class RunningQuery:
 
         self.is_targeted = True
         with _interrupting:
-            if not (own := of_application(self._stack())):
-                return False
-            self.unfinished_write, writers = _judge(own)
-            judged, stack = own[-1][0], self._stack()  # the query may have run on meanwhile
+            stack = self._stack()
             if running.get(self.thread) is not self or not (own := of_application(stack)):
                 return False
-            if self.unfinished_write or own[-1][0] is not judged or not {*own}.issuperset(writers):
+            if not of_application(called_by((_call_interruptible.__code__,), stack)):
+                self.spared_in = self.spared_in or places(own)
                 return False
             if not _is_safe_point([frame for frame, _ in stack if frame.f_globals is not globals()], own[0][0]):
                 return False
@@ -93,18 +86,33 @@ class RunningQuery:
             return True
 
 
-@lru_cache(maxsize=8)
-def _writes_of(_path: str, _query: CodeType) -> SharedWrites:
-    return SharedWrites()
+def interruptible(function: Callable[_P, _T], /) -> Callable[_P, _T]:
+    """Let a node interrupt this function when a query that runs it has timed out.
+
+    Use it on `StateMachine.query`, on `SQLiteStateMachine.read`, below `@replog.query`, or on a
+    function that they call. The interrupt is an exception that can occur at any point of the
+    function and of what it calls. So they must not change anything that outlives the query, such as
+    a cache, except by a single assignment.
+    """
+    if hasattr(function, "__replog__"):  # the mark of `@query` and `@command` names the inner function
+        raise TypeError(f"{function.__name__}: put @interruptible below @query, right above the `def`")
+
+    @wraps(function)
+    def run(*args: _P.args, **kwargs: _P.kwargs) -> _T:
+        return _call_interruptible(function, args, kwargs)
+
+    return run
 
 
-def _judge(own: Stack) -> Verdict:
-    query = own[-1][0].f_code
+def _call_interruptible(function: Callable[..., _T], args: tuple[Any, ...], kwargs: dict[str, Any]) -> _T:
+    """`RunningQuery.interrupt` looks for this frame in the stack."""
     try:
-        return _writes_of(query.co_filename, query).judge(own)
-    except Exception as error:  # noqa: BLE001 - such as a RecursionError; the watchdog must go on
-        _writes_of.cache_clear()
-        return Verdict(f"an unknown place ({error!r})", [])
+        return function(*args, **kwargs)
+    finally:
+        # An interrupt that is under way must arrive here, and not in the code that follows.
+        if (run := running.get(threading.get_ident())) is not None and run.is_targeted:
+            with _interrupting:
+                _receive_interrupt()
 
 
 def _is_safe_point(frames: list[FrameType], innermost_of_application: FrameType) -> bool:

@@ -159,7 +159,8 @@ class StateMachine(ABC):
     def query(self, request: bytes) -> bytes:
         """Answer a read-only request from the current state, without modifying it.
 
-        The default raises `NotImplementedError`.
+        It blocks the node. Decorate it with `replog.interruptible` to let the node end it when its
+        caller's timeout has passed. The default raises `NotImplementedError`.
         """
         raise NotImplementedError(f"{type(self).__name__} answers no queries: it does not override StateMachine.query")
 

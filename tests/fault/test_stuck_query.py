@@ -21,6 +21,7 @@ class Shop(replog.Replicated):
         pass
 
     @replog.query
+    @replog.interruptible
     def report(self) -> None:
         print("the report runs", file=sys.stderr, flush=True)
         re.match("(a+)+$", "a" * 100 + "b")
@@ -45,7 +46,7 @@ async def test_an_endless_query_is_named_by_the_status_and_ends_without_an_elect
             status = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True)
             assert "too busy to answer: a query is running in Shop.report" in status.stdout, status
             assert status.returncode == 1
-            with pytest.raises(DeadlineExceeded, match=r"Shop.report \(endless_shop.py:12\)"):
+            with pytest.raises(DeadlineExceeded, match=r"Shop.report \(endless_shop.py:13\)"):
                 await query
 
             await client.call(shop.order)

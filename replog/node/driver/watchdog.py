@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import math
 import threading
 import time
 from collections.abc import Callable
@@ -34,7 +33,6 @@ _POLL_SECONDS: Final = 1.0
 _POLLS_BEFORE_WARNING: Final = 5
 _POLLS_BETWEEN_WARNINGS: Final = 300
 _FRAMES_MAX: Final = 40
-_POLLS_BEFORE_EXAMINING: Final = 3
 _POLLS_BEFORE_INTERRUPT: Final = 5
 """An impatient caller does not get a query interrupted that is merely slow."""
 _POLLS_BEFORE_HANDOVER: Final = 20
@@ -151,8 +149,6 @@ class Watchdog:
         queries = filter(None, map(query_deadline.running.get, threads))
         self._queries = {query: self._queries.get(query, 0) + 1 for query in queries}
         for query, polls in self._queries.items():
-            if polls == _POLLS_BEFORE_EXAMINING and query.deadline < math.inf:
-                query.examine()
             seconds = query.deadline - _REPLY_SECONDS - time.monotonic()
             if polls > _POLLS_BEFORE_INTERRUPT and seconds < _POLL_SECONDS and not self._stopping.wait(seconds):
                 self._interrupt(query)
@@ -160,19 +156,19 @@ class Watchdog:
                 self._call_on_loop(self._listener.on_stuck_query)
 
     def _interrupt(self, query: query_deadline.RunningQuery) -> None:
-        is_first, was_spared = not query.error, bool(query.unfinished_write)
+        is_first, was_spared = not query.error, bool(query.spared_in)
         for _ in range(_INTERRUPT_ATTEMPTS):  # the query may be inside a call of replog
             if query.interrupt() or self._stopping.wait(_POLL_SECONDS / 1000):
                 break
         if is_first and query.error:
             self._log("%s: %s", self._node_id, query.error)
             self._call_on_loop(self._listener.on_interrupt, query.error)
-        elif query.unfinished_write and not was_spared:
+        elif query.spared_in and not (was_spared or query.error):
             self._log(
-                "%s: a query has timed out, but is not interrupted, because it may be half way through changing data"
-                " that outlives it, at %s. Build such data in a local variable, and store it with one assignment",
+                "%s: a query has timed out in %s, but is not interrupted. If it changes nothing that outlives it,"
+                " allow that with @replog.interruptible",
                 self._node_id,
-                query.unfinished_write,
+                query.spared_in,
             )
 
     def _answer(self) -> None:

@@ -1,4 +1,4 @@
-"""A query that never returns ends at its caller's deadline, with an error that shows where."""
+"""A marked query that never returns ends at its deadline, with an error that shows where."""
 
 from __future__ import annotations
 
@@ -47,14 +47,17 @@ class Shop(replog.Replicated):
         pass
 
     @replog.query
+    @replog.interruptible
     def report(self, seconds: float = 20.0) -> int:
         return spin(seconds)
 
     @replog.query
+    @replog.interruptible
     def sleep(self) -> None:
         released.wait(20)
 
     @replog.query
+    @replog.interruptible
     def match(self) -> None:
         re.match(r"(a+)+$", "a" * 28 + "b")
 
@@ -66,6 +69,7 @@ class Table(SQLiteStateMachine):
         db.execute("INSERT INTO t VALUES (1)")
         return b""
 
+    @replog.interruptible
     def read(self, db, request):
         if request == b"spin":
             spin()
@@ -186,7 +190,7 @@ def test_an_interrupt_that_races_with_the_end_of_a_query_never_escapes():
     try:
         while interrupted < 100:
             try:
-                run_query(0, spin, 0.00005)
+                run_query(0, replog.interruptible(spin), 0.00005)
             except QueryOverdue:
                 interrupted += 1
     finally:
@@ -201,7 +205,7 @@ def can_be_interrupted(query, has_arrived):
 
     def run():
         with suppress(QueryOverdue):
-            run_query(0, lambda: query())
+            run_query(0, replog.interruptible(lambda: query()))
 
     (thread := threading.Thread(target=run)).start()
     try:
@@ -210,6 +214,41 @@ def can_be_interrupted(query, has_arrived):
         return query_deadline.running[thread.ident].interrupt()
     finally:
         released.set()
+
+
+def test_an_interrupt_that_races_with_the_end_of_marked_code_stays_inside_it():
+    thread, interval, interrupted, steps = threading.get_ident(), sys.getswitchinterval(), 0, []
+    marked = replog.interruptible(spin)
+
+    def query():
+        while True:
+            marked(0.00002)
+            steps.append("begun")
+            spin(0.00002)
+            steps.pop()
+
+    def interrupt():
+        while not released.wait(0.00001):
+            if (query := query_deadline.running.get(thread)) is not None and not query.error:
+                query.interrupt()
+
+    sys.setswitchinterval(0.000001)
+    (other := threading.Thread(target=interrupt)).start()
+    try:
+        while interrupted < 100:
+            with pytest.raises(QueryOverdue):
+                run_query(0, query)
+            interrupted += 1
+    finally:
+        released.set()
+        other.join()
+        sys.setswitchinterval(interval)
+    assert steps == []
+
+
+def test_the_mark_above_a_query_is_refused_instead_of_ignored():
+    with pytest.raises(TypeError, match="below @query"):
+        replog.interruptible(replog.query(lambda self: 1))
 
 
 def test_a_query_is_not_interrupted_where_it_would_leak_the_lock_of_a_log_handler():
@@ -273,7 +312,7 @@ class CachingMachine(replog.StateMachine):
 
 
 @pytest.mark.parametrize("make", [CachingObject, CachingTable, CachingMachine])
-async def test_an_overdue_query_finishes_the_cache_that_it_is_filling(tmp_path, monkeypatch, make):
+async def test_an_unmarked_query_finishes_the_cache_that_it_is_filling(tmp_path, monkeypatch, make):
     def warn(template, *arguments):
         if "timed out" in (text := template % arguments):
             runs.append(text)
@@ -287,4 +326,17 @@ async def test_an_overdue_query_finishes_the_cache_that_it_is_filling(tmp_path, 
             await ask()
         assert int(await ask()) == 3
     [warning] = runs
-    assert re.search(r"is not interrupted.* test_endless_queries.py:\d+", warning)
+    assert re.search(
+        r"count_squares \(test_endless_queries.py:\d+\).* is not interrupted.*@replog.interruptible", warning
+    )
+
+
+async def test_a_marked_query_of_a_state_machine_is_interrupted(tmp_path):
+    class Endless(CachingMachine):
+        @replog.interruptible
+        def query(self, request):
+            return b"%d" % spin()
+
+    async with serving(tmp_path, Endless) as (_, client):
+        with pytest.raises(DeadlineExceeded, match=f"{IN_SPIN}.*Endless.query"):
+            await client.query(b"")
