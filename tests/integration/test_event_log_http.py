@@ -214,8 +214,7 @@ def test_the_last_value_of_a_repeated_option_counts(node):
 
 def test_no_part_of_a_url_is_dropped_or_replaced(node, read_url):
     call(node, "append", {"stream": "ü", "data": "x"})
-    for query in (b"stream=\xfc", "stream=ü&stream=%C3%BC".encode()):
-        assert len(read_url(query)["records"]) == 1
-    for query in (b"stream=a&stream=b", b"stream=a&%73tream=", b"stream=%FC"):
+    assert len(read_url("stream=ü&stream=%C3%BC".encode())["records"]) == 1
+    for query in (b"stream=a&stream=b", b"stream=a&%73tream=", b"stream=%FC", b"stream=\xfc"):
         assert read_url(query)["error"]["argument"] == "stream"
     assert call(node, "read?stream=a", {"stream": "b"})[0] == 400

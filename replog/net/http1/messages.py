@@ -63,15 +63,8 @@ Upgrade = Callable[[HttpRequest], "asyncio.Protocol | Response"]
 
 
 def percent_encoded(raw: bytes) -> str:
-    """Escape what is not ASCII in a request target, which curl sends as the user has typed it.
-
-    Bytes that are not UTF-8 are read as Latin-1, the traditional encoding of header fields.
-    """
-    try:
-        text = raw.decode()
-    except UnicodeDecodeError:
-        text = raw.decode("latin-1")
-    return text if text.isascii() else quote(text, safe=bytes(range(128)))
+    """Escape what is not ASCII in a request target, which curl sends as the user has typed it."""
+    return raw.decode() if raw.isascii() else quote(raw, safe=bytes(range(128)))
 
 
 def path_and_query(target: bytes) -> tuple[str, str]:
