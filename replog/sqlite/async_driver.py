@@ -7,24 +7,19 @@ this is the ordinary driver, with a channel that awaits each request instead of 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator
 from concurrent.futures import Future
 from functools import partial
 from inspect import ismethod
 from typing import Any, Final, Self
-from weakref import WeakSet
 
 from sqlalchemy.util import await_only, greenlet_spawn
 from sqlalchemy.util.concurrency import in_greenlet
 
 from replog.sqlite.dbapi.channel import SQLChannel
 from replog.sqlite.dbapi.connection import Connection, Cursor, open_channel
-from replog.sqlite.dbapi.parsing import classify
 from replog.sqlite.screening import Parameters
-from replog.sqlite.statements import split
 
-_LOCAL: Final = ("pragma", "nothing")
-"""The kinds of statement that only the driver sees."""
 _OF_CONNECTION: Final = ("isolation_level", "detect_types", "autocommit", "emulate", "statement_timeout")
 """The arguments of `connect` that the channel does not take."""
 
@@ -93,23 +88,8 @@ class _BufferedCursor(StreamingCursor):
             self._rows = iter([*self._open()])
         return self
 
-    # A call of `AsyncProxy` that needs no request returns the cursor itself.
-
-    def __await__(self) -> Generator[Any, None, Any]:
-        return self.__aenter__().__await__()
-
-    async def __aenter__(self) -> Any:
-        return AsyncProxy(self)
-
-    async def __aexit__(self, *_: object) -> None:
-        self.close()
-
 
 class _AwaitingConnection(Connection):
-    def __init__(self, channel: SQLChannel, /) -> None:
-        super().__init__(channel)
-        self._pending_calls = WeakSet["_AsyncCall"]()
-
     def cursor(self) -> Cursor:
         self._open()
         return _BufferedCursor(self)
@@ -122,46 +102,11 @@ class _AwaitingConnection(Connection):
 
         return await_only(outside_of_greenlet())
 
-    def _may_wait(self, method: str, arguments: Sequence[Any]) -> bool:
-        """Whether a call may wait for the cluster, or must follow one that is not done."""
-        is_busy = isinstance(self._channel, _AwaitingChannel) and self._channel.mutex.users
-        if is_busy and method in ("execute", "executescript", "commit", "rollback", "close"):
-            return True
-        if self._pending_calls or method in ("executemany", "run_async"):
-            return True
-        if method in ("commit", "rollback", "close"):
-            return self._has_state_on_node
-        if method not in ("execute", "executescript"):
-            return False
-        if not (arguments and isinstance(sql := arguments[0], str)):
-            return True
-        if method == "execute":
-            return self._may_statement_wait(sql)
-        return self._has_state_on_node or any(classify(each)[0] not in _LOCAL for each in split(sql))
-
-    def _may_statement_wait(self, sql: str) -> bool:
-        match classify(sql):
-            case (kind, _) if kind in _LOCAL:
-                return False
-            case ("begin", "") | ("commit" | "rollback", _):
-                return self._has_state_on_node
-            case ("savepoint" | "release" | "rollback_to", _):
-                return self._has_state_on_node or self._level in ("IMMEDIATE", "EXCLUSIVE")
-        return True
-
-    @property
-    def _has_state_on_node(self) -> bool:
-        """Whether the end of the transaction needs a request that is awaited."""
-        has_spools = self._channel is not None and self._channel._abandoned
-        return bool(has_spools or self._definitions or (self._transaction and self._transaction._locks))
-
 
 class AsyncProxy:
     """A connection or cursor as in `aiosqlite`, whose methods are awaited.
 
-    Synchronous code, such as that in `run_sync`, calls them directly. Programs for 0.12.0 do so
-    anywhere if the call needs no request, as with `create_function`, `cursor` or a pragma. So the
-    connection runs such a call at once, and awaiting its result is optional.
+    Synchronous code, such as that in `run_sync`, calls them directly.
     """
 
     _target: Any
@@ -179,15 +124,8 @@ class AsyncProxy:
         return partial(self._call, name) if ismethod(value) else value
 
     def _call(self, name: str, /, *arguments: Any, **options: Any) -> Any:
-        target = self._target
-        call = partial(getattr(target, name), *arguments, **options)
-        if in_greenlet():
-            return call()
-        if isinstance(target, Cursor) or target._may_wait(name, arguments):
-            connection: Any = target.connection if isinstance(target, Cursor) else target
-            return _AsyncCall(partial(greenlet_spawn, call), connection._pending_calls)
-        result = call()
-        return result if isinstance(result, Cursor) else _AsyncCall(partial(_ready, result))
+        call = partial(getattr(self._target, name), *arguments, **options)
+        return call() if in_greenlet() else _AsyncCall(greenlet_spawn(call))
 
     def __setattr__(self, name: str, value: object) -> None:
         setattr(self._target, name, value)
@@ -203,26 +141,18 @@ class AsyncProxy:
             yield row
 
 
-async def _ready(result: object) -> object:
-    return result
-
-
 class _AsyncCall:
     """The result of a method of `AsyncProxy`. A cursor also works with `async with`."""
 
-    def __init__(self, run: Callable[[], Awaitable[Any]], pending: WeakSet[_AsyncCall] | None = None) -> None:
-        """The call stays in `pending` until it is done."""
-        self._run, self._pending = run, WeakSet() if pending is None else pending
-        self._pending.add(self)
+    def __init__(self, call: Awaitable[Any]) -> None:
+        """`call` is a coroutine, so Python warns if the application forgets to await it."""
+        self._call = call
 
     def __await__(self) -> Generator[Any, None, Any]:
         return self.__aenter__().__await__()
 
     async def __aenter__(self) -> Any:
-        try:
-            self._result = await self._run()
-        finally:
-            self._pending.discard(self)
+        self._result = await self._call
         return AsyncProxy(self._result) if isinstance(self._result, Cursor) else self._result
 
     async def __aexit__(self, *_: object) -> None:

@@ -140,17 +140,23 @@ async def async_connection(node, auto):
     await engine.dispose()
 
 
-async def test_a_driver_connection_that_is_not_awaited_works_as_in_0_12(async_connection, auto):
+async def test_a_call_of_a_driver_connection_that_is_not_awaited_warns(async_connection):
+    driver = (await async_connection.get_raw_connection()).driver_connection
+    with pytest.warns(RuntimeWarning, match="never awaited"):
+        driver.execute("PRAGMA foreign_keys = OFF")
+
+
+async def test_a_driver_connection_is_awaited_except_in_synchronous_code(async_connection, auto):
     driver = (await async_connection.get_raw_connection()).driver_connection
     assert isinstance(driver, dbapi.Connection)
-    driver.create_function("lower", 1, str.lower)
-    driver.executescript("PRAGMA journal_mode = WAL; PRAGMA foreign_keys = OFF")
-    assert driver.execute("PRAGMA foreign_keys").fetchall() == [(0,)]
-    driver.execute("BEGIN")
+    await driver.create_function("lower", 1, str.lower)
+    await driver.executescript("PRAGMA journal_mode = WAL; PRAGMA foreign_keys = OFF")
+    assert await (await driver.execute("PRAGMA foreign_keys")).fetchall() == [(0,)]
+    await driver.execute("BEGIN")
     assert driver.in_transaction
-    driver.rollback()
+    await driver.rollback()
     assert not driver.in_transaction
-    cursor, commit = driver.cursor(), driver.commit
+    cursor, commit = await driver.cursor(), driver.commit
 
     def write(_):
         with driver:
