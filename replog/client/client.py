@@ -32,8 +32,8 @@ from replog.client.requests import (
     BarrierCall,
     ConnectCall,
     Consistency,
-    ProposeCall,
     QueryCall,
+    ResendCall,
     Result,
     in_parts,
 )
@@ -300,14 +300,20 @@ class ReplogClient(ObjectAccess):
             self._attempts.begin(call)
         return future if len(calls) == 1 else joined(calls, len(commands))
 
-    async def propose_again(self, commands: Sequence[bytes], numbers: Numbers) -> list[Result]:
+    async def propose_again(
+        self, commands: Sequence[bytes], numbers: Numbers, is_withdrawn: Callable[[], bool] | None = None
+    ) -> list[Result]:
         """Propose commands again under the session `numbers` of their first attempt.
 
-        Nodes use this after losing leadership, and to forward a client's commands.
+        Nodes use this after losing leadership, and to forward a client's commands. It raises
+        `Unavailable` instead of sending once `is_withdrawn`, unless an attempt may still arrive.
         """
         self._enter()
-        call = ProposeCall(
-            NumberedBatch(self._sessions, numbers), timeout=self._timeout, on_failure=self._attempts.on_failure
+        call = ResendCall(
+            NumberedBatch(self._sessions, numbers),
+            is_withdrawn,
+            timeout=self._timeout,
+            on_failure=self._attempts.on_failure,
         )
         call.on_behalf_of = on_behalf_of.get()
         future = call.add_whole(list(commands))

@@ -15,7 +15,7 @@ from replog.client.connection import REQUESTS_BYTES_TARGET
 from replog.client.futures import make_ahead, set_error, set_result, set_results
 from replog.client.sessions import NumberedBatch
 from replog.config import MIB
-from replog.errors import CommandFailed, ProposalTooLarge, QueryFailed, ReplogError
+from replog.errors import CommandFailed, ProposalTooLarge, QueryFailed, ReplogError, Unavailable
 from replog.rpc import client_pb2 as pb
 from replog.rpc.failures import error_of
 from replog.types import CommandError, Index
@@ -211,6 +211,23 @@ class ProposeCall(BatchCall):
     def _finish(self) -> None:
         super()._finish()
         self._numbers.settle()
+
+
+class ResendCall(ProposeCall):
+    """Commands under the numbers of an earlier attempt, which another program or leader made."""
+
+    def __init__(
+        self, numbers: NumberedBatch, is_withdrawn: Callable[[], bool] | None, *, timeout: float, on_failure: OnFailure
+    ) -> None:
+        super().__init__(numbers, timeout=timeout, on_failure=on_failure)
+        self._is_withdrawn = is_withdrawn
+
+    def fits(self, welcome: pb.Welcome) -> bool:
+        # A request that may still arrive somewhere needs its outcome, or could follow later ones.
+        if not self.maybe_appended and self._is_withdrawn is not None and self._is_withdrawn():
+            self.end(Unavailable("the caller has stopped waiting"))
+            return False
+        return super().fits(welcome)
 
 
 class QueryCall(BatchCall):

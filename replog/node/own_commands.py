@@ -49,7 +49,11 @@ class Forwarding(Protocol):
     def forwarder(self) -> Awaitable[ReplogClient | None]: ...
 
     def propose_numbered(
-        self, commands: Sequence[bytes], numbers: Numbers, interrupted: Interrupted | None = None
+        self,
+        commands: Sequence[bytes],
+        numbers: Numbers,
+        interrupted: Interrupted | None,
+        is_withdrawn: Callable[[], bool],
     ) -> Awaitable[list[Result]]: ...
 
 
@@ -272,7 +276,8 @@ class OwnCommands:
     async def _propose_again(self) -> None:
         """Propose the oldest interrupted requests with consecutive numbers, and await them.
 
-        A cancelled caller does not end this wait, or its command could follow later ones.
+        If one of their callers gives up before they are sent, the others return to the queue.
+        Afterwards, that does not end this wait, or the command could follow later ones.
         """
         first = self._interrupted[0]
         if first.done():  # the commands are in the log before those of any later term, or never
@@ -283,20 +288,30 @@ class OwnCommands:
         while self._interrupted and len(commands) < BATCH_ITEMS_MAX:
             following = self._interrupted[0]
             is_next = following.numbers == first.numbers._replace(first=first.numbers.first + len(commands))
-            if not is_next or following.context.get(on_behalf_of, "") != first.context.get(on_behalf_of, ""):
+            has_same_caller = following.context.get(on_behalf_of, "") == first.context.get(on_behalf_of, "")
+            if following.done() or not is_next or not has_same_caller:
                 break
             size_bytes += sum(map(len, following.commands))
             if run and size_bytes > bytes_max:
                 break
             run.append(self._interrupted.popleft())
             commands += following.commands
-        proposing = self._forwarding.propose_numbered(commands, first.numbers, first.interrupted)
+        was_withdrawn = False
+
+        def is_withdrawn() -> bool:
+            nonlocal was_withdrawn
+            return (was_withdrawn := any(each.done() for each in run))
+
+        proposing = self._forwarding.propose_numbered(commands, first.numbers, first.interrupted, is_withdrawn)
         token = on_behalf_of.set(first.context.get(on_behalf_of, ""))
         try:
             results, start = await proposing, 0
         except ReplogError as error:
-            for request in run:
-                set_error(request.future, error)
+            if was_withdrawn:
+                self._interrupted.extendleft(reversed(run))
+            else:
+                for request in run:
+                    set_error(request.future, error)
         except BaseException:
             self._interrupted.extendleft(reversed(run))
             raise

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from replog.client.client import ReplogClient
 from replog.errors import NodeStopped, NotLeader, OutcomeUnknown, ReplogError, SessionExpired
@@ -60,17 +60,24 @@ class Writes:
             waiter.set_result([])
 
     async def propose_numbered(
-        self, commands: Sequence[bytes], numbers: Numbers, interrupted: Interrupted | None = None
+        self,
+        commands: Sequence[bytes],
+        numbers: Numbers,
+        interrupted: Interrupted | None = None,
+        is_withdrawn: Callable[[], bool] | None = None,
     ) -> list[Result]:
         """Propose, here or through the leader, until the outcome is known.
 
         Commands without a session are numbered too, since they may need a retry. Once an attempt
         was `interrupted`, no error claims that nothing was appended. Also raises `OutcomeUnknown`
-        once so much time has passed that the session may have expired.
+        once so much time has passed that the session may have expired, and
+        `interrupted` if `is_withdrawn` holds when a further attempt is due.
         """
         ends = self._group.clock() + SESSION_MS_MAX / 2000
         try:
             while True:
+                if interrupted is not None and is_withdrawn is not None and is_withdrawn():
+                    raise interrupted
                 future = self.propose_local(commands, numbers if numbers.session else None)
                 try:
                     return await future
@@ -83,7 +90,7 @@ class Writes:
                     if forwarder is not None:
                         if not numbers.session:
                             return await forwarder.propose_many(commands)
-                        return await forwarder.propose_again(commands, numbers)
+                        return await forwarder.propose_again(commands, numbers, is_withdrawn)
         except ReplogError as error:
             if interrupted is None or isinstance(error, (OutcomeUnknown, SessionExpired)):
                 raise

@@ -100,6 +100,31 @@ def test_an_abandoned_command_is_not_sent_and_the_others_keep_their_order_and_re
     run(callers_that_give_up(kind, seed), seed=seed)
 
 
+async def callers_of_an_isolated_leader_give_up():
+    """The leader logs the commands, steps down, and loses them to its successor."""
+    async with VirtualCluster(Journal) as cluster:
+        leader = cluster.nodes[name := await cluster.leader()]
+        await leader.propose(b"warm-up 0")
+        cluster.cut(name)
+        futures = [leader.submit(b"a %d" % number) for number in range(9)]
+        await asyncio.sleep(10)
+        assert not leader.is_leader
+        for number in (0, 3, 4, 8):
+            futures[number].cancel()
+
+        cluster.heal()
+        async with asyncio.timeout(30):
+            await asyncio.gather(*(each for each in futures if not each.cancelled()))
+            await leader.propose(b"a 9")
+
+        assert await applied(leader) == [1, 2, 5, 6, 7, 9], "an abandoned command was sent"
+
+
+@pytest.mark.parametrize("seed", sweep(range(3)))
+def test_a_former_leader_does_not_resend_an_abandoned_command(seed):
+    run(callers_of_an_isolated_leader_give_up(), seed=seed)
+
+
 async def timeouts_in_an_outage(*, in_one_call):
     async with VirtualCluster(Journal) as cluster:
         follower = await caller_of(cluster, None, "follower")
@@ -218,8 +243,19 @@ def test_each_command_of_a_batch_succeeds_or_fails_by_itself(kind):
             Edit("replog.node.own_commands", "OwnCommands._pass_to_inbox", "client._sessions.has_abandoned", "False"),
             a_command_that_is_given_up_and_arrives_late,
         ),
+        (
+            Edit(f"{_CLIENT}.requests", "ResendCall.fits", "self._is_withdrawn()", "False"),
+            callers_of_an_isolated_leader_give_up,
+        ),
     ],
-    ids=["renewals queue", "no sweep", "parts are renumbered", "a batch fails whole", "a new leader forgets"],
+    ids=[
+        "renewals queue",
+        "no sweep",
+        "parts are renumbered",
+        "a batch fails whole",
+        "a new leader forgets",
+        "a former leader resends",
+    ],
 )
 def test_the_scenarios_find_a_mutant(edit, scenario):
     with edited(edit), pytest.raises((AssertionError, TimeoutError)):
