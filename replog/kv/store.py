@@ -24,7 +24,7 @@ from typing import Any, BinaryIO, Final, TypeVar, cast
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from replog.cluster_version import VERSION_2, VERSION_3, VERSION_6
+from replog.cluster_version import VERSION_2
 from replog.errors import Unavailable
 from replog.kv import screening
 from replog.kv.adoption import Adoption, adopt
@@ -66,6 +66,7 @@ from replog.kv.errors import RevisionCompacted, StoreRefusal
 from replog.kv.leases import Leases
 from replog.kv.legacy import format_1_kv, version_2_kv
 from replog.kv.ranges import find_range, gathered, read_range
+from replog.kv.rules import rules_of
 from replog.kv.service import StoreService
 from replog.kv.snapshot import Head, MemoryCorruption, StoreSnapshot, leases_of, read_magic, read_state
 from replog.kv.steps import finished
@@ -113,7 +114,7 @@ class KeyValueStore(BuiltInStateMachine, SpaceHooks, ReplayHooks):
 
     def __init__(self) -> None:
         self.cluster_version = VERSION_2
-        """Selects the rules of `apply` (`replog.cluster_version`)."""
+        """Selects the rules of `apply` (`replog.kv.rules`)."""
         self.versions: KeySpace = MemoryVersions()
         self.leases = Leases()
         self.revision = 1
@@ -232,7 +233,7 @@ class KeyValueStore(BuiltInStateMachine, SpaceHooks, ReplayHooks):
         self.applied_index = first_index + len(results) - 1
         appended = versions.appended - before
         self._appended += appended
-        if self.cluster_version >= VERSION_3:  # commands that store nothing do not count as history
+        if rules_of(self.cluster_version).counts_stored_bytes:
             self.history.written_bytes += versions.size_bytes - size_bytes
         else:
             grown_bytes = sum(map(len, islice(payloads, len(results)))) + VERSION_BYTES * appended
@@ -246,13 +247,13 @@ class KeyValueStore(BuiltInStateMachine, SpaceHooks, ReplayHooks):
         try:
             command = decode_command(payload)
         except InvalidCommand as error:
-            if self.cluster_version < VERSION_3:
+            if not rules_of(self.cluster_version).screens_commands:
                 raise
             raise screening.error_of(payload, error, self.cluster_version) from None
         result: Result = Done()
         match command:
             case Put() | Delete() | Transaction() | Range():
-                if self.cluster_version < VERSION_3 and type(command) is Transaction:
+                if type(command) is Transaction and not rules_of(self.cluster_version).screens_commands:
                     version_2_kv.check_limits(command)
                 puts = plain_puts(command) if type(command) is Transaction else ()
                 if puts and (yield from self.__put_all(puts)):
@@ -366,8 +367,8 @@ class KeyValueStore(BuiltInStateMachine, SpaceHooks, ReplayHooks):
             self.revision = self._transactions.revoke(lease, self.revision)
 
     def _has_expired_enough(self, leases: int, keys: int) -> bool:
-        """From version 3 on, leases that expire together are spread over consecutive entries."""
-        return (leases == _EXPIRED_MAX or keys > _EXPIRED_KEYS_MAX) and self.cluster_version >= VERSION_3
+        is_enough = leases == _EXPIRED_MAX or keys > _EXPIRED_KEYS_MAX
+        return is_enough and rules_of(self.cluster_version).spreads_expiries
 
     def _ending_leases(self, first: int, time: Time) -> Iterator[int]:
         """Leases that `_expire_leases` will end at `time`, in its order, from the `first` on."""
@@ -382,7 +383,7 @@ class KeyValueStore(BuiltInStateMachine, SpaceHooks, ReplayHooks):
 
     def begin_term(self, term: Term) -> None:  # noqa: ARG002 - the term's number is irrelevant
         """Extend leases, whose holders have to find the new leader."""
-        if self.cluster_version >= VERSION_6:
+        if rules_of(self.cluster_version).extends_only_expiring_leases:
             self.leases.extend_expiring(self.time)
         else:
             self.leases.renew_all(self.time)
@@ -390,7 +391,7 @@ class KeyValueStore(BuiltInStateMachine, SpaceHooks, ReplayHooks):
     def after_recovery(self, floor: int) -> None:
         """Skip the revisions that were lost, and compact, so that every older watch ends."""
         self.revision = self.versions.compacted = self.versions.kept = beyond_loss(self.revision, floor)
-        if self.cluster_version >= VERSION_6:  # renewals may have been lost too
+        if rules_of(self.cluster_version).extends_only_expiring_leases:  # renewals may have been lost too
             self.leases.renew_all(self.time)
         self.on_written()
 
