@@ -17,7 +17,6 @@ from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
-from replog.cluster_version import VERSION_14, VERSION_16
 from replog.errors import LocalFailure, SnapshotCorrupt, StateCorrupt
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.sqlite.budget import CACHED_STATEMENTS, Budget
@@ -27,6 +26,7 @@ from replog.sqlite.engine import Engine
 from replog.sqlite.failures import as_local_failure, first_fault, free_bytes_in, suggests_corruption, verify
 from replog.sqlite.functions import declare_functions
 from replog.sqlite.memory import heap_bytes
+from replog.sqlite.rules import rules_of
 from replog.sqlite.schema_stamp import stamp_of
 from replog.sqlite.screening import RECORD_TABLE, Mode
 from replog.sqlite.space import PageUsage, is_full
@@ -274,8 +274,8 @@ class DatabaseFile:
             self.engine.abort(error)
 
     def offer_library(self, cluster_version: int) -> None:
-        """Add the functions of cluster version 14. An earlier command must still not find them."""
-        if cluster_version >= VERSION_14 and not self.engine.has_library:
+        """Add the functions of `replog.sqlite.library`, if the version has them."""
+        if rules_of(cluster_version).has_library and not self.engine.has_library:
             with as_local_failure(self.path):
                 self.engine.add_library()
 
@@ -286,9 +286,9 @@ class DatabaseFile:
                 self.run("RELEASE batch")
             if self.engine.cluster_version != cluster_version or not self._is_guarded:
                 self.offer_library(cluster_version)
-                # Releases before version 16 apply commands with the defaults of their library.
+                is_standard = rules_of(cluster_version).has_standard_defaults
                 for each in self._overrides:
-                    each.assign(each.standard if cluster_version >= VERSION_16 else each.of_build)
+                    each.assign(each.standard if is_standard else each.of_build)
                 self.engine.use_rules_of(cluster_version)
                 self._is_guarded = True
             self.run("SAVEPOINT batch")
