@@ -6,6 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
+from inspect import getattr_static
 from typing import TYPE_CHECKING, Any, BinaryIO, Protocol
 
 from replog.filesystem import OS_FILE_SYSTEM, path_text
@@ -79,7 +80,7 @@ class StateMachine(ABC):
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
-        check_apply_batch(cls.__name__, cls.apply_batch)
+        check_apply_batch(cls.__name__, getattr_static(cls, "apply_batch"))
 
     @abstractmethod
     def apply(self, entry: Entry) -> bytes:

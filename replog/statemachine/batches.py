@@ -62,9 +62,9 @@ def check_apply_batch(owner: str, method: object) -> None:
     """
     if not inspect.isfunction(method):
         return
-    parameters = list(inspect.signature(method).parameters.values())[1:]
+    parameters = list(inspect.signature(method).parameters.values())
     if any(each.kind is each.VAR_POSITIONAL for each in parameters):
         return
-    names = [each.name for each in parameters if each.kind in (each.POSITIONAL_ONLY, each.POSITIONAL_OR_KEYWORD)]
+    names = [each.name for each in parameters if each.kind in (each.POSITIONAL_ONLY, each.POSITIONAL_OR_KEYWORD)][1:]
     if len(names) < 4 or names[2] == "payloads":
         raise TypeError(f"{owner}.apply_batch must take (first_index, term, time, payloads), not ({', '.join(names)})")

@@ -67,9 +67,11 @@ def test_apply_batch_without_a_time_is_refused_before_it_fails_every_command(met
         type("Old", (mixin, StateMachine), {})
 
 
-@pytest.mark.parametrize("method", [lambda self, *arguments: [], lambda self, a, b, c, d: []])
+@pytest.mark.parametrize(
+    "method", [lambda *arguments: [], lambda self, a, b, c, d: [], staticmethod(lambda a, b, c, d: [])]
+)
 def test_apply_batch_may_name_its_parameters_freely(method):
-    assert type("New", (StateMachine,), {"apply_batch": method}).apply_batch is method
+    assert type("New", (StateMachine,), {"apply_batch": method}).__dict__["apply_batch"] is method
 
 
 @pytest.mark.parametrize(
