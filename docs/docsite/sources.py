@@ -1,7 +1,7 @@
 """`python -m docs.docsite.sources` writes the site's sources, which `zensical build` then renders.
 
 The pages in `docs/` are written to be read in the repository. The sources are adapted copies of
-them, together with the API reference and the redirects from former pages.
+them, together with the API reference.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from . import pages, redirects, reference
+from . import pages, reference
 
 TARGET: Final = reference.ROOT / "build" / "docs"
 """This is `docs_dir` in `zensical.toml`."""
@@ -34,8 +34,6 @@ def _texts() -> Iterator[tuple[str, str]]:
     for page, source in written_pages().items():
         text = (reference.ROOT / source).read_text(encoding="utf-8")
         yield page, reference.expand(pages.reindent_lists(pages.relink(text, reference.ROOT, source, page)))
-    for page, redirect in redirects.load().items():
-        yield page, _NOT_SEARCHED + redirects.render(page, redirect)
     for page, package in api_pages().items():
         # Its thousands of headings would outrank the guides. A search finds the overview instead.
         yield page, _NOT_SEARCHED + reference.api_page(package)

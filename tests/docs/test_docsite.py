@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import pytest
 import typer
-from docsite import pages, redirects, reference, sources
+from docsite import pages, reference, sources
 from prometheus_client import CollectorRegistry, Gauge
 
 from tests import ROOT
@@ -116,29 +116,6 @@ def test_the_navigation_has_every_page():
     listed = re.findall(r"'([^']+\.md)'", str(navigation))
 
     assert sorted(listed) == sorted([*sources.written_pages(), *sources.api_pages()])
-
-
-def test_no_redirect_replaces_a_page():
-    assert redirects.load().keys() & {*sources.written_pages(), *sources.api_pages()} == set()
-
-
-def test_the_links_of_a_redirect_are_relative_to_its_former_page():
-    redirect = redirects.Redirect(page="sql.md", sections={"limits": "reference/sql.md#limits"})
-
-    text = redirects.render("reference/old.md", redirect)
-
-    assert '<a id="moved-page"></a>[its new place](../sql.md)' in text
-    assert '<a id="limits"></a>[`#limits`](sql.md#limits)' in text
-
-
-@pytest.mark.long
-def test_the_site_has_each_former_page_with_its_anchors(tmp_path):
-    sources.write(tmp_path / "docs")
-
-    for former, redirect in redirects.load().items():
-        text = (tmp_path / "docs" / former).read_text(encoding="utf-8")
-        assert re.findall(r'<a id="(.+?)">', text) == ["moved-page", *redirect.sections]
-        assert text.startswith("---\nsearch:\n  exclude: true")
 
 
 @dataclass

@@ -9,14 +9,11 @@ from functools import cache
 from pathlib import Path
 
 import pytest
-from docsite import redirects
 
 from replog.text.source import parse_source
 from tests import ROOT
-from tests.compat.releases import RELEASES
 
 PAGES = (*sorted(ROOT.glob("*.md")), ROOT / "cluster/README.md", *sorted((ROOT / "docs").rglob("*.md")))
-REDIRECTS = {f"docs/{page}": redirect for page, redirect in redirects.load().items()}
 ARCHITECTURE = (ROOT / "docs" / "internals" / "architecture.md").read_text(encoding="utf-8")
 
 
@@ -37,11 +34,6 @@ def leads_to_a_page(link: str) -> bool:
     """Whether the file and the anchor exist. `link` is relative to the repository."""
     path, _, anchor = link.partition("#")
     return (ROOT / path).exists() and (not anchor or anchor in anchors(ROOT / path))
-
-
-def is_redirected(link: str) -> bool:
-    path, _, anchor = link.partition("#")
-    return path in REDIRECTS and (not anchor or anchor in REDIRECTS[path].sections)
 
 
 @cache
@@ -77,25 +69,11 @@ def test_every_link_leads_somewhere(page: Path) -> None:
     assert broken == []
 
 
-@pytest.mark.parametrize("former", REDIRECTS)
-def test_every_redirect_leads_to_a_page(former: str) -> None:
-    targets = [REDIRECTS[former].page, *REDIRECTS[former].sections.values()]
-
-    assert [each for each in targets if not leads_to_a_page(f"docs/{each}")] == [], (
-        "correct docs/docsite/redirects.toml"
-    )
-
-
 @pytest.mark.long
-@pytest.mark.parametrize("commits", [(), RELEASES], ids=["working tree", "releases"])
-def test_every_link_in_a_message_or_an_alert_leads_somewhere(commits: tuple[str, ...]) -> None:
-    """A page that a release names must stay, or have a redirect. Current code needs no redirect."""
+def test_every_link_in_a_message_or_an_alert_leads_somewhere() -> None:
     pattern = r"docs/[a-z/-]+\.md(#[a-z0-9_-]+)?"
-    command = ["git", "grep", "-ohE", pattern, *commits, "--", "replog", "cluster", "examples", ":!*.md"]
+    command = ["git", "grep", "-ohE", pattern, "--", "replog", "cluster", "examples", ":!*.md"]
     links = set(subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout.split())
-    if commits:  # only internal docstrings and the benchmark's output path named these pages
-        links -= {"docs/benchmarks.md", "docs/history.md"}
-        links = {link for link in links if not is_redirected(link)}
 
     assert [link for link in sorted(links) if not leads_to_a_page(link)] == []
 
