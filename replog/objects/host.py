@@ -60,7 +60,7 @@ class ObjectHost:
 
     def focus(self, hosted: Hosted) -> None:
         self.focused = hosted
-        rules = self.machine.rules
+        rules = self.machine._replog_rules
         step.is_running = not hosted.is_built_in and rules.joins_objects
         step.refuses_unhosted = step.is_running and rules.refuses_unhosted
         self.touched.clear()
@@ -208,7 +208,7 @@ class ObjectHost:
         """
         if not hosted.rolls_back:
             return True  # the shadow copy exists only for other objects' commands
-        if method is None or method.undo or not self.machine.rules.keeps_changes_without_undo:
+        if method is None or method.undo or not self.machine._replog_rules.keeps_changes_without_undo:
             return False
         try:
             hosted.state.check_names(hosted.instance)

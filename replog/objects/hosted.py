@@ -171,7 +171,7 @@ class Hosted:
         if self.shadow is None or self._prepared.get(method.name) == count:
             return
         has_run = not self.shadow.is_proven or any(type(each) is not Moment for each in self.shadow.steps)
-        if not (self.shadow.may_differ or (has_run and self._by.rules.verifies_rollbacks)):
+        if not (self.shadow.may_differ or (has_run and self._by._replog_rules.verifies_rollbacks)):
             return
         self._prepared[method.name] = count
         if self._is_first_suspect(method, count) or not has_more_values(vars(self.instance), SMALL // count):
@@ -183,7 +183,7 @@ class Hosted:
 
     def _is_first_suspect(self, method: ObjectMethod, count: int) -> bool:
         """A pass over a large state is affordable for a command that is likely to fail."""
-        return count == 1 and self._by.rules.refuses_unrepeatable and method.name in self.suspects
+        return count == 1 and self._by._replog_rules.refuses_unrepeatable and method.name in self.suspects
 
     def check_call(self, method: ObjectMethod, payload: bytes, count: int, seconds: float = 0.0) -> None:
         """Check and record the `count`th call of `method`, which has just run for `seconds`.
@@ -192,7 +192,9 @@ class Hosted:
         """
         # The shrinking limit keeps all checks of one method together at about `SMALL` values. They
         # are counted first, because the order in which a survey finds errors differs between nodes.
-        if not self._by.rules.checks_only_small_states or not has_more_values(vars(self.instance), SMALL // count):
+        if not self._by._replog_rules.checks_only_small_states or not has_more_values(
+            vars(self.instance), SMALL // count
+        ):
             self._check_state(payload)
         if self.shadow is not None:
             is_slow = self._is_slow(seconds)
@@ -202,7 +204,7 @@ class Hosted:
             self.skip_replay(seconds)
 
     def _is_slow(self, seconds: float) -> bool:
-        return seconds >= SLOW_SECONDS and self._by.rules.copies_after_slow_commands
+        return seconds >= SLOW_SECONDS and self._by._replog_rules.copies_after_slow_commands
 
     def is_copy_faster(self, seconds: float) -> bool:
         """Whether to copy the state instead of repeating commands that took `seconds`."""
@@ -264,7 +266,7 @@ class Hosted:
     @property
     def suspects(self) -> set[str]:
         """The commands whose code refers to a clock or to randomness, and `advance` if its does."""
-        cls, tells_attributes = type(self.instance), self._by.rules.tells_attributes
+        cls, tells_attributes = type(self.instance), self._by._replog_rules.tells_attributes
         if tells_attributes not in self._suspects_by_rule:
             commands = {each.name: function for function, each in self.methods.items() if each.kind == "command"}
             self._suspects_by_rule[tells_attributes] = {
@@ -318,7 +320,7 @@ class Hosted:
                     self.name,
                     changed,
                     *_excerpts(vars(self.instance)[changed], state.get(changed)),
-                    f"{self._host.cause_of_drift(changed)}. " if self._by.rules.verifies_rollbacks else "",
+                    f"{self._host.cause_of_drift(changed)}. " if self._by._replog_rules.verifies_rollbacks else "",
                     REPLACEMENTS,
                 )
             shadow.reset()
@@ -431,7 +433,7 @@ class Hosted:
             return
         try:
             close_generators(error)
-            if not self._by.rules.undoes_from_shadow:
+            if not self._by._replog_rules.undoes_from_shadow:
                 self.shadow.undo_before_version_4()
             elif not self.shadow.catch_up():
                 pass  # the previous state is unknown
@@ -450,10 +452,10 @@ class Hosted:
 
     def roll_back(self, shadow: ShadowCopy, attempt: Attempt, copy_back: Callable[[], None]) -> None:
         """Undo `attempt`, with `copy_back` unless that would replace acknowledged values."""
-        if self._by.rules.verifies_rollbacks:
+        if self._by._replog_rules.verifies_rollbacks:
             self._host.roll_back([self], partial(shadow.repeat_failure, attempt, shadow.instance))
             return
-        if self._by.rules.refuses_unrepeatable and shadow.may_differ:
+        if self._by._replog_rules.refuses_unrepeatable and shadow.may_differ:
             after, difference = shadow.after_failure(attempt), ""
             with suppress(TypeError, ValueError, OverflowError, RecursionError):  # the command has left a mess
                 difference = self.difference(after) if after.keys() == vars(self.instance).keys() else ""
@@ -570,7 +572,7 @@ class Hosted:
             copied = None if kept else copy
             # A copy of a set has another order than the set. `reset` gives both sides the same.
             sets = (codec.model.has_sets for name, codec in self.state.codecs.items() if name not in kept)
-            needs_reset = copy is None and self._by.rules.verifies_rollbacks and any(sets)
+            needs_reset = copy is None and self._by._replog_rules.verifies_rollbacks and any(sets)
             if kept and shadow is not None and not needs_reset and shadow.catch_up() and not shadow.may_differ:
                 copied = (Copier().one(attributes) if copy is None else copy) | kept_in(shadow.instance)
             set_state(self.instance, attributes | kept_in(self.instance))

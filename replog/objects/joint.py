@@ -150,7 +150,7 @@ class JointStep:
             logger.exception("a failed command of %s could not be rolled back", owner.name)
 
     def _roll_back(self) -> None:
-        if self._host.machine.rules.verifies_rollbacks:
+        if self._host.machine._replog_rules.verifies_rollbacks:
             self._host.roll_back(self._members, partial(self._repeat, self._previous))
         else:
             for each, shadow in zip(self._members, self._shadows, strict=True):
@@ -170,7 +170,7 @@ class JointStep:
         """
         if not self._knows_previous:
             return
-        is_strict = not self._host.machine.rules.separates_shared_values
+        is_strict = not self._host.machine._replog_rules.separates_shared_values
         for each, shadow in zip(self._members, self._shadows, strict=True):
             try:
                 if not has_more_values(vars(each.instance), SMALL // count):
@@ -188,7 +188,7 @@ class JointStep:
         """The copies share no value beforehand, so every node finds the same ones afterwards."""
         rerun = partial(self._states_after_rerun, name)
         states = rerun()
-        if self._host.machine.rules.refuses_shared_values and not is_large:
+        if self._host.machine._replog_rules.refuses_shared_values and not is_large:
             check_disjoint(states)
         tiny = [
             each for each in self._members if count <= REPEATED_CALLS and each.state.encode_small(each.instance, TINY)

@@ -105,7 +105,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         self._replog_on_reset: Callable[[str], None] | None = None
         """Called with the path of each added attribute whose value a new schema resets."""
         self.cluster_version = VERSION_2
-        self.rules = rules_of(VERSION_2)
+        self._replog_rules = rules_of(VERSION_2)
         """The rules of `cluster_version`."""
         self.versions = Versions()
         removed: list[str] = []
@@ -255,11 +255,11 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
                     yield f"{name}.{age}", cls
 
     def set_cluster_version(self, version: int) -> None:
-        before, rules = self.rules, rules_of(version)
+        before, rules = self._replog_rules, rules_of(version)
         if rules.tags_values and not before.tags_values and self.versions.admitted:
             for each in self.hosted.values():
                 each.normalize_numbers()
-        self.cluster_version, self.rules = version, rules
+        self.cluster_version, self._replog_rules = version, rules
         if rules.separates_shared_values and not before.separates_shared_values:
             self.__host.begin_separating_values(self.own_hosted)
         # No release that lacked `routes_calls` had references.
@@ -284,7 +284,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
 
     def is_announced(self, node: NodeId) -> bool:
         """Whether the cluster knows that `node` runs this version of the application."""
-        if self.rules.records_schemas:
+        if self._replog_rules.records_schemas:
             return self.versions.schemas.get(node) == self.code.schema
         return self.commands.items() <= self.versions.announced.get(node, {}).items()
 
@@ -317,10 +317,10 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
             self.__rehearsal = self.__switches.rehearse(self.versions, switch, self.cluster_version)
             self.__rehearsed = conditions
         news = Announcement(list(members), {node: self.commands}, {node: self.code.schema}, switch=switch)
-        if self.rules.records_added_objects:
+        if self._replog_rules.records_added_objects:
             news.cluster_version = self.cluster_version
             news.switch = msgspec.structs.replace(switch, migrated=self.__rehearsal.migrated)
-        if self.rules.records_removals:
+        if self._replog_rules.records_removals:
             news.starts = self.__rehearsal.starts
             self.code.add_history(news, self.versions)
         return encode(news)
@@ -432,7 +432,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
                     instance.last_token = beyond_loss(instance.last_token, floor)
                 elif isinstance(instance, Queue):
                     instance.last_number = beyond_loss(instance.last_number, floor)
-                if isinstance(instance, Locks | Queue) and self.rules.voids_holds_after_recovery:
+                if isinstance(instance, Locks | Queue) and self._replog_rules.voids_holds_after_recovery:
                     instance._replog_void_holds()
 
     def wakes_at(self) -> Time | None:
@@ -453,7 +453,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
                 raise
             raised = error
             if is_of_result(error):
-                if self.rules.stores_mistyped and (data := method.encode_mistyped_result(result)):
+                if self._replog_rules.stores_mistyped and (data := method.encode_mistyped_result(result)):
                     return data
                 raised = TypeError(f"the result of {method.name} cannot be encoded: {describe(error)}. {HOW_TO_FIT}")
             raise QueryFailed(

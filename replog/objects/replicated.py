@@ -74,7 +74,7 @@ class Applying(Protocol):
     thread: int
     """The ID of the thread that is applying commands; 0 for none."""
     cluster_version: int
-    rules: Rules
+    _replog_rules: Rules
 
 
 class _Watch(Protocol):

@@ -20,7 +20,7 @@ class ServedObjects(Protocol):
     code: Code
     versions: Versions
     cluster_version: int
-    rules: Rules
+    _replog_rules: Rules
     hosted: dict[str, Hosted]
     own_hosted: list[Hosted]
     own_objects: list[Replicated]

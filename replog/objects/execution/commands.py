@@ -61,7 +61,7 @@ class Commands:
         """Prepare a runner for each of `methods` that the cluster has admitted."""
         self._methods = methods
         self._runners.clear()  # `apply` may hold this very dict
-        versions, has_exact_calls = self._machine.versions, self._machine.rules.has_exact_calls
+        versions, has_exact_calls = self._machine.versions, self._machine._replog_rules.has_exact_calls
         for arguments, (_, method) in methods.by_call.items():
             needs_version_4 = method.needs_version_4 or arguments is method.exact_arguments
             if versions.admits(method.tag) and (has_exact_calls or not needs_version_4):
@@ -102,7 +102,7 @@ class Commands:
         if isinstance(error, LocalFailure):
             raise error
         if call is None or type(call) not in self._runners:
-            exact = self._machine.rules.has_exact_calls and is_exact(payload)
+            exact = self._machine._replog_rules.has_exact_calls and is_exact(payload)
             return self._apply_foreign(payload, is_decoded=call is not None, exact=exact)
         hosted, method = self._methods.by_call[type(call)]
         if self.checked.get(method.name) != _REFUSED:  # otherwise the state is restored, or was not touched
@@ -114,7 +114,7 @@ class Commands:
             return Declined(UPGRADE_PENDING, without_details(NEEDS_CLOCK))
         if is_of_result(error):
             # The message is part of the result, which a replay must not change.
-            remedy = f". {HOW_TO_FIT}" if self._machine.rules.keeps_values_exact else ""
+            remedy = f". {HOW_TO_FIT}" if self._machine._replog_rules.keeps_values_exact else ""
             error = TypeError(f"the result of {method.name} cannot be encoded: {describe(error)}{remedy}")
         is_outcome = isinstance(error, Exception) and not isinstance(error, BUGS)
         message = (
@@ -187,7 +187,7 @@ class Commands:
         try:
             hosted.check_call(method, payload, count, self._machine._step_clock() - self._call_began)
         except NotRepeatable as error:
-            if self._machine.rules.refuses_unrepeatable:
+            if self._machine._replog_rules.refuses_unrepeatable:
                 self.checked[method.name] = _REFUSED
                 for call_type in self._runners.keys() & method.call_types:
                     self._runners[call_type] = self._runner(call_type)

@@ -98,7 +98,7 @@ class ShadowCopy:
 
     def _copy_of_original(self) -> dict[str, Any]:
         """A copy of a set has another order than the set, so the original gets such a copy too."""
-        if not self._machine.rules.verifies_rollbacks:
+        if not self._machine._replog_rules.verifies_rollbacks:
             return _copy_state(self.original)
         try:
             return self._copy_with_sets(Copier)

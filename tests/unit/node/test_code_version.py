@@ -403,7 +403,7 @@ def test_code_that_is_wired_in_counts(version: Version, statements: str) -> None
     assert first != wired(version, statements, WIRED | {"digits.py": "N = 2\n"})
 
 
-@pytest.mark.parametrize("statements", ["shop_base.TABLE = {'fee': acme.fee}", "machine.rules = acme.Rules()"])
+@pytest.mark.parametrize("statements", ["shop_base.TABLE = {'fee': acme.fee}", "machine._replog_rules = acme.Rules()"])
 def test_an_installed_plugin_counts(version: Version, statements: str) -> None:
     changed = WIRED | {"acme.py": WIRED["acme.py"].replace("1", "2")}
     assert wired(version, statements) == wired(version, statements) != wired(version, statements, changed)
