@@ -60,7 +60,7 @@ class Stamp(NamedTuple):
     index: Number = 0  # type: ignore[assignment]  # shadows tuple.index
     term: Number = 0
     nonce: Number = 0
-    """That of the term's leader; 0 if it is unknown, or the leader was of an earlier release."""
+    """That of the term's leader; 0 if it is unknown, as in logs before data format 5."""
 
 
 NO_STAMP: Final = Stamp()
@@ -140,7 +140,7 @@ class Timeline:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TermStart:
-    """The payload of a leader's first entry. Earlier releases leave it empty, and ignore it."""
+    """The payload of a leader's first entry. It is empty in logs before data format 5."""
 
     nonce: Number = 0
     history: History | None = None
@@ -176,11 +176,11 @@ class HistoryRecord:
     claimants: tuple[Name, ...] = ()
     """For an empty directory: see `replog.replica.admission.readmission`."""
     is_duplicate: bool | UnsetType = UNSET
-    """As in `replog.replica.admission.routes`. Releases before cluster version 10 ignore it."""
+    """As in `replog.replica.admission.routes`."""
     forwarded: tuple[str, str] | UnsetType = UNSET
     """Likewise."""
     seeds: int | UnsetType = UNSET
-    """From version 14 on: a checksum of the `join` with which the node last had a leader."""
+    """A checksum of the `join` with which the node last had a leader."""
 
 
 NO_RECORD: Final = HistoryRecord()

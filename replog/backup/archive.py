@@ -197,7 +197,7 @@ class ArchiveReader:
         except msgspec.DecodeError as error:
             raise self._corrupt(f"invalid manifest: {error}") from None
         if manifest.snapshot is not None and manifest.snapshot.cluster_version > manifest.source.cluster_version:
-            # A node understates its version to clients before 0.11.0.
+            # A file that a client before 0.11.0 has copied understates the version.
             version = check_supported(manifest.snapshot.cluster_version, self.path)
             return replace(manifest, source=replace(manifest.source, cluster_version=version))
         return manifest

@@ -444,7 +444,7 @@ def _unix_ms(time: datetime) -> int:
 def _precedes(cluster: Sequence[Backup], successor: Sequence[Backup]) -> bool:
     """Whether `successor` was restored or recovered from the same line, after `cluster` ended.
 
-    Before cluster version 5, only the cluster id shows the line.
+    A backup from before cluster version 5 has no ancestry, so only its cluster id shows the line.
     """
     last, source = cluster[-1], successor[-1].source
     began = min(backup.ranges[0].first_time for backup in successor)

@@ -13,8 +13,8 @@
 Files are immutable and hold only committed entries. There is no shared index file, so a deposed
 leader that still uploads can only add log files that overlap those of its successor.
 
-Names lack `.v14` before cluster version 14. Releases before 0.16.0 refuse a whole folder if they
-cannot read its newest file. They do not list these names, so they can still restore their points.
+Files that were written before cluster version 14 lack `.v14` in their names. The release that wrote
+them lists only those, so it can restore its points after an upgrade.
 """
 
 from __future__ import annotations

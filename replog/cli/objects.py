@@ -143,7 +143,7 @@ def _content(address: str, status: int, data: bytes) -> dict[str, Any]:
         return content
     message = " ".join(data[:300].decode(errors="replace").split())
     if status in (HTTPStatus.OK, HTTPStatus.NOT_FOUND, HTTPStatus.METHOD_NOT_ALLOWED):
-        raise CallerError(f"{address} serves no objects: it runs another state machine, or a release before 0.16")
+        raise CallerError(f"{address} serves no objects: it runs another state machine")
     return {"error": {"message": message}}
 
 

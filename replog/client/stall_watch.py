@@ -32,7 +32,7 @@ TASK_NAME: Final = "replog-stalls"
 _PROBE_SECONDS: Final = 3.0
 _REDIAL_SECONDS: Final = 0.5
 _REFUSED_SECONDS: Final = 30.0
-"""The pause after a refusal, as by a node of an earlier release."""
+"""The pause after a refusal, as by a proxy that does not pass the protocol."""
 _SILENCE_SECONDS: Final = 20.0
 _LINGER_SECONDS: Final = 60.0
 """The connections stay open for this long after the last lease, for the next one."""

@@ -6,8 +6,8 @@ Users keep that Dockerfile, so these two command lines must keep working::
     python -m replog.deploy.image project DIRECTORY
 
 The first gets only `pyproject.toml`, `requirements.txt`, `uv.toml` and lock files, so Docker caches
-its result while the code changes. It leaves whatever needs more files to the second. The
-Dockerfiles of earlier releases give it fewer files, so the second never relies on the first.
+its result while the code changes. It leaves whatever needs more files to the second. A
+project's Dockerfile may give it fewer files, so the second never relies on the first.
 
 In both, the project's own tool installs the dependencies, and replog is added under their versions.
 
@@ -217,7 +217,7 @@ def _tidy(directory: Path) -> None:
     """Remove what `.dockerignore` has left of replog's files, and let any user read the rest."""
     recipes = (path for path in directory.glob(f"{HOME_PREFIX}*/Dockerfile") if path.is_file())
     homes = [path.parent for path in recipes if f"COPY {path.parent.name}/{WHEELS} ".encode() in path.read_bytes()]
-    # The rules that an earlier release wrote do not cover the further services of `replog up`.
+    # A project's ignore rules may not cover the further services of `replog up`.
     local = [path.parent for path in directory.glob("data/services/*/cluster.json")]
     for path in (directory / LOCAL, directory / SUBDIRECTORY, *homes, *local):
         shutil.rmtree(path, ignore_errors=True)

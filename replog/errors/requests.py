@@ -244,8 +244,8 @@ class UnknownCall(CallerError):
 class WrongService(CommandFailed, QueryFailed, UnknownCall, TypeError):
     """The cluster hosts another service than this client speaks to. No command was sent.
 
-    The message names the client to use. The base classes are the errors that the same mistake
-    caused before release 0.17.
+    The message names the client to use. The base classes let a handler for a failed command, query
+    or call catch it.
     """
 
     def __init__(self, message: str) -> None:

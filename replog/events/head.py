@@ -130,7 +130,7 @@ class Head(Struct, array_like=True):
     extension: Extension | None = None
 
     def encode(self) -> bytes:
-        """Trailing fields that are unused are left out, which gives earlier releases' bytes."""
+        """Trailing fields that are unused are left out, as older cluster versions require."""
         if (extension := self.extension) is None:
             return encode(astuple(self)[:-1])
         setbacks, former_holders = _used(extension.setbacks), _used(extension.former_holders)

@@ -4,8 +4,8 @@ A request is `PREFIX`, whose last byte is the format, and a MessagePack array th
 tag of its class. A response is a MessagePack value, or `_REFUSED` and an array that describes an
 error. A *number* is a version if the request names a stream, and otherwise a position.
 
-Release 0.16 has added requests, and has changed none. Its commands need cluster version 14.
-Those of release 0.17 need version 15, and those of release 0.18 version 16.
+A request never changes once it is released. `replog.events.rules` says which commands exist at each
+cluster version.
 """
 
 from __future__ import annotations
@@ -358,7 +358,7 @@ class GetOffer(Message, frozen=True, tag=23):
 
 
 class GetDetails(Message, frozen=True, tag=24):
-    """As `GetInfo`, with the fields that release 0.16 has added. One of them differs by node."""
+    """As `GetInfo`, with all fields of `LogInfo`. One of them differs by node."""
 
 
 class GetErasure(Message, frozen=True, tag=25):

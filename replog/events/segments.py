@@ -5,8 +5,8 @@ verifies every entry, so that a restart would take longer as the log grows. The 
 where the files end, and each read verifies the entries that it returns.
 
 The frames of all records form one sequence of bytes, which is equal on all nodes. Files begin at
-fixed places in it, so nodes have equal files. Those of earlier releases begin elsewhere, but any
-node can produce another's file from its own bytes.
+fixed places in it, so nodes have equal files. Files from before cluster version 14 begin elsewhere,
+but any node can produce another's file from its own bytes.
 
 An erasure replaces a file in three steps: it writes `NAME.HASH.new`, commits the checkpoint with
 that hash, and renames the file. After a crash, the hash decides which of the two files counts.

@@ -222,7 +222,7 @@ class Store:
         return self.keeps_hashes and self._has_unhashed
 
     def _with_another_hash(self, segments: Segments) -> Segments:
-        """Hash one file of an earlier release. One that was corrupt is tried last, and again."""
+        """Hash one file from before cluster version 14. A corrupt one is tried last, and again."""
         unhashed = sorted(self._unhashed(segments).items(), key=lambda each: each[1] in self._unhashable)
         for number, start in unhashed:
             if (hashed := segments.with_hash(number)) is not None:

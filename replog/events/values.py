@@ -79,7 +79,7 @@ class LogInfo(Struct, frozen=True, array_like=True):
     max_expired_streams: int | None = None
     """How many expired streams keep their versions; `None` if all of them do."""
     disk_bytes: int = 0
-    """The size of the records and their index on the node that answered; 0 before release 0.16."""
+    """The size of the records and their index on the node that answered."""
 
     # Programs compare the results of several nodes, and with instances that have five fields.
     def __eq__(self, other: object) -> bool:

@@ -145,7 +145,7 @@ class ObjectHost:
         return self._drift.cause(list(objects), attribute)
 
     def begin_separating_values(self, objects: Sequence[Hosted]) -> None:
-        """Separate the values that earlier versions have shared, and renew the shadow copies."""
+        """Separate the values that were shared before version 16, and renew the shadow copies."""
         if len(objects) > 1:
             separate_all([vars(each.instance) for each in objects])
         for each in objects:

@@ -184,7 +184,8 @@ class StateCodec:
             except SnapshotCorrupt:
                 if not keeps_stored or self._rules.loads_values_as_stored:
                     raise
-                return self._decode(encoded, keeps_stored=False)  # it has opened with `Enum._missing_` until now
+                # A snapshot from before cluster version 15 may need `Enum._missing_` to load.
+                return self._decode(encoded, keeps_stored=False)
 
     def _decode(self, encoded: Attributes, *, keeps_stored: bool) -> dict[str, Any]:
         attributes = {}

@@ -229,7 +229,7 @@ class Authority:
         certificate = builder.sign(signing, _hash(signing))
         with open(self._issued, "a", encoding="ascii", opener=private) as issued:
             issued.write(f"{serial_of(certificate)} {key_mark(certificate)}\n")
-            if holder := identity_in(certificate):  # on a line of its own, which earlier releases skip
+            if holder := identity_in(certificate):
                 issued.write(f"{key_mark(certificate)} {holder.kind} {holder.name}\n")
         add_revoked(files.revoked, read_revoked(self._revoked))
         write_certificates(files.authority, self._certificates)

@@ -272,7 +272,7 @@ class _TrialReplay(Replay):
 
 
 def _lost_writes(machine: TrialMachine) -> Iterator[str]:
-    """Earlier releases did not record whether a call has failed, so suspect the changed types."""
+    """An old log does not record whether a call has failed, so suspect the changed types."""
     versions = machine.versions
     for tag, failure in machine.mistakes.items():
         lineage = machine.code.by_any_name.get(object_of(tag))

@@ -377,7 +377,7 @@ class DatabaseFile:
                     raise
             self._truncate_wal()
             self.pages = PageUsage.of(connection)
-            if self.pages == before:  # no space, or a file from an earlier release
+            if self.pages == before:  # no space, or a file from before format 6, which cannot shrink
                 return
             has_space = free_bytes_in(self.path.parent) > _LOG_BYTES + 3 * self.pages.total_bytes
             if has_space and time.monotonic() >= deadline:

@@ -100,7 +100,7 @@ class ForeignKeys:
             self.is_deferred = True
         if is_switch:
             self.is_off = not is_on
-            # Earlier versions always search, which affects the cached statements and so the steps.
+            # Logs before version 12 need the search, which affects the cached statements and steps.
             self.find_actions(connection, schema if keeps_orphans else None)
         if keeps_orphans and self.is_off and not self.checks_while_off:
             self._orphans_max = None

@@ -7,7 +7,7 @@ can get a hash into the log, so the secret proves the right to take the write lo
 
 Commands, their results and their effects are frozen. A node fails a command of an unknown format,
 so a new one must wait for a new cluster version. A query may gain optional fields at its end, which
-earlier releases ignore.
+the previous release ignores.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ UNCHECKED_DROP: Final = "/* foreign_keys = OFF */ "
 HAS_TIMEOUT: Final = "/* statement_timeout */ "
 """The prefix of an `UPDATE` or `DELETE` that must not be logged directly if it may take long.
 
-It is a comment because commands are frozen. Releases before 0.17.0 ignore it.
+It is a comment because commands are frozen.
 """
 RESULT_IS_GONE: Final = "the rest of the result is gone, as after a failover; run the query again"
 KEEPALIVE: Final = -1
@@ -132,7 +132,7 @@ class Query(Struct, array_like=True):
 class Read(Query, tag=0):
     steps: list[SQLStep]
     snapshot: bytes = b""
-    """Reads with the same name see one version, if possible. Releases before 0.12.0 ignore it."""
+    """Reads with the same name see one version, if possible."""
     streams: bool = False
     """The client accepts `Status.PARTIAL`."""
     client: str = ""
@@ -149,11 +149,11 @@ class Speculate(Query, tag=1):
     """The transaction has already had the lock, so a new leader lets it go first."""
     client: str = ""
     transaction: int = 0
-    """Distinguishes the transactions of a connection. Drivers before 0.17.0 do not send it."""
+    """Distinguishes the transactions of a connection."""
 
 
 def renewal(serial: int, holder: str, transaction: int = 0) -> Query:
-    """Takes or keeps the write lock. No steps have the serial -1, so every release runs nothing."""
+    """Takes or keeps the write lock. No steps have the serial -1, so the node runs nothing."""
     return Speculate(serial, [], (-1, holder), transaction=transaction)
 
 
@@ -175,7 +175,7 @@ class Unlock(Query, tag=3):
     """Also cancels the unanswered reads and requests for the lock that have a lower serial."""
 
     keeps_lock: bool = False
-    """The query only cancels. Releases before 0.17.0 ignore this, and free the lock."""
+    """The query only cancels, and does not free the lock."""
 
 
 class ExportFile(Query, tag=4):

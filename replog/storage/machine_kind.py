@@ -4,7 +4,7 @@
 
     {"version": 1, "record": {"kind": "SQL_SERVICE", "incarnation": 4711}, "crc32": ...}
 
-Earlier releases ignore the file, and leave it in place when they reset or restore the directory.
+In an old directory, the file may have outlived a reset or a restore by a release that ignored it.
 So it counts only for the incarnation that it names. A node works without it
 (`replog.node.machine_kind`), and therefore no method here fails.
 """

@@ -227,8 +227,8 @@ class Opened:
         """Whether a power failure has cut off the last entries of a quorum recovery.
 
         Keeping its membership without them would reuse lost revisions. Only a recovery begins a
-        term with a membership, and the node's next election leaves that term. Releases before
-        cluster version 3 wrote nothing but the membership.
+        term with a membership, and the node's next election leaves that term. At cluster version 2,
+        a recovery consists of that membership alone.
         """
         stored = self.stored
         if not self.memberships or stored.cluster_version == VERSION_2:

@@ -1,7 +1,7 @@
 """The directory `replaced`: states that a peer's snapshot has replaced, which may be last copies.
 
 Each is an ordinary snapshot file, which a restore accepts. The latest is kept for each `Reason`.
-The node never reads them, and earlier releases ignore them.
+The node never reads them.
 """
 
 from __future__ import annotations

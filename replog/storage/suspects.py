@@ -3,10 +3,9 @@
 ::
 
     | magic "RPSU" | version u16 = 1 | count u16 | diverged index u64 |          little-endian
-    | u64, `count` times, which only earlier releases use | CRC-32 of all before it u32 |
+    | u64, `count` times, which only old files have | CRC-32 of all before it u32 |
 
-The file is overwritten in place, and an invalid one counts as empty. Releases that do not know
-it ignore it.
+The file is overwritten in place, and an invalid one counts as empty.
 """
 
 from __future__ import annotations

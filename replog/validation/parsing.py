@@ -117,7 +117,7 @@ _BYTES: Final[Mapping[str, int]] = {
     **{
         prefix + suffix: 1024**power
         for power, prefix in enumerate("kmgt", 1)
-        for suffix in ("", "b", "i", "ib")  # the CLI has always read MB as MiB
+        for suffix in ("", "b", "i", "ib")  # MB means MiB
     },
 }
 _SECONDS: Final[Mapping[str, Fraction | int]] = {

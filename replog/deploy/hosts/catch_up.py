@@ -47,7 +47,7 @@ def _in_force(cluster: SeveralHosts, history: History) -> Release | None:
             f" {cluster.program} rollback"
         )
         return None
-    # An earlier replog deploys without a record, and must not be undone.
+    # Nodes that were deployed without a record must not be set back.
     running = deployed_on(cluster, cluster.member_nodes())
     return release if not running or release.is_among(running) else None
 

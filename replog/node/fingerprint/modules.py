@@ -32,7 +32,7 @@ class Part(NamedTuple):
     own_checksum: str = ""
     """Unlike `checksum`, this stays the same when an imported module changes."""
     is_since_14: bool = False
-    """The fingerprint of the releases before cluster version 14 leaves this part out."""
+    """The code versions that logs from before cluster version 14 record leave this part out."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

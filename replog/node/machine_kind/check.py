@@ -1,7 +1,7 @@
 """Compares the kind of a starting node's state machine with the kind of its data.
 
 The directory records its kind (`replog.storage.machine_kind`), and a start with that kind needs no
-check. Without a record, as after an earlier release or a restore, the formats of the data tell it.
+check. Without a record, as in an old or a restored directory, the formats of the data tell it.
 
 A difference is not always a mistake. An application's class may wrap or replace a built-in one,
 and a client of another kind may have put commands into the log, which then failed. So the start is

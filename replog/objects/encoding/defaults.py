@@ -37,7 +37,7 @@ def default_text(default: Any, *, is_local: bool = False) -> str:
 
 
 def is_compound(text: str) -> bool:
-    """Whether `text` describes a kind of default that releases before cluster version 5 omit."""
+    """Whether `text` describes a kind of default that schemas before cluster version 5 omit."""
     return text.startswith(("[", "{", "(", "<"))
 
 

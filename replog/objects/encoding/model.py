@@ -103,7 +103,7 @@ class TypeModel:
         except Exception as error:
             raise WrongClass(f"{where}: the type {_name_of(hint)} cannot be encoded: {error}") from error
         self.is_native = not self._has_extensions and _is_native(hint)
-        """Whether msgspec alone supports the type. Releases before cluster version 4 require it."""
+        """Whether msgspec alone supports the type. Data before cluster version 4 has no other."""
         # msgspec decodes a native type, so its description applies. It orders some fields
         # differently and honours the bounds of type variables, and command tags depend on both.
         self._info = types.type_info(hint) if self.is_native else self.root.info

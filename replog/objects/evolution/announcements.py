@@ -34,7 +34,7 @@ logger = named_logger("replog")
 
 
 class _WithSchema(Command):
-    """The first advertised command carries the schema, where earlier releases ignore it."""
+    """The first advertised command also carries the schema."""
 
     schema: Schema | None = None
 

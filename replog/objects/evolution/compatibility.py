@@ -513,7 +513,7 @@ class Code:
 def decode_call(payload: bytes, *, knows_exact: bool = True) -> tuple[Tag | None, list[Any]]:
     """The tag and the arguments of a call of any version. The tag is None if it is not a call.
 
-    Without `knows_exact`, an exact call keeps the suffix of its tag, as in earlier releases.
+    Without `knows_exact`, an exact call keeps the suffix of its tag, as before cluster version 4.
     """
     try:
         if knows_exact and is_exact(payload):

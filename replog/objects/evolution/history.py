@@ -1,4 +1,4 @@
-"""What a cluster remembers of earlier releases, from cluster version 16 on.
+"""What a cluster remembers of the application's earlier releases, from cluster version 16 on.
 
 A schema shows what is stored now. It does not show that an attribute which the code adds was
 deleted before, or which of two branches' migrations has led to the state's version. Each leader

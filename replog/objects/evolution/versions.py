@@ -89,9 +89,9 @@ class Announcement(msgspec.Struct, omit_defaults=True):
     A new object starts at its target, and so skips the migrations.
     """
     parameters: dict[str, Shape] = {}
-    """Parameter names from before cluster version 4, since a new cluster may accept calls earlier.
+    """Parameter names, for the calls that a log has from before cluster version 4.
 
-    They admit nothing, because earlier releases ignore them. The first announcement of schemas
+    They admit nothing, because not every node has recorded them. The first announcement of schemas
     repeats the leader's, so that all nodes have the same from then on.
     """
     cluster_version: int = 0

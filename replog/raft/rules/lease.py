@@ -5,7 +5,6 @@ That promise prevents a fast failover (`replog.raft.rules.failover`), so a leade
 lease reads waives it, with `Heartbeat.waives_lease`. The next lease read falls back to ReadIndex,
 and that round takes a new lease.
 
-Older releases never waive a lease, and never vote early, so any mixture of nodes is safe.
 """
 
 from __future__ import annotations

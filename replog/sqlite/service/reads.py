@@ -56,7 +56,7 @@ _MAY_PRINTF: Final = "SELECT sql FROM sqlite_master WHERE sql LIKE '%printf%' OR
 _NARROW_COLUMNS: Final = 32
 """A result up to this width is checked only if it could exhaust the available memory."""
 _SHARES_COLUMNS: Final = sqlite3.sqlite_version_info >= (3, 43)
-"""Earlier versions copy a stored value for each use, which their heap limit bounds."""
+"""An earlier SQLite copies a stored value for each use, which its heap limit bounds."""
 _INSTRUCTIONS_MAX: Final = 100_000
 WAL_BYTES_MAX: Final = 256 << 20
 """SQLite cannot truncate its WAL during a read."""

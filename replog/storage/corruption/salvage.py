@@ -256,7 +256,7 @@ def load(fs: FileSystem, directory: str, codec: EntryFrameCodec) -> list[Salvage
     _keep_unmarked(fs, directory)
     found: dict[int, Salvage] = {}
     for number, plan, state in sorted(_markers(fs, directory), key=lambda each: (each[0], each[2] == "closed")):
-        if number in found:  # an earlier release has deleted its files, and used its number again
+        if number in found:  # in an old directory, a deleted salvage may share its number
             fs.remove(_marker(directory, number, plan, state))
         else:
             found[number] = Salvage(fs, directory, number, plan, codec, is_closed=state == "closed")
@@ -328,7 +328,7 @@ def _keep_unmarked(fs: FileSystem, directory: str) -> None:
     names = [name for name in fs.list(directory) if (match := _FILE.fullmatch(name)) and int(match[1]) not in numbers]
     for name in names:
         target = f"broken-{name}"
-        while fs.exists(join(directory, target)):  # an earlier release has used its number again
+        while fs.exists(join(directory, target)):  # in an old directory, salvages may share a number
             target += "-2"
         fs.rename(join(directory, name), join(directory, target))
     if names:

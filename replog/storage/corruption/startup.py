@@ -104,7 +104,7 @@ class StartupRepair:
 
     def _can_be_repaired(self, survey: Survey, stored: StoredHardState) -> bool:
         if stored.cluster_version < VERSION_4:
-            return False  # an older release would ignore the salvage and vote, and older peers cannot be asked
+            return False  # its old release can still open the directory, and would ignore the salvage and vote
         plan, alone = survey.plan, {stored.node_id}
         everything, kept = survey.memberships(), survey.memberships(plan.last_kept)
         epoch = max([stored.epoch, *(each.epoch for each in everything)])
