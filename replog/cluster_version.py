@@ -1,8 +1,8 @@
 """Cluster versions. The version in force at a log index selects the rules that apply its entry.
 
-The version is recorded in the log and in snapshots. The leader raises it once every member
-supports the new one, and it never goes back. The rules of a released version are frozen: a change
-to what `apply` does, or a new command, needs a new version.
+The version is recorded in the log and in snapshots. The leader raises it
+(`replog.replica.served_version`), and it never goes back. The rules of a released version are
+frozen: a change to what `apply` does, or a new command, needs a new version.
 """
 
 from __future__ import annotations
@@ -45,6 +45,8 @@ VERSION_17: Final = 17
 """No result is converted, and no idempotency key is evicted. It may change until 0.19.0."""
 NEWEST_VERSION: Final = VERSION_17
 """The newest one that this release supports."""
+OLDEST_SERVED_VERSION: Final = VERSION_16
+"""Earlier versions are only replayed, and peers that lack this one are refused."""
 
 
 def check_supported(version: int, where: str) -> int:

@@ -15,7 +15,7 @@ from ipaddress import ip_address
 from pathlib import PurePath
 from typing import Any, Final, NamedTuple, TypeVar
 
-from replog.cluster_version import NEWEST_VERSION, VERSION_2
+from replog.cluster_version import NEWEST_VERSION, OLDEST_SERVED_VERSION
 from replog.errors import ConfigError
 from replog.filesystem import StrPath, expand_home, path_text
 from replog.types import NodeId
@@ -253,7 +253,7 @@ _NON_NEGATIVE: Final = (0, 2**53)
 _RANGES: Final = {
     "expected_size": (0, VOTERS_MAX),
     "segment_bytes_max": (4 * KIB, 16 * 1024 * MIB),
-    "cluster_version_max": (VERSION_2, NEWEST_VERSION),
+    "cluster_version_max": (OLDEST_SERVED_VERSION, NEWEST_VERSION),
     "leader_priority": (0, 100),
     "snapshots_retained": (1, 100),
     "thrifty_after_requests": _NON_NEGATIVE,
@@ -533,7 +533,7 @@ class NodeConfig:
     leads, leadership moves there after ten seconds by default.
     """
     cluster_version_max: int = NEWEST_VERSION
-    """Upper limit on the cluster version while this node is a member.
+    """Upper limit on the cluster version while this node is a member; at least 16.
 
     Set it to the current version during an upgrade to keep a rollback possible. It never lowers the
     cluster version.

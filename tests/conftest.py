@@ -22,6 +22,7 @@ from replog.errors import ConfigError
 from replog.text import advice, loggers
 from tests import ROOT
 from tests.support import steps
+from tests.support.old_versions import allowing_old_versions
 from tests.support.own_clock import own_the_clock
 from tests.support.stall_free_clock import StallFreeClock
 
@@ -60,6 +61,13 @@ def lines_of_one_test(monkeypatch: pytest.MonkeyPatch) -> None:
 def data_home(tmp_path_factory: pytest.TempPathFactory) -> None:
     """`replog init` must not create directories for backups in the developer's home."""
     os.environ["XDG_DATA_HOME"] = str(tmp_path_factory.mktemp("data-home"))
+
+
+@pytest.fixture
+def old_versions() -> Generator[None]:
+    """A node with a `cluster_version_max` below 16 acts as the release of that version."""
+    with allowing_old_versions():
+        yield
 
 
 @pytest.fixture

@@ -17,6 +17,7 @@ from replog.client.leader_tracker import MET_ADDRESSES_MAX, LeaderTracker
 from replog.client.refresh import Refresh
 from replog.client.retry import NotSent
 from replog.client.stall_watch import StallWatch
+from replog.cluster_version import OLDEST_SERVED_VERSION
 from replog.errors import PeerRefused
 from replog.net.certificates import Certificates
 from replog.net.scheduling import ConnectPermit, cancel_and_wait
@@ -233,7 +234,7 @@ class Connections:
 
     def _check_node(self, connection: NodeConnection) -> None:
         """Close the connection and raise `NotSent` if no request may go to its node."""
-        objection = self.objection(connection.welcome.node)
+        objection = self.objection(connection.welcome.node) or _version_objection(connection)
         if not objection and self.own_welcome is None and not self._tracker.is_ours(connection.welcome):
             if self._tracker.may_change_cluster(connection.address):
                 self._tracker.forget_cluster()
@@ -410,3 +411,14 @@ class Connections:
             self._on_late(address)
         connection.abandon()
         self._refresh.soon()
+
+
+def _version_objection(connection: NodeConnection) -> str:
+    """Why a node might reorder this client's commands. A node of 0.18.0 may only be starting."""
+    welcome = connection.welcome
+    if welcome.checks_order or welcome.cluster_version_min >= OLDEST_SERVED_VERSION:
+        return ""
+    return (
+        f"{welcome.node} at {connection.address} is below cluster version {OLDEST_SERVED_VERSION}, which this client"
+        " needs; upgrade the nodes before their clients, or start all members if they run replog 0.18.0"
+    )

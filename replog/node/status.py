@@ -348,7 +348,8 @@ def not_ready_reason(owner: Owner, transport: PeerTransport) -> str:
         missing = "" if is_explained else replica.admission.status.missing_commit()
         causes = (_copy_or_move(replica), replica.admission.status.bootstrap_pending(), *refusals[:1], missing)
         return "; ".join(filter(None, ("no leader is known", *causes)))
-    forwards_reads = replica.rollout.reader is not None and not replica.rollout.is_stopping
+    has_reader = replica.rollout.reader is not None and not replica.rollout.is_stopping
+    forwards_reads = has_reader and not replica.state.served_version.obstacle()
     if not forwards_reads and (refusal := owner.gate.refusal()) is not None:
         return str(refusal)
     if replica.state.trust.suspension:  # its lag does not matter, since it forwards every read

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from replog.cluster_version import VERSION_16
+from replog.cluster_version import OLDEST_SERVED_VERSION, VERSION_16
 from replog.node.driver.loop_user import HOST_PROGRAM
 from replog.node.driver.owner import Owner
 from replog.rpc import client_pb2 as pb
@@ -25,6 +25,7 @@ def cluster_view(owner: Owner, referrals: Sequence[str]) -> pb.Welcome:
         term=core.term,
         origin=core.membership.origin,
         checks_order=replica.application.cluster_version >= VERSION_16,
+        cluster_version_min=OLDEST_SERVED_VERSION,
     )
     if (history := admission.identity.history) is not None:
         view.history, view.parent_history = history.id, history.parent

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replog.cluster_version import VERSION_2, VERSION_4, VERSION_6
+from replog.cluster_version import NEWEST_VERSION, OLDEST_SERVED_VERSION, VERSION_2, VERSION_4, VERSION_6
 from replog.config import NodeConfig
 from replog.replica.application import Application
 from replog.storage.interface import Storage
@@ -18,6 +18,9 @@ class Capabilities:
         self._application = application
         self._versions: dict[NodeId, int] = {}
         """The newest cluster version of each peer that is connected now."""
+        self._last_offers: dict[NodeId, int] = {}
+        """The peers that last offered less than the newest version, also if they have left."""
+        self.oldest_served = OLDEST_SERVED_VERSION
         self._without_audit: set[NodeId] = set()
         self.raised_to = VERSION_2
         """The highest cluster version that this process has appended as the leader."""
@@ -25,8 +28,12 @@ class Capabilities:
     # -- this node --------------------------------------------------------------------------------
 
     def required_version(self) -> int:
-        """The cluster version that peers must support: the highest that this node has logged."""
+        """The highest cluster version that this node has logged."""
         return max(self._storage.recovered.cluster_version, self._application.cluster_version, self.raised_to)
+
+    def peer_version_min(self) -> int:
+        """The cluster version that a peer must support, or be refused."""
+        return max(self.required_version(), self.oldest_served)
 
     def supported_version(self) -> int:
         """The newest cluster version that this node offers to its peers."""
@@ -40,6 +47,14 @@ class Capabilities:
 
     def connected(self, node: NodeId, version: int) -> None:
         self._versions[node] = version
+        self.note_offer(node, version)
+
+    def note_offer(self, node: NodeId, version: int) -> None:
+        """`node` supports cluster versions up to this one. It need not be connected yet."""
+        if version < NEWEST_VERSION:
+            self._last_offers[node] = version
+        else:
+            self._last_offers.pop(node, None)
 
     def disconnected(self, node: NodeId) -> None:
         self._versions.pop(node, None)
@@ -55,8 +70,12 @@ class Capabilities:
         return node in self._versions
 
     def version_of(self, node: NodeId) -> int:
-        """A peer that is not connected may return with any release, so it counts as the oldest."""
-        return self._versions.get(node, VERSION_2)
+        """A peer that is not connected may return with any release that is not refused."""
+        return self._versions.get(node, self.oldest_served)
+
+    def last_offer_of(self, node: NodeId) -> int:
+        """As `version_of`, but an absent peer is presumed to keep its release, or to have this."""
+        return max(self._last_offers.get(node, NEWEST_VERSION), self.oldest_served)
 
     def knows_version(self, node: NodeId, version: int) -> bool:
         """Whether `node` is connected, and understands the messages of this cluster version."""

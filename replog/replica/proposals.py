@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 from typing import Final
 
-from replog.cluster_version import VERSION_16
+from replog.cluster_version import NEWEST_VERSION, VERSION_16
 from replog.errors import Busy, DiskFull, MalformedMessage, NotLeader, ProposalTooLarge, ReplogError
 from replog.raft.ready import EntriesToWrite
 from replog.replica.admission.admission import Admission
@@ -63,10 +63,11 @@ class Proposals:
         self._space = space
         self._auditor = state.auditor
         self._trust = state.trust
+        self._served_version = state.served_version
         self.is_paused = False
         """The log must stand still for a change of code (`replog.replica.rollout`)."""
         self.held: list[Sequence[CommandGroup]] = []
-        """The batches that wait for the end of that pause, or for a leader that decides."""
+        """The batches that wait for that pause, a leader that decides, or the cluster version."""
         self._held_bytes = 0
         self._screen: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None
         """`ScreensCommands.screen`. replog's own implementations need cluster version 3."""
@@ -92,7 +93,12 @@ class Proposals:
 
     def propose(self, groups: Sequence[CommandGroup]) -> list[Fail]:
         """Append groups whose numbers follow each other, as one batch."""
-        may_wait = self.is_paused or not self._auditor.barrier or self._application.code.is_switch_due
+        may_wait = (
+            self.is_paused
+            or not self._auditor.barrier
+            or self._application.code.is_switch_due
+            or self._application.cluster_version < NEWEST_VERSION
+        )
         if self.held or (may_wait and self.must_hold):
             return self._hold(groups)
         payloads, _, numbers = groups[0]
@@ -120,8 +126,11 @@ class Proposals:
     def _is_waiting(self) -> bool:
         """Whether commands wait, and other entries keep the last time.
 
-        No timer may fire between a digest and its entry, or under code that is not in force.
+        No timer may fire between a digest and its entry, under code that is not in force, or under
+        a cluster version that is not served.
         """
+        if self._application.cluster_version < NEWEST_VERSION and self._served_version.holds_commands():
+            return True
         return self.is_paused or not self._trust.allows(Use.PROPOSE)
 
     @property
@@ -131,7 +140,7 @@ class Proposals:
     def _hold(self, groups: Sequence[CommandGroup]) -> list[Fail]:
         if self._held_bytes > self._group_bytes_max:
             return _failures(
-                groups, Busy("bytes that wait for a change of code", self._held_bytes, self._group_bytes_max)
+                groups, Busy("bytes that wait for a change of code or version", self._held_bytes, self._group_bytes_max)
             )
         self._held_bytes += sum(_HELD_COMMAND_BYTES + len(each) for group in groups for each in group[0])
         self.held.append(groups)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
+from replog.cluster_version import OLDEST_SERVED_VERSION
 from replog.errors import ApplicationOutdated, ReplayDiverged, Unavailable
 from replog.replica.application import Application
 from replog.replica.application.start_progress import StartPhase
@@ -20,6 +21,7 @@ from replog.replica.effects import Effect, Persist, Reply, Resolve, RestoreState
 from replog.replica.log.entries import EntriesUnreadable
 from replog.replica.pending import PendingReads
 from replog.replica.read_floor import ReadFloor
+from replog.replica.served_version import ServedVersion
 from replog.replica.snapshots.coordinator import Snapshots
 from replog.replica.snapshots.requester import SnapshotRequester
 from replog.replica.start import base_membership, membership_at, recall_sessions
@@ -50,6 +52,7 @@ class ReplicatedState:
         self.application = application
         self.restoring = application.restoring
         self.reads = PendingReads()
+        self.served_version = ServedVersion(context, application)
         self.floor = ReadFloor(core, found, cluster)
         membership = membership_at(applied_index, base_membership(cluster, found), found.memberships)
         self.applier = applier = Applier(application, log, applied_index, membership)
@@ -244,7 +247,7 @@ class ReplicatedState:
             return "has applied commands with other code than the cluster's, and its state is not verified"
         if self.application.code.is_unmigrated and self.trust.is_unmigrated:
             return "waits for the migration of its state"
-        return ""
+        return self.served_version.obstacle() if self.application.cluster_version < OLDEST_SERVED_VERSION else ""
 
     def _is_unverified(self) -> bool:
         if not self.trust.verification.is_live and self.fresh_tick is not None:

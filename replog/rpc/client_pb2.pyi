@@ -145,7 +145,7 @@ class Reply(_message.Message):
     def __init__(self, id: _Optional[int] = ..., welcome: _Optional[_Union[Welcome, _Mapping]] = ..., results: _Optional[_Union[Results, _Mapping]] = ..., barrier: _Optional[_Union[BarrierReached, _Mapping]] = ..., failure: _Optional[_Union[Failure, _Mapping]] = ..., applied: _Optional[_Union[Applied, _Mapping]] = ...) -> None: ...
 
 class Welcome(_message.Message):
-    __slots__ = ("version", "cluster_id", "node", "leader", "leader_address", "entry_bytes_max", "query_bytes_max", "election_timeout_ms", "other_addresses", "time", "tells_changes", "term", "members", "history", "parent_history", "origin", "busy", "machine_kinds", "checks_order")
+    __slots__ = ("version", "cluster_id", "node", "leader", "leader_address", "entry_bytes_max", "query_bytes_max", "election_timeout_ms", "other_addresses", "time", "tells_changes", "term", "members", "history", "parent_history", "origin", "busy", "machine_kinds", "checks_order", "cluster_version_min")
     class MembersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -172,6 +172,7 @@ class Welcome(_message.Message):
     BUSY_FIELD_NUMBER: _ClassVar[int]
     MACHINE_KINDS_FIELD_NUMBER: _ClassVar[int]
     CHECKS_ORDER_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_VERSION_MIN_FIELD_NUMBER: _ClassVar[int]
     version: int
     cluster_id: str
     node: str
@@ -191,7 +192,8 @@ class Welcome(_message.Message):
     busy: _containers.RepeatedCompositeFieldContainer[BusyNode]
     machine_kinds: _containers.RepeatedScalarFieldContainer[str]
     checks_order: bool
-    def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., node: _Optional[str] = ..., leader: _Optional[str] = ..., leader_address: _Optional[str] = ..., entry_bytes_max: _Optional[int] = ..., query_bytes_max: _Optional[int] = ..., election_timeout_ms: _Optional[int] = ..., other_addresses: _Optional[_Iterable[str]] = ..., time: _Optional[int] = ..., tells_changes: bool = ..., term: _Optional[int] = ..., members: _Optional[_Mapping[str, str]] = ..., history: _Optional[str] = ..., parent_history: _Optional[str] = ..., origin: _Optional[str] = ..., busy: _Optional[_Iterable[_Union[BusyNode, _Mapping]]] = ..., machine_kinds: _Optional[_Iterable[str]] = ..., checks_order: bool = ...) -> None: ...
+    cluster_version_min: int
+    def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., node: _Optional[str] = ..., leader: _Optional[str] = ..., leader_address: _Optional[str] = ..., entry_bytes_max: _Optional[int] = ..., query_bytes_max: _Optional[int] = ..., election_timeout_ms: _Optional[int] = ..., other_addresses: _Optional[_Iterable[str]] = ..., time: _Optional[int] = ..., tells_changes: bool = ..., term: _Optional[int] = ..., members: _Optional[_Mapping[str, str]] = ..., history: _Optional[str] = ..., parent_history: _Optional[str] = ..., origin: _Optional[str] = ..., busy: _Optional[_Iterable[_Union[BusyNode, _Mapping]]] = ..., machine_kinds: _Optional[_Iterable[str]] = ..., checks_order: bool = ..., cluster_version_min: _Optional[int] = ...) -> None: ...
 
 class BusyNode(_message.Message):
     __slots__ = ("node", "activity", "runs_query")

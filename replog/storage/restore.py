@@ -87,8 +87,6 @@ def check_target(cluster: ClusterConfig, node: NodeConfig, fs: FileSystem, *, fo
             dict(cluster.initial_members),
             f"all voters of the new cluster, including this node, {node.node_id}",
         )
-    if node.cluster_version_max < VERSION_4:
-        raise ConfigError("cluster_version_max", node.cluster_version_max, f"at least {VERSION_4} for a restore")
     with storage_errors(f"{node.directory}: reading the data directory"):
         has_data = staging.has_data(fs, node.directory)
     if has_data and not force:

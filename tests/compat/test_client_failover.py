@@ -1,4 +1,4 @@
-"""Clients and nodes of 0.15.2 fail over with today's, although they know no `wants_changes`."""
+"""Clients and nodes of the latest release fail over with today's."""
 
 import os
 import subprocess
@@ -6,10 +6,11 @@ import sys
 
 import pytest
 
+from replog import __version__
 from replog.rpc import client_pb2 as pb
 from replog.server.local import LocalCluster
 from tests import ROOT
-from tests.compat.releases import extract
+from tests.compat.releases import RELEASES, extract
 
 CLIENT = """
 import asyncio, os, sys, replog
@@ -38,7 +39,7 @@ def test_the_fields_for_following_a_cluster_keep_their_encoding():
 @pytest.mark.long
 @pytest.mark.parametrize("old", [("client",), ("n1", "n2", "n3"), ("n2",)], ids="+".join)
 async def test_a_client_leaves_a_frozen_leader(tmp_path, old):
-    tree = extract("270eda3a", tmp_path / "old", ["replog"])
+    tree = extract(RELEASES[-1], tmp_path / "old", ["replog"])
     with LocalCluster.create(str(tmp_path / "cluster"), process={"app": "kv"}) as local:
         local.command_prefixes = dict.fromkeys(old, ("env", "-C", str(tree), f"PYTHONPATH={tree}"))
         local.start_all()
@@ -57,7 +58,7 @@ async def test_a_client_leaves_a_frozen_leader(tmp_path, old):
 
             revision = put()
             for node, status in (await local.statuses()).items():
-                assert (status["replog_version"] == "0.15.2") == (node in old)
+                assert (status["replog_version"] != __version__) == (node in old)
             local.pause(leader := await local.wait_leader())
             assert put() == revision + 1
             local.resume(leader)

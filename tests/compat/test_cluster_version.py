@@ -1,6 +1,6 @@
 """When the cluster version rises, and how state machines, peers and operators learn of it.
 
-A node with `cluster_version_max=2` stands for the previous release here. The real one runs in
+A node with `cluster_version_max=2` stands for an earlier release here. Real ones run in
 `tests/fault/operations/test_rolling_upgrade.py`.
 """
 
@@ -14,6 +14,8 @@ from replog.client.cluster_report import report_of
 from replog.cluster_version import NEWEST_VERSION
 from replog.testing import virtual_time
 from replog.testing.shell.cluster import VirtualCluster
+
+pytestmark = pytest.mark.usefixtures("old_versions")
 
 
 class Recorder(StateMachine):

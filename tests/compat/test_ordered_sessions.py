@@ -14,6 +14,8 @@ from tests import ROOT
 from tests.simulation.test_order import Journal
 from tests.unit.events.test_client import virtual
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 FIXTURE = json.loads((ROOT / "tests/data/compat/ordered-session-16.json").read_text())
 SESSION = 2**63 + 1
 

@@ -12,6 +12,8 @@ from replog.replica.unversioned_log import AmbiguousLog
 from replog.testing import virtual_time
 from replog.testing.shell.cluster import VirtualCluster
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 PAID = Put(b"paid", b"yes")
 PAST = Range(key=b"a", end=b"b", revision=1)
 OVER_A_LIMIT = {

@@ -1,15 +1,13 @@
-"""Drivers and servers of different releases work together."""
+"""Drivers and servers of the latest release work with today's."""
 
 import subprocess
 import sys
-from contextlib import closing
 
 import pytest
 
-from replog.sqlite import dbapi
 from tests import ROOT
 from tests.compat.releases import RELEASES, extract, release_id
-from tests.integration.sql.conftest import column, sql_node
+from tests.integration.sql.conftest import sql_node
 
 PROGRAM = """
 import os, sys
@@ -29,7 +27,7 @@ print(db.execute("SELECT length(v) FROM t").fetchall())
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("commit", RELEASES[RELEASES.index("0d841e17") :], ids=release_id)
+@pytest.mark.parametrize("commit", RELEASES[-1:], ids=release_id)
 def test_an_old_driver_gets_results_and_refusals(commit, tmp_path, monkeypatch):
     monkeypatch.setattr("replog.system.memory.MemoryMeter.allowed_bytes", lambda _: 0)
     with sql_node(tmp_path / "n1") as node:
@@ -55,24 +53,6 @@ with Node(cluster, NodeConfig(node_id="n1", data_dir=sys.argv[1], **options), SQ
 """
 
 
-@pytest.mark.long
-def test_reads_stay_consistent_on_a_server_without_snapshots(tmp_path):
-    command, tree = [sys.executable, "-c", SERVER, tmp_path / "n1"], extract("e9967796", tmp_path / "old")
-    with subprocess.Popen(command, cwd=tree, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as server:
-        address = server.stdout.readline().strip()
-        with closing(dbapi.connect(address, tls="")) as db, closing(dbapi.connect(address, tls="")) as writer:
-            writer.executescript("CREATE TABLE t (id, v); CREATE TABLE other (v)")
-            db.execute("BEGIN")
-            assert column(db) == []
-            writer.executescript("INSERT INTO other VALUES (1)")
-            assert column(db, "SELECT v FROM other") == [1]
-            writer.executescript("INSERT INTO t VALUES (1, 1)")
-            with pytest.raises(dbapi.SerializationError):
-                column(db)
-            db.rollback()
-            assert column(db) == [1]
-
-
 READER = """
 import sys
 from replog.sqlite import dbapi
@@ -94,8 +74,8 @@ except dbapi.OperationalError as error:
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_server_old", [False, True])
-def test_large_and_interrupted_reads_work_with_a_release_that_does_not_stream(is_server_old, tmp_path):
-    assert output_across_releases(READER, "270eda3a", is_server_old, tmp_path) == "interrupted [(11325,)]\n"
+def test_large_and_interrupted_reads_work_across_releases(is_server_old, tmp_path):
+    assert output_across_releases(READER, is_server_old, tmp_path) == "interrupted [(11325,)]\n"
 
 
 CANCELLER = """
@@ -122,8 +102,8 @@ print(db.execute("SELECT v FROM t").fetchall())
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_server_old", [False, True])
-def test_transactions_work_with_a_release_that_lacks_the_last_fields_of_their_queries(is_server_old, tmp_path):
-    assert output_across_releases(CANCELLER, "5fd111be", is_server_old, tmp_path) == "interrupted\n[('kept',)]\n"
+def test_transactions_work_across_releases(is_server_old, tmp_path):
+    assert output_across_releases(CANCELLER, is_server_old, tmp_path) == "interrupted\n[('kept',)]\n"
 
 
 IMPATIENT = """
@@ -141,12 +121,12 @@ for limit in (-1, 0):
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_server_old", [False, True])
-def test_writes_with_a_timeout_work_with_a_release_that_does_not_mark_them(is_server_old, tmp_path):
-    assert output_across_releases(IMPATIENT, "5fd111be", is_server_old, tmp_path) == "2\n[(-2,)] 1\n[(-1,)] 1\n"
+def test_writes_with_a_timeout_work_across_releases(is_server_old, tmp_path):
+    assert output_across_releases(IMPATIENT, is_server_old, tmp_path) == "2\n[(-2,)] 1\n[(-1,)] 1\n"
 
 
-def output_across_releases(program, commit, is_server_old, tmp_path):
-    old = extract(commit, tmp_path / "old")
+def output_across_releases(program, is_server_old, tmp_path):
+    old = extract(RELEASES[-1], tmp_path / "old")
     of_server, of_client = (old, ROOT) if is_server_old else (ROOT, old)
     command, pipe = [sys.executable, "-c", SERVER, tmp_path / "n1"], subprocess.PIPE
     with subprocess.Popen(command, cwd=of_server, stdin=pipe, stdout=pipe, text=True) as server:

@@ -157,7 +157,7 @@ class ServedNode:
         return (self.name, self.address) if self.leads else self.hint
 
     def cluster_view(self) -> pb.Welcome:
-        return pb.Welcome(tells_changes=True)
+        return pb.Welcome(tells_changes=True, checks_order=True)
 
     def reaches_leader(self) -> bool:
         return self.leads

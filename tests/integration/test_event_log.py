@@ -22,7 +22,7 @@ from replog.testing.shell import VirtualCluster, run
 from tests.support.certificates import Authority
 from tests.unit.events.support import embedded_node, shrink
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("old_versions")]
 
 
 def test_a_restore_keeps_earlier_cursors_and_refuses_those_beyond_its_point(tmp_path):

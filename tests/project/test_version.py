@@ -40,4 +40,4 @@ def test_the_leader_logs_a_rise_of_the_cluster_version_once(caplog):
     with caplog.at_level("INFO", "replog"), replog.testing.cluster(replog.objects.Counter) as cluster:
         cluster.advance(5)
 
-    assert caplog.text.count(f"all members support cluster version {NEWEST_VERSION};") == 1
+    assert caplog.text.count(f"switching to cluster version {NEWEST_VERSION}") == 1

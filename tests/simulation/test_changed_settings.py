@@ -13,6 +13,8 @@ from replog.kv.store import KeyValueStore
 from replog.testing.shell import VirtualCluster, run
 from tests.support.sweeps import sweep
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 CHANGES = {
     "shorter": {
         "tick_ms": 10,

@@ -18,6 +18,8 @@ from replog.testing.shell.cluster import PORT
 from tests.simulation.end_to_end.grpc_client import GrpcClient
 from tests.support.sweeps import exhaustive, sweep
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 PUT = encode_put(b"k", b"v")
 
 

@@ -17,6 +17,8 @@ from replog.replica.sessions.session import Session
 from replog.testing.shell import VirtualCluster, run
 from tests.support.sweeps import exhaustive
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 FAULTS = ("kill", "stop", "transfer", "pause", "isolate", "cut the clients", "lose the quorum", "delay forwarding")
 CRAMPED = {"inbox_proposals_max": 8, "turn_bytes_max": 4096, "uncommitted_bytes_max": 4096}
 OLDER = {"cluster_version_max": 15}

@@ -13,6 +13,8 @@ from replog.kv.commands import encode_put
 from replog.kv.store import KeyValueStore
 from replog.testing.shell import VirtualCluster, run
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 TIMERS = {"heartbeat_ticks": 2, "election_timeout_ticks_min": 6, "election_timeout_ticks_max": 10}
 HOLD_DOWN = 1.0
 

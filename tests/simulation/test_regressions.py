@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 
-from replog.cluster_version import NEWEST_VERSION, VERSION_2
+from replog.cluster_version import NEWEST_VERSION, VERSION_16
 from replog.errors import WalCorrupt
 from replog.raft.rules.membership import AddLearner
 from replog.replica.sessions.format import SessionChange, SessionOperation
@@ -106,7 +106,7 @@ def single_voter_loses_its_first_write() -> None:
             node.stop(power=True)
 
         node.crash_in_write = lose_the_write
-        for version in (NEWEST_VERSION, VERSION_2):
+        for version in (NEWEST_VERSION, VERSION_16):
             node.configure_node(cluster_version_max=version)
             simulator.start_node("n1")
             simulator.seconds(0.5)

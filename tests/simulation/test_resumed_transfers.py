@@ -12,6 +12,8 @@ from replog.testing.shell import run
 from tests.machinery.mutants.planting import edit, edited
 from tests.simulation.disks.support import cluster_of, until, whole
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 STATE_BYTES, CHUNK_BYTES = 600_000, 10_000
 LINK_BYTES_PER_SECOND = 15_000
 

@@ -286,6 +286,8 @@ class Joiner:
             for refusal in await asyncio.gather(*map(self._request_pledge, founders[1:])):
                 if refusal:
                     return refusal
+            for each in founders[1:]:  # the first leader may raise the version before all have connected
+                self._replica.capabilities.note_offer(each.node_id, each.cluster_version_max)
             membership = founding.first_membership(founders)
             await self._group.in_turn(lambda: self._found(proposal, membership))
         finally:

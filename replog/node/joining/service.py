@@ -148,7 +148,7 @@ class JoinService:
             joiner,
             self._joiner.profile(),
             replica.core.membership,
-            required_version=replica.capabilities.required_version(),
+            required_version=replica.capabilities.peer_version_min(),
             is_open=self.accepts_joins or bool(joiner.member_of),
             replaceable=self._replaceable(joiner),
         )
@@ -232,7 +232,8 @@ def join_refusal(
     if difference := leader.difference(joiner):
         return difference
     if joiner.cluster_version_max < required_version:
-        return f"the cluster version is {required_version}: upgrade replog on {node}, or raise its cluster_version_max"
+        remedy = f"upgrade replog on {node}, or raise its cluster_version_max"
+        return f"the cluster requires cluster version {required_version}: {remedy}"
     member = membership.members.get(node)
     if member is not None and member.address != address and replaceable is not None:
         return "" if node in replaceable else _id_is_taken(joiner, member.address)

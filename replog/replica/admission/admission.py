@@ -11,7 +11,7 @@ from hashlib import blake2b
 from typing import Final
 
 from replog import history
-from replog.cluster_version import VERSION_5, VERSION_14
+from replog.cluster_version import VERSION_14
 from replog.history import NO_RECORD, TermStart
 from replog.replica.admission.acknowledged import Acknowledged
 from replog.replica.admission.directories import Directories
@@ -47,7 +47,7 @@ class Admission:
         record = found.history if found.history.epoch >= core.membership.epoch else NO_RECORD
         self._node_id = context.node_id
         self._core = core
-        self._capabilities = capabilities = context.capabilities
+        capabilities = context.capabilities
         self._random_bits = random_bits
         self._founding_tick = BOOTSTRAP_TIMEOUTS * context.cluster.election_timeout_ticks_max
         self.generation = 0
@@ -86,8 +86,6 @@ class Admission:
         identity = self.identity
         self.claims.sample_for_followers()
         self.leaders.lead(term)
-        if self._capabilities.supported_version() < VERSION_5:
-            return b""
         seed = (self._node_id, identity.incarnation, identity.run, self._core.process_run, term, self._random_bits())
         random = blake2b(repr(seed).encode(), digest_size=24).digest()
         current = identity.lead_history(random[:16].hex())

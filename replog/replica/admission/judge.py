@@ -163,7 +163,7 @@ class ClaimJudge:
             address=self._claims.recorded_address(self._node_id),
             age_ms=self._identity.age_ms,
             expected=self._directories.expected(node),
-            required_version=self._capabilities.required_version(),
+            required_version=self._capabilities.peer_version_min(),
             last_run=self._directories.last_run(node, peer.incarnation),
             acknowledged=acknowledged,
             acknowledged_at_hello=min(acknowledged, at_hello) if is_dialled and term == core.term else 0,

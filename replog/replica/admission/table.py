@@ -46,6 +46,7 @@ from enum import Enum
 from functools import cached_property
 from typing import Final, NamedTuple
 
+from replog.cluster_version import OLDEST_SERVED_VERSION
 from replog.history import Fence, Presence
 from replog.replica.claims import Claim
 from replog.storage.process_runs import Run
@@ -384,10 +385,20 @@ OF_HISTORY: Final = (
 # -- directories ---------------------------------------------------------------------------------
 
 
+def version_refusal(offered: int, required: int) -> FieldMismatch:
+    """The refusal of a peer that lacks a cluster version. It prints only these values."""
+    if offered >= OLDEST_SERVED_VERSION:
+        remedy = "upgrade replog on the node that lacks it, or raise its cluster_version_max"
+    else:
+        remedy = (
+            "upgrade replog: stop all nodes and start them with the new release, or first roll them to 0.18.0"
+            " without cluster_version_max"
+        )
+    return FieldMismatch("cluster_version", offered, f"{required} or newer: {remedy}")
+
+
 def _version(m: Contact) -> FieldMismatch:
-    # The remedy is in the value, because an older release prints nothing else.
-    remedy = "upgrade replog on the node that lacks it, or raise its cluster_version_max"
-    return FieldMismatch("cluster_version", m.peer.version_max, f"{m.required_version} or newer: {remedy}")
+    return version_refusal(m.peer.version_max, m.required_version)
 
 
 def _lacks_run(m: Contact) -> bool:

@@ -4,14 +4,13 @@ In its handshake, each node advertises its cluster version (`replog.cluster_vers
 application's commands (`replog.objects.evolution.versions`). The leader records the result in
 SYSTEM entries.
 
-The cluster version rises when every member, including learners, is connected and supports a higher
-one. A disconnected member does not count, because it may return with an older release. A node that
-has logged the new version refuses peers without it, even before the entry commits.
+`replog.replica.served_version` decides how far the cluster version may rise. A node that has logged
+the new version refuses peers without it, even before the entry commits.
 """
 
 from __future__ import annotations
 
-from replog.cluster_version import VERSION_3, VERSION_5
+from replog.cluster_version import VERSION_3
 from replog.errors import ReplogError
 from replog.replica.admission.identity import Identity
 from replog.replica.audit.trust import Use
@@ -39,6 +38,8 @@ class Announcer:
         self._application = application = state.application
         self._applier = state.applier
         self._trust = state.trust
+        self._served_version = state.served_version
+        self._timeline = context.log.timeline
         self._proposals = proposals
         self._commands: dict[NodeId, bytes] = {}
         if application.versioned is not None:
@@ -94,18 +95,18 @@ class Announcer:
         is_up_to_date = self._applier.applied_index >= self._awaited
         if is_up_to_date:
             self._logged.clear()
-        version = self._common_version()
+        version = self._served_version.attainable()
         is_settled = core.status().membership_index <= core.committed_index  # a removal may yet be lost
-        is_settled &= version < VERSION_5 or self._identity.history is not None  # the term's first entry mints it
+        # The entry names the history, which the term's first entry mints. If a `Storage` has lost
+        # the id, none is minted, and waiting for it would keep the cluster from serving.
+        is_settled &= self._identity.history is not None or self._timeline.has_lost_id
         # A version that this node has logged before may only be waiting to be applied.
         if is_settled and version > (
             self._application.cluster_version if is_up_to_date else self._capabilities.required_version()
         ):
             self._log(encode_cluster_version(version, self._identity.history, self._application.code.version))
             if version > self._capabilities.raised_to:
-                logger.info(
-                    "%s: all members support cluster version %d; switching to it", self._config.node_id, version
-                )
+                logger.info("%s: switching to cluster version %d", self._config.node_id, version)
             self._capabilities.raise_to(version)
         # The members' schemas may add or delete objects, which a failed migration could not undo.
         is_settled &= not self._trust.is_unmigrated
@@ -123,13 +124,6 @@ class Announcer:
             if news is not None:
                 self._log(VERSIONS + news)
         self._is_due = not is_settled or self._applier.applied_index < self._awaited
-
-    def _common_version(self) -> int:
-        """The highest cluster version that all recipients of this log support."""
-        core, capabilities = self._core, self._capabilities
-        # A removed node gets entries until it has learned of its removal, if it is there at all.
-        receivers = [node for node in core.peers if node in core.membership.members or capabilities.is_connected(node)]
-        return min([capabilities.supported_version(), *map(capabilities.version_of, receivers)])
 
     def _log(self, payload: bytes) -> None:
         """Append `payload` unless it is already pending. Raises if the append is refused."""

@@ -21,6 +21,7 @@ from replog.storage.interface import Recovered
 from replog.types import EntryFrames, EntryKind, HardState, Index, Membership, NodeId, Term
 
 _MEMBERSHIP = int(EntryKind.MEMBERSHIP)
+_COMMAND = int(EntryKind.COMMAND)
 
 
 class PropertyBroken(AssertionError):
@@ -52,6 +53,8 @@ class LogMirror:
         self.terms: list[Term] = []
         self.chains: list[int] = []
         self.memberships: list[tuple[Index, Membership]] = []
+        self.first_command: Index = 0
+        """The first command that was appended to this mirror and is not truncated, or 0."""
         self.durable_last: Index = base
         """Entries up to here are durable as they are now."""
         self.replaced: dict[Index, int] = {}
@@ -78,6 +81,7 @@ class LogMirror:
             self.replaced[self.base + position + 1] = self.chains[position]
         del self.terms[keep:], self.chains[keep:]
         self.memberships = [pair for pair in self.memberships if pair[0] < first_lost]
+        self.first_command = self.first_command if self.first_command < first_lost else 0
         self.durable_last = min(self.durable_last, max(self.base, first_lost - 1))
 
     def append(self, frames: EntryFrames) -> None:
@@ -89,6 +93,8 @@ class LogMirror:
             self.terms.append(term)
             self.chains.append(before)
         self.memberships += memberships_in(frames)
+        if not self.first_command and _COMMAND in frames.kinds:
+            self.first_command = frames.first_index + frames.kinds.index(_COMMAND)
 
     def settle(self) -> None:
         """The write in flight has become durable."""

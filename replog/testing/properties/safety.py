@@ -500,9 +500,10 @@ class Monitor:
         self._served[record.node] = applied
 
     def _supported_version(self, record: NodeRecord, core: RaftCore, frames: EntryFrames) -> None:
-        """S19: the cluster version rises only with the support of all members."""
+        """S19: after the first command, the version rises only with the support of all members."""
         version = cluster_version_in(frames, record.node)
-        if version != VERSION_2 and core.is_leader and frames.terms[0][1] == core.term:
+        follows_command = 0 < record.log.first_command < frames.first_index
+        if version != VERSION_2 and follows_command and core.is_leader and frames.terms[0][1] == core.term:
             for member in core.membership_at(frames.first_index).nodes:
                 if self.ledger.records[member].supported_version < version:
                     self._broken("S19", f"{record.node} raises the cluster version to {version}, which {member} lacks")

@@ -14,7 +14,7 @@ from itertools import product
 from random import Random
 from typing import Any, Final
 
-from replog.cluster_version import NEWEST_VERSION, VERSION_2, VERSION_4
+from replog.cluster_version import NEWEST_VERSION, OLDEST_SERVED_VERSION, VERSION_4
 from replog.raft.rules.membership import AddLearner, AddVoter, MembershipChange, RemoveNode
 from replog.testing.shell import Connection, VirtualCluster
 from replog.testing.simulator.clock import MILLISECOND, SECOND, VirtualClock
@@ -282,7 +282,9 @@ class SimulatorFaults(FaultInjector):
 
     def _upgrade(self, name: NodeId) -> None:
         """Restart a node with the newest release, or occasionally with an old one."""
-        kind, version = ("rollbacks", VERSION_2) if self.random.random() < 0.15 else ("upgrades", NEWEST_VERSION)
+        kind, version = (
+            ("rollbacks", OLDEST_SERVED_VERSION) if self.random.random() < 0.15 else ("upgrades", NEWEST_VERSION)
+        )
         self.note(kind, f"{name} is upgraded to a release with cluster version {version}")
         self._nodes[name].configure_node(cluster_version_max=version)
         self._crash(name)

@@ -16,7 +16,7 @@ from random import Random
 from typing import Any, Self
 from zlib import crc32
 
-from replog.cluster_version import VERSION_2
+from replog.cluster_version import OLDEST_SERVED_VERSION
 from replog.config import TEST_MIN, ClusterConfig, NodeConfig
 from replog.errors import DiskFull, StorageError
 from replog.raft.events import MembershipCommitted, RoleChanged
@@ -185,7 +185,7 @@ class Simulator:
         config = ReplicaConfig(cluster=cluster, node=NodeConfig(node_id=name, data_dir=f"/{name}", **settings))
         node = SimulatedNode(self, name, config, self.stream(f"node {name}"))
         if self.faults.upgrades and self.faults_active:
-            node.configure_node(cluster_version_max=VERSION_2)
+            node.configure_node(cluster_version_max=OLDEST_SERVED_VERSION)
         if self.faults.drift:
             node.clock_rate = 1 + (self._drift.random() * 2 - 1) * self.faults.drift
         self.nodes[name] = node

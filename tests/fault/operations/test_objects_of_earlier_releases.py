@@ -8,10 +8,8 @@ import msgspec
 import pytest
 
 import replog
-from replog.cluster_version import VERSION_14
-from replog.errors import ConfigError
+from replog.client.admin import AdminClient
 from replog.server.local import SERVE, LocalCluster
-from replog.testing import check_upgrade
 from tests import ROOT
 from tests.fault.operations.test_rolling_upgrade import FORMAT_2, FORMAT_3, old_program, output_of, restart, versions
 
@@ -66,7 +64,7 @@ class Tasks(replog.Replicated):
 
 
 @pytest.mark.parametrize("commit", [FORMAT_2, FORMAT_3])
-async def test_old_data_old_nodes_and_old_clients_keep_working(commit, tmp_path, monkeypatch):
+async def test_old_data_and_calls_under_old_names_keep_working(commit, tmp_path, monkeypatch):
     old, client = (*old_program(commit, tmp_path), "serve"), old_program(commit, tmp_path, OLD_CLIENT)
     (tmp_path / "old_jobs.py").write_text(OLD_APPLICATION)
     (tmp_path / "new_jobs.py").write_text(NEW_APPLICATION)
@@ -84,14 +82,14 @@ async def test_old_data_old_nodes_and_old_clients_keep_working(commit, tmp_path,
         cluster.start_all()
         await cluster.wait_serving()
         assert await output_of(*client, *cluster.addresses) == "1\n"
-        with pytest.raises(ConfigError, match="for an earlier one, check its data directory"):
-            await asyncio.to_thread(check_upgrade, replog.objects.Counter, endpoints=cluster.addresses)
-
-        await restart(cluster, "n1", (*SERVE, "old_jobs:Jobs"))
+        async with AdminClient(cluster.nodes["n1"].address, timeout=60) as admin:
+            await admin.take_snapshot()
         assert await output_of(*client, *cluster.addresses) == "2\n"
-        await restart(cluster, "n1", (*old, "old_jobs:Jobs"))
-        await restart(cluster, "n1", (*SERVE, "old_jobs:Jobs"))
-        await without_snapshot("n2", (*SERVE, "old_jobs:Jobs"))
+
+        await asyncio.to_thread(cluster.stop_all)
+        cluster.command, client = (*SERVE, "old_jobs:Jobs"), (sys.executable, "-c", "import sys, replog" + OLD_CLIENT)
+        cluster.start_all()
+        await cluster.wait_serving()
         assert await output_of(*client, *cluster.addresses) == "3\n"
         for name in cluster.nodes:
             await without_snapshot(name, (*SERVE, "new_jobs:Tasks"))
@@ -139,8 +137,8 @@ def shop(tmp_path, monkeypatch):
     return tmp_path / "shop.py"
 
 
-async def buy(cluster):
-    return await output_of(sys.executable, "-c", BUYER, *cluster.addresses)
+async def buy(cluster, buyer=(sys.executable, "-c", BUYER)):
+    return await output_of(*buyer, *cluster.addresses)
 
 
 async def restart_each(cluster):
@@ -157,13 +155,12 @@ async def test_a_mistyped_value_of_0_15_is_kept_by_upgrading_replog_and_then_the
         cluster.command = (*old_program("270eda3a", tmp_path), "serve", "shop:Shop")
         cluster.start_all()
         await cluster.wait_serving()
-        assert await buy(cluster) == "[2.5]"
+        assert await buy(cluster, old_program("270eda3a", tmp_path, BUYER)) == "[2.5]"
 
+        await asyncio.to_thread(cluster.stop_all)
         cluster.command = (*SERVE, "shop:Shop")
-        await restart_each(cluster)
-        async with asyncio.timeout(60):
-            while min(await versions(cluster)) < VERSION_14:
-                await asyncio.sleep(0.1)
+        cluster.start_all()
+        await cluster.wait_serving()
         shop.write_text(SHOP.format(price="5 // 2"))
         await restart_each(cluster)
 
@@ -191,16 +188,16 @@ async def test_a_state_that_cannot_be_stored_is_rebuilt_by_accepting_the_correct
         await cluster.disconnect()
 
 
-async def test_after_a_crash_an_upgrade_or_rollback_of_replog_is_no_change_of_code(shop, tmp_path):
+async def test_after_a_crash_an_upgrade_of_replog_is_no_change_of_code(shop, tmp_path):
     shop.write_text("import pydantic  # which has dependencies\n" + SHOP.format(price="2"))
-    old, seen = (*old_program("270eda3a", tmp_path), "serve"), set()
-    settings = {"preallocate": False, "cluster_version_max": VERSION_14 - 1}
-    with LocalCluster.create(str(tmp_path / "cluster"), 1, node=settings) as cluster:
-        for count, program in enumerate((SERVE, old, SERVE), 1):
+    old = (*old_program("270eda3a", tmp_path), "serve"), old_program("270eda3a", tmp_path, BUYER)
+    new, seen = (SERVE, (sys.executable, "-c", BUYER)), set()
+    with LocalCluster.create(str(tmp_path / "cluster"), 1, node={"preallocate": False}) as cluster:
+        for count, (program, buyer) in enumerate((old, new, new), 1):
             cluster.command = (*program, "shop:Shop")
             cluster.start_all()
             await cluster.wait_serving()
-            assert await buy(cluster) == repr([2] * count)
+            assert await buy(cluster, buyer) == repr([2] * count)
             seen |= await versions(cluster, "code_version") | await versions(cluster, "code_version_in_force")
             cluster.kill("n1")
         await cluster.disconnect()

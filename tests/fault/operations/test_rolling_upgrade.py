@@ -1,4 +1,4 @@
-"""Real earlier releases, from the history: a rolling upgrade under load, rollbacks, old clients."""
+"""Real earlier releases, from the history: upgrades, rollbacks and refusals."""
 
 from __future__ import annotations
 
@@ -15,30 +15,24 @@ import pytest
 from cluster.chaos.writers import Writers, judge, read_everything
 from replog import AddLearner, ClusterConfig, Node, NodeConfig, ReplogError
 from replog.client.admin import AdminClient
-from replog.cluster_version import NEWEST_VERSION
+from replog.cluster_version import NEWEST_VERSION, VERSION_16
+from replog.kv.client import KeyValueClient
 from replog.kv.commands import encode_put
 from replog.kv.store import KeyValueStore
+from replog.net.dial import fetch
 from replog.server.local import LocalCluster, NodeNotStarted
 from replog.server.local_files import plan_nodes
 from tests import ROOT
 from tests.compat.format_1 import files_in
 from tests.compat.releases import RELEASES, release_id
 from tests.fault.conftest import MakeCluster
-from tests.support.sweeps import exhaustive
 
 FORMAT_1: Final = "37cadf2"
 FORMAT_2: Final = "62e0f62"
 FORMAT_3: Final = "927b6a93"
-FORMAT_4: Final = "ef75da4a"
 FORMAT_6: Final = "36436bf3"
-FORMAT_7: Final = "efd329a5"
-FORMAT_8: Final = "eaf9726b"
-OLDEST: Final = "df1c4bf953ce"
-"""The oldest commit from which one can upgrade node by node.
-
-It holds for the key-value store and for state machines of one's own. Replicated objects were
-announced by commands then, which clients could forge, and later versions do not read them.
-"""
+FORMAT_15: Final = "09975a15"
+HOW_TO_UPGRADE: Final = "stop all nodes and start them with the new release, or first roll them to 0.18.0"
 
 IN_OLD_TREE: Final = """
 import sys
@@ -80,8 +74,6 @@ async def output_of(*command: str) -> str:
 
 
 async def newest_version_of(commit: str, tmp_path: Path) -> int:
-    if commit in (OLDEST, FORMAT_2):  # these releases predate `replog.cluster_version`
-        return 2
     program = "from replog.cluster_version import NEWEST_VERSION; print(NEWEST_VERSION)"
     return int(await output_of(*old_program(commit, tmp_path, program)))
 
@@ -103,11 +95,7 @@ async def versions(cluster: LocalCluster, key: str = "cluster_version") -> set[i
     return found
 
 
-@pytest.mark.parametrize(
-    "commit",
-    [RELEASES[-1], FORMAT_8, FORMAT_7, FORMAT_4, FORMAT_2, *map(exhaustive, (FORMAT_6, FORMAT_3, OLDEST))],
-    ids=release_id,
-)
+@pytest.mark.parametrize("commit", RELEASES[-1:], ids=release_id)
 async def test_an_upgrade_node_by_node_costs_no_write(commit: str, make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster, old_cli = make_cluster(), old_program(commit, tmp_path)
     new, old = cluster.command, (*old_cli, "serve")
@@ -117,7 +105,7 @@ async def test_an_upgrade_node_by_node_costs_no_write(commit: str, make_cluster:
     leader = await cluster.wait_leader()
     first, second, _ = sorted(cluster.nodes, key=lambda name: name == leader)
     # In the first round a new node leads old ones, and is then rolled back.
-    trial = [(first, new), (first, old)] if commit != OLDEST else []
+    trial = [(first, new), (first, old)]
     version = await newest_version_of(commit, tmp_path)
 
     async with Writers(cluster.client, clients=2) as writers:
@@ -126,7 +114,7 @@ async def test_an_upgrade_node_by_node_costs_no_write(commit: str, make_cluster:
             assert await versions(cluster) == {version}
             await restart(cluster, name, command)
             await writers.wait_acknowledged(200)
-            if trial and step == 0:
+            if step == 0:
                 await lead(cluster, first)
                 await writers.wait_acknowledged(200)
                 for cli in (old_cli, new[:-1]):
@@ -154,14 +142,91 @@ async def test_an_upgrade_node_by_node_costs_no_write(commit: str, make_cluster:
     await cluster.disconnect()
 
     if version < NEWEST_VERSION:
-        refusal = "newer than this release supports" if version > 2 else "nothing is damaged"
         await asyncio.to_thread(cluster.stop, first)
         before = files_in(Path(cluster.nodes[first].data_dir))
         cluster.command = old
         cluster.start(first)
-        with pytest.raises(NodeNotStarted, match=refusal):
+        with pytest.raises(NodeNotStarted, match="newer than this release supports"):
             await cluster.wait_serving(first)
         assert files_in(Path(cluster.nodes[first].data_dir)) == before
+
+
+async def until_logged(cluster: LocalCluster, name: str, text: str) -> None:
+    async with asyncio.timeout(60):
+        while text not in Path(cluster.nodes[name].log_path).read_text():
+            await asyncio.sleep(0.05)
+
+
+@pytest.mark.parametrize("commit", [FORMAT_15, FORMAT_2])
+async def test_an_older_cluster_refuses_a_new_node_and_is_upgraded_by_stopping_all(
+    commit: str, make_cluster: MakeCluster, tmp_path: Path
+) -> None:
+    cluster = make_cluster()
+    new, cluster.command = cluster.command, (*old_program(commit, tmp_path), "serve")
+    cluster.start_all()
+    await cluster.wait_serving()
+    await output_of(*old_program(commit, tmp_path, OLD_WRITER), *cluster.addresses)
+    async with cluster.client() as client:
+        with pytest.raises(ReplogError, match="below cluster version 16"):
+            await client.propose(encode_put(b"key", b"refused"), timeout=2)
+
+    await asyncio.to_thread(cluster.stop, "n1")
+    cluster.command = new
+    cluster.start("n1")
+    for name in ("n1", "n2"):
+        await until_logged(cluster, name, HOW_TO_UPGRADE)
+
+    for name in ("n2", "n3"):
+        cluster.kill(name)
+    cluster.start("n2")
+    async with KeyValueClient(cluster.client()) as store:
+        assert await store.get_value(b"key") == b"old"
+    cluster.start("n3")
+    await cluster.wait_serving()
+    async with asyncio.timeout(60):
+        while await versions(cluster) != {NEWEST_VERSION}:
+            await asyncio.sleep(0.05)
+
+
+OLD_WRITER: Final = """
+import asyncio
+from replog import ReplogClient
+from replog.kv.commands import encode_put
+
+async def main():
+    async with ReplogClient(sys.argv[1:], timeout=60) as client:
+        await client.propose(encode_put(b"key", b"old"))
+
+asyncio.run(main())
+"""
+
+
+async def test_a_new_node_says_why_a_leader_of_0_18_does_not_serve_it(
+    make_cluster: MakeCluster, tmp_path: Path
+) -> None:
+    """That leader stays at cluster version 2 until all members have been up together."""
+    cluster = make_cluster()
+    new, cluster.command = cluster.command, (*old_program("71741295", tmp_path), "serve")
+    for name in ("n1", "n2"):
+        cluster.start(name)
+    await output_of(*old_program("71741295", tmp_path, OLD_WRITER), *cluster.addresses)
+    await lead(cluster, "n1")
+    await asyncio.to_thread(cluster.stop, "n2")
+    old, cluster.command = cluster.command, new
+    cluster.start("n3")  # it has no log, so it cannot become the leader
+
+    await cluster.wait_serving("n3")
+    async with asyncio.timeout(60):
+        address, reason = cluster.nodes["n3"].address, b"If the leader n1 runs replog 0.18.0"
+        while reason not in (await fetch(address, None, "GET", "/readyz", [], b"", 60))[-1]:
+            await asyncio.sleep(0.05)
+
+    cluster.command = old
+    cluster.start("n2")
+    await cluster.wait_serving()
+    async with KeyValueClient(cluster.client_of("n3")) as store:
+        assert await store.get_value(b"key") == b"old"
+    assert max(await versions(cluster)) == VERSION_16
 
 
 async def lead(cluster: LocalCluster, name: str) -> None:

@@ -1,4 +1,4 @@
-"""The digests of SQLite change with cluster version 7, which the real release 6 must not notice."""
+"""The digests of SQLite change with cluster version 7, which is no divergence from release 6."""
 
 import asyncio
 import json
@@ -19,29 +19,43 @@ async def test_the_fixture_is_that_of_the_release(tmp_path):
     assert json.loads(printed) == json.loads(digests.FIXTURE.read_text())["6"]
 
 
+OLD_CLIENT = """
+import asyncio
+
+async def main():
+    async with replog.ReplogClient(sys.argv[2:], timeout=60) as client:
+        await client.propose(sys.argv[1].encode())
+
+asyncio.run(main())
+"""
+
+
 async def test_an_upgrade_by_crashes_finds_no_divergence(make_cluster, tmp_path):
     cluster = make_cluster(process={"app": f"{digests.__name__}:Scripts"})
     new, cluster.command = cluster.command, (*old_program(FORMAT_6, tmp_path), "serve")
     cluster.start_all()
     await cluster.wait_serving()
 
-    async def write_at(version, script):
+    async def until_version(version):
         async with asyncio.timeout(60):
             while await versions(cluster) != {version}:
                 await asyncio.sleep(0.05)
-            async with cluster.client() as client:
-                await client.propose(script.encode())
-            for name in cluster.nodes:  # which waits until the node has verified its state
-                async with cluster.client_of(name) as client:
-                    await client.query(b"")
 
-    await write_at(6, digests.SCRIPT)
-    for step, name in enumerate([*cluster.nodes, "n1"], 1):  # the last replays across the change
-        cluster.kill(name)
-        cluster.command = new
-        cluster.start(name)
-        await cluster.wait_serving(name)
-        await write_at(6 if step < 3 else NEWEST_VERSION, "INSERT INTO docs_stat VALUES (2)")
+    await until_version(6)
+    await output_of(*old_program(FORMAT_6, tmp_path, OLD_CLIENT), digests.SCRIPT, *cluster.addresses)
+    cluster.command = new
+    for names in (list(cluster.nodes), ["n1"]):  # the second start replays across the change
+        for name in names:
+            cluster.kill(name)
+        for name in names:
+            cluster.start(name)
+        await cluster.wait_serving()
+        await until_version(NEWEST_VERSION)
+        async with cluster.client() as client:
+            await client.propose(b"INSERT INTO docs_stat VALUES (2)")
+        for name in cluster.nodes:  # which waits until the node has verified its state
+            async with cluster.client_of(name) as client:
+                await client.query(b"")
 
     assert await versions(cluster, "divergences") == {0}
     assert not any("differs" in Path(each.log_path).read_text() for each in cluster.nodes.values())

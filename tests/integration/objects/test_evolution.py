@@ -29,6 +29,8 @@ from tests.unit.objects.releases import (
     release_3,
 )
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 
 def virtual(test):
     """Run a coroutine function as a test, on virtual time."""

@@ -15,7 +15,7 @@ from replog.testing import cluster, virtual_time
 from replog.testing.shell.loop import VirtualLoop
 from replog.testing.simulator.clock import VirtualClock
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("old_versions")]
 
 
 @dataclass

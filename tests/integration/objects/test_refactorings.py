@@ -20,7 +20,7 @@ from replog.objects.machine import ObjectMachine
 from tests.integration.objects.test_evolution import virtual
 from tests.unit.objects.releases import Fleet
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("old_versions")]
 
 Status = enum.Enum("Status", "NEW PAID")
 Inserted = enum.Enum("Status", "NEW HELD PAID")

@@ -15,7 +15,7 @@ from tests.integration.objects.test_evolution import virtual
 from tests.integration.objects.test_refactorings import box
 from tests.unit.objects.releases import Fleet
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("old_versions")]
 
 LARGE = 2**53 + 1
 

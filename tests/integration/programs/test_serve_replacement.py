@@ -11,7 +11,7 @@ from replog.client.admin import AdminClient
 from replog.errors import ReplogError
 from replog.kv import KeyValueClient
 from replog.server.local import free_ports
-from tests.compat.releases import extract
+from tests.compat.releases import RELEASES, extract, release_id
 from tests.integration.programs.test_serve_joining import has_voters, processes
 
 pytestmark = [pytest.mark.long, pytest.mark.slow]
@@ -168,7 +168,7 @@ async def test_two_blue_green_replacements_fail_no_call(processes):
     await processes.until("n9", lambda status: sorted(status["membership"]["members"]) == groups[2])
 
 
-@pytest.mark.parametrize("release", ["eaf9726b", "270eda3a"], ids=["0.10.3", "0.15.2"])
+@pytest.mark.parametrize("release", RELEASES[-1:], ids=release_id)
 async def test_an_upgrade_by_replacing_machines_leaves_three_running_voters(processes, release):
     processes.addresses = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(free_ports(6), 1)}
     old, new = ["n1", "n2", "n3"], ["n4", "n5", "n6"]
@@ -177,7 +177,7 @@ async def test_an_upgrade_by_replacing_machines_leaves_three_running_voters(proc
         await until_ready(processes, name)
     leader = (await processes.until("n1", lambda status: status["leader"]))["leader"]
 
-    async with traffic(processes, old + new):  # a node of an earlier release announces no new member
+    async with traffic(processes, old + new):
         for outgoing, incoming in zip(sorted(old, key=lambda name: name == leader), new, strict=True):
             launch_group(processes, [incoming], old + new)
             await until_ready(processes, incoming)

@@ -13,7 +13,7 @@ from tests.compat.test_backup_format import rewrite
 from tests.integration.restore.clusters import configure, replog, restore_all
 from tests.integration.restore.test_verified import node_of
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("old_versions")]
 CONNECT, VERSION = sqlite3.connect, sqlite3.sqlite_version
 
 

@@ -19,7 +19,7 @@ from tests.integration.backup.support import PUBLIC, shipped
 from tests.integration.cluster_of_nodes import until
 from tests.integration.restore.clusters import configure, replog, restore_all
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("old_versions")]
 
 
 class Till(StateMachine):

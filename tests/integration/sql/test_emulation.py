@@ -17,6 +17,8 @@ from replog.sqlite import dbapi
 from replog.sqlite.hidden_keys import KEEPS_REFERENCES
 from tests.integration.sql.conftest import column, sql_node
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 FAMILY = """
     CREATE TABLE a (id INTEGER PRIMARY KEY, v); CREATE TABLE b (a REFERENCES a ON DELETE CASCADE);
     INSERT INTO a (id) VALUES (1); INSERT INTO b VALUES (1);

@@ -15,7 +15,10 @@ from tests import ROOT
 from tests.integration.sql.conftest import sql_node, wait_until
 
 library = ctypes.CDLL(getattr(_sqlite3, "__file__", None))
-pytestmark = pytest.mark.skipif(not hasattr(library, "sqlite3_auto_extension"), reason="this Python hides SQLite")
+pytestmark = [
+    pytest.mark.skipif(not hasattr(library, "sqlite3_auto_extension"), reason="this Python hides SQLite"),
+    pytest.mark.usefixtures("old_versions"),
+]
 
 # The options of `sqlite3_db_config`: triggers, defensive mode, ALTER TABLE, strings in double
 # quotes, views, the file format and the trusted schema.

@@ -13,6 +13,8 @@ from replog.sqlite.protocol import UNCHECKED_DROP
 from replog.sqlite.transfer import export_file, import_file
 from tests.integration.sql.conftest import column, sql_node
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 FAMILY = """
     CREATE TABLE a (id INTEGER PRIMARY KEY); CREATE TABLE b (a REFERENCES a ON DELETE CASCADE);
     INSERT INTO a VALUES (1); INSERT INTO b VALUES (1);

@@ -15,6 +15,8 @@ from tests.integration.sql.conftest import ENDLESS, column, sql_node
 from tests.integration.sql.test_scripts import shell_dump
 from tests.unit.sqlite.test_planner import BY_DAY, BY_STATUS, FIRST_FOUND, ORDERS
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 
 @pytest.fixture
 def analyzed(tmp_path):

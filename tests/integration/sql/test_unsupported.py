@@ -11,6 +11,8 @@ from replog.sqlite import SQLService, dbapi
 from replog.sqlite.transfer import export_file, import_file
 from tests.integration.sql.conftest import column, sql_node
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 SOUND = [
     "CREATE TABLE p (id INTEGER PRIMARY KEY, name, at DEFAULT (datetime('now')), zone DEFAULT ('utc'))",
     "CREATE TABLE changes (p REFERENCES p, size AS (length(p)))",

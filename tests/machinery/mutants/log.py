@@ -38,6 +38,7 @@ from tests.machinery.disks.storage_script import (
 )
 from tests.machinery.mutants.kills import CRASHES, Scenario, Seed
 from tests.machinery.mutants.planting import Mutant, edit
+from tests.support.old_versions import allowing_old_versions
 
 _LOG: Final = "log"
 _FRAME_OVERHEAD_BYTES: Final = 8
@@ -199,7 +200,8 @@ def acknowledged_batch_loses_a_sector_like_a_torn_one() -> None:
 
     S14 is disabled, because this disk has lost synced data.
     """
-    with Simulator(Plan(seed=1, faults=FaultProfile(nodes=3, clients=1), without=("S14",))) as simulator:
+    plan = Plan(seed=1, faults=FaultProfile(nodes=3, clients=1), without=("S14",))
+    with allowing_old_versions(), Simulator(plan) as simulator:
         simulator.session_limits = Limits()  # so that no entry about sessions follows the batch
         simulator.start_cluster(cluster_version_max=VERSION_3)  # later, the peers would repair it
         simulator.seconds(2)

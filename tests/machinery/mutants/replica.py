@@ -9,9 +9,9 @@ from replog.client.sessions import ClientSession
 from replog.node.driver.owner import Owner
 from replog.replica.application.saver import _Writer
 from replog.replica.clock import Clock
-from replog.replica.peers.announcer import Announcer
 from replog.replica.proposals import Proposals
 from replog.replica.read_floor import ReadFloor
+from replog.replica.served_version import ServedVersion
 from replog.replica.sessions.format import SessionChange, SessionOperation
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, Sessions
 from replog.replica.snapshots.writers import SnapshotWriters
@@ -232,7 +232,7 @@ VERSIONS: tuple[Mutant, ...] = (
     Mutant(
         name="version raised without a silent member",
         breaks="the leader raises the cluster version although it has not heard from every member",
-        edits=(edit(Announcer._common_version, "node in core.membership.members or ", ""),),
+        edits=(edit(ServedVersion.attainable, "node in core.membership.members or ", ""),),
         kills=(Seed(profile="upgrades", seed=1, breaks=("S19",)),),
     ),
     Mutant(

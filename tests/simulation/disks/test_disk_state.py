@@ -21,6 +21,8 @@ from tests.machinery.mutants.planting import Edit, edited
 from tests.simulation.disks.support import cluster_of, repairs, until, virtual, whole, wipe
 from tests.simulation.disks.test_local_failures import Durable
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 SMALL = {"snapshot_entries": 20, "trailing_entries": 0, "trailing_bytes": 0, "segment_bytes_max": 4096}
 
 

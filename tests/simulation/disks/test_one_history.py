@@ -36,6 +36,8 @@ from tests.simulation.disks.support import (
 )
 from tests.support.sweeps import sweep
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 LONG_ENOUGH = 8
 """Seconds in which nodes that may found a cluster or elect a leader have done so."""
 

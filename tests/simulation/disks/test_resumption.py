@@ -22,6 +22,8 @@ from tests.simulation.disks.support import (
 from tests.simulation.disks.test_one_history import LONG_ENOUGH, fenced, grow, pairs, recover, start, write
 from tests.support.sweeps import sweep
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 EVERYTHING = {"old": "1", "kept": "1"}
 
 

@@ -12,6 +12,8 @@ from replog.events import EventLog, EventLogService, VersionConflict, protocol
 from replog.testing.shell import VirtualCluster, run
 from tests.unit.events.test_client import data_of, now, virtual
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 ACCESSES = ["client", "leader", "follower"]
 
 

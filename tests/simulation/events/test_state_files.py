@@ -12,6 +12,8 @@ from replog.storage.file_pool import FilePool
 from replog.testing.shell import run
 from tests.simulation.events.support import SEGMENT, event_log, flip, shrink
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 REPAIRED = "state_file_repaired"
 
 

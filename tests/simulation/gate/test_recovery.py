@@ -24,7 +24,7 @@ from tests.simulation.disks.support import until
 from tests.simulation.gate.entry_points import grpc_call
 from tests.simulation.gate.states import COUNTER, KEY, Scene
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("old_versions")]
 
 
 @pytest.fixture(autouse=True)

@@ -16,6 +16,8 @@ from tests.machinery.mutants.planting import edit, edited
 from tests.simulation.disks.support import until, virtual, wipe
 from tests.simulation.joining.support import SeededCluster
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 THREE = ("n1", "n2", "n3")
 
 

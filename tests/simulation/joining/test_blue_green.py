@@ -17,6 +17,8 @@ from tests.simulation.disks.support import Pairs, until, virtual
 from tests.simulation.joining.test_joining import THREE
 from tests.simulation.joining.test_replacement import DEAD, GONE, Fleet
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 GREEN = ("n4", "n5", "n6")
 STATED = pytest.mark.parametrize("expected_size", [3, 0], ids=["stated", "unstated"])
 

@@ -102,7 +102,7 @@ async def test_nodes_join_at_their_peer_addresses():
         ({"cluster_id": "other"}, {}, "its cluster_id is replog, not other"),
         ({"checksum_type": "crc64"}, {}, "checksum_type is crc64 on n4, but crc32 on n"),
         ({"tick_ms": 10}, {}, "tick_ms is 10 on n4, but 20 on n"),
-        ({}, {"cluster_version_max": 3}, "raise its cluster_version_max"),
+        ({}, {"cluster_version_max": 16}, "raise its cluster_version_max"),
         ({}, {"advertise_address": "n4:7009"}, "cannot reach n4 at its advertise_address: n4:7009"),
         ({}, {"advertise_address": "all:7000"}, "another node answers"),
     ],
@@ -110,7 +110,7 @@ async def test_nodes_join_at_their_peer_addresses():
 @virtual
 async def test_an_unfit_node_is_not_added_and_says_why(settings, options, text):
     async with Running() as cluster:
-        await until(lambda: cluster.nodes["n1"].status().cluster_version >= 4, "version 4")
+        await until(lambda: cluster.nodes["n1"].status().cluster_version > 16, "the newest version")
         cluster.network.aliases["all"] = THREE
         cluster.settings["n4"] |= settings
         cluster.options["n4"] |= options

@@ -20,6 +20,8 @@ from tests.simulation.joining.test_blue_green import GREEN, STATED, add, by_role
 from tests.simulation.joining.test_joining import THREE
 from tests.simulation.joining.test_replacement import DEAD, GONE, Fleet
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 NEW = {"cluster_version_max": NEWEST_VERSION}
 
 

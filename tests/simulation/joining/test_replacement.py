@@ -25,6 +25,8 @@ from tests.simulation.joining.test_joining import THREE, Running
 from tests.simulation.sequences.machines import image_of
 from tests.support.sweeps import sweep
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 GONE = 4
 """Seconds after which a silent member is no longer taken to be restarting."""
 DEAD = 8

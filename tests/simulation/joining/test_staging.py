@@ -23,6 +23,8 @@ from tests.simulation.disks.support import until, virtual
 from tests.simulation.joining.test_copies import THREE, Production
 from tests.simulation.sequences.machines import file_number, files_of
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 STAGING = ["n4:7000", "n5:7000", "n6:7000"]
 
 

@@ -12,7 +12,7 @@ from replog.config import MIB
 from replog.testing.shell import VirtualCluster
 from tests.simulation.disks.support import until, virtual, whole
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("old_versions")]
 
 SLOW = {"bytes_per_second": 250_000}
 FAR = {"bytes_per_second": 2_500_000, "latency_seconds": 0.04}

@@ -23,6 +23,8 @@ from tests.simulation.disks.support import until
 from tests.simulation.repair.scene import CORRUPTIONS, OPTIONS, Commands, Scene, command, scene_with
 from tests.support.sweeps import sweep
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 
 @pytest.mark.parametrize("how", sweep(CORRUPTIONS, always=["flipped bit", "missing segment"]))
 def test_different_holes_on_all_nodes_are_repaired_without_a_leader(how):

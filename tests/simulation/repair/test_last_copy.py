@@ -24,6 +24,8 @@ from tests.simulation.disks.support import run_with_seeds, until
 from tests.simulation.repair.scene import CORRUPTIONS, OPTIONS, command, scene_with
 from tests.support.sweeps import sweep
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 
 def copies(scene, name, data):
     return [path for path in scene.cluster.disks[name].paths() if data in scene.read(name, path)]

@@ -17,6 +17,8 @@ from tests.simulation.disks.support import until
 from tests.simulation.repair.scene import OPTIONS, Commands, Scene, command, scene_with
 from tests.support.sweeps import sweep
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 LARGE = {"segment_bytes_max": 65_536, "preallocate": True}
 _HEAD_BYTES = 45
 _BOUND = "replog.storage.truncation_bound"

@@ -15,6 +15,8 @@ from tests.machinery.mutants.planting import edit, edited
 from tests.simulation.disks.support import until, virtual
 from tests.simulation.rollout.shop import Shops
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 
 class Shop(DiskStateMachine):
     """Its results do not show the price, and its snapshot has only what was flushed."""

@@ -13,6 +13,8 @@ from tests.simulation.rollout.service import Service
 from tests.simulation.rollout.shop import Shops, as_custom, as_opaque
 from tests.simulation.rollout.test_rollouts import redeploy
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 
 async def a_digest_misses_the_change():
     def counting_digest(price):

@@ -12,6 +12,8 @@ from replog.testing.shell import VirtualCluster
 from tests.unit.events.test_client import event_log, now, virtual
 from tests.unit.events.test_job_queue import add_jobs, commit_all, worker
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 
 @pytest.mark.parametrize("count", [1, 3])
 @virtual

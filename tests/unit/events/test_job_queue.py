@@ -18,6 +18,8 @@ from replog.testing.shell import VirtualCluster
 from tests.unit.events.support import embedded_node
 from tests.unit.events.test_client import data_of, event_log, now, virtual
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 FILLER = [("other", bytes(5000))] * 9
 
 

@@ -11,6 +11,8 @@ from replog.testing.shell import VirtualCluster
 from tests.unit.events.test_client import data_of, event_log, virtual
 from tests.unit.events.test_job_queue import add_jobs, commit_all, dead_letters, finish, worker
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 SOURCE = protocol.Source("c", None, "job")
 
 

@@ -19,6 +19,8 @@ from replog.events import (
 from replog.testing.shell import VirtualCluster
 from tests.unit.events.test_client import data_of, event_log, virtual
 
+pytestmark = pytest.mark.usefixtures("old_versions")
+
 NOISE = [("other", bytes(100))] * 300
 
 

@@ -1,0 +1,31 @@
+"""Lets a node act as an earlier release, so that a test can have the data which that one wrote.
+
+A real node serves only from `OLDEST_SERVED_VERSION` on. In a test that uses this module, a node
+with a lower `cluster_version_max` serves at that version, and waits for every member before it
+raises the version. Its log then has the entries that the rules of old versions exist for.
+"""
+
+from contextlib import contextmanager
+from unittest.mock import patch
+
+from replog import config
+from replog.cluster_version import NEWEST_VERSION, OLDEST_SERVED_VERSION, VERSION_2
+from replog.replica.capabilities import Capabilities
+
+
+@contextmanager
+def allowing_old_versions():
+    """Yield a set. A node that starts while its id is in there acts so at any version."""
+    initialize, names = Capabilities.__init__, set()
+
+    def as_earlier_release(capabilities, node, *arguments):
+        initialize(capabilities, node, *arguments)
+        if node.cluster_version_max < OLDEST_SERVED_VERSION or node.node_id in names:
+            capabilities.oldest_served = VERSION_2
+            capabilities.last_offer_of = capabilities.version_of
+
+    with (
+        patch.dict(config._RANGES, cluster_version_max=(VERSION_2, NEWEST_VERSION)),
+        patch.object(Capabilities, "__init__", as_earlier_release),
+    ):
+        yield names
