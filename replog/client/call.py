@@ -15,7 +15,6 @@ from replog.client.retry import final_error
 from replog.errors import DeadlineExceeded, OutcomeUnknown, ReplogError, Unavailable
 from replog.rpc import client_pb2 as pb
 from replog.rpc.failures import error_of
-from replog.rpc.methods import FOLLOW_VERSION
 from replog.tracing import spans
 
 if TYPE_CHECKING:
@@ -86,12 +85,6 @@ class Call:
     def fits(self, welcome: pb.Welcome) -> bool:  # noqa: ARG002 - for subclasses that have items
         """Fail the items that exceed the node's limits. Returns whether any are left to send."""
         return True
-
-    def is_known_to(self, welcome: pb.Welcome) -> bool:
-        """Whether the node supports the change feed. If not, fail the call."""
-        if welcome.version < FOLLOW_VERSION:
-            self.end(Unavailable(f"{welcome.node} runs a release of replog without the change feed; upgrade it"))
-        return welcome.version >= FOLLOW_VERSION
 
     def take(self, request: pb.Request) -> None:
         """Fill `request`. From now on the node may act on it."""

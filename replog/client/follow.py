@@ -42,9 +42,6 @@ class FollowCall(Call):
         self._objects = objects
         self._is_forwarded = is_forwarded
 
-    def fits(self, welcome: pb.Welcome) -> bool:
-        return self.is_known_to(welcome)
-
     def fill(self, request: pb.Request) -> None:
         request.follow.since = self._since
         request.follow.objects.extend(self._objects)

@@ -246,8 +246,6 @@ class QueryCall(BatchCall):
     """The log index of the state that gave the last response, if `wants_index`."""
 
     def fits(self, welcome: pb.Welcome) -> bool:
-        if self.wants_index and not self.is_known_to(welcome):
-            return False
         return self._refuse_larger_than(welcome.query_bytes_max, _query_too_large)
 
     def resolve(self, reply: pb.Reply) -> bool:

@@ -422,9 +422,6 @@ class KeyValueStore(BuiltInStateMachine, SpaceHooks, ReplayHooks):
     def ambiguity(self, payload: bytes) -> str:
         return version_2_kv.ambiguity(payload)
 
-    def is_of_format_1(self, request: bytes, *, is_query: bool) -> bool:
-        return format_1_kv.is_query(request) if is_query else format_1_kv.is_command(request)
-
     def wakes_at(self) -> Time | None:
         lease = None if self.adoption.holds_leases(self.revision) else self.leases.next_end()
         if lease is not None:

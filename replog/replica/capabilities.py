@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replog.cluster_version import NEWEST_VERSION, OLDEST_SERVED_VERSION, VERSION_2, VERSION_4, VERSION_6
+from replog.cluster_version import NEWEST_VERSION, OLDEST_SERVED_VERSION, VERSION_2
 from replog.config import NodeConfig
 from replog.replica.application import Application
 from replog.storage.interface import Storage
@@ -79,14 +79,10 @@ class Capabilities:
 
     def knows_version(self, node: NodeId, version: int) -> bool:
         """Whether `node` is connected, and understands the messages of this cluster version."""
-        return self._versions.get(node, VERSION_2) >= version
-
-    def knows_version_4(self, node: NodeId) -> bool:
-        """Whether `node` is connected, and understands messages on repair, space and priority."""
-        return self.knows_version(node, VERSION_4)
+        return self._versions.get(node, 0) >= version
 
     def takes_part_in_audits(self, node: NodeId) -> bool | None:
         """Whether `node` sends reports on its state; None if it is not connected."""
         if node not in self._versions:
             return None
-        return self.knows_version(node, VERSION_6) and node not in self._without_audit
+        return node not in self._without_audit

@@ -79,7 +79,7 @@ class Claim:
     """The highest index that it holds or may have acknowledged."""
     may_have_lost_entries: bool = False
     samples: Annotated[tuple[Sample, ...], Meta(max_length=4)] = ()
-    """Of entries that the receiver probably has, if both support cluster version 6."""
+    """Of entries that the receiver probably has."""
 
     recorded_at: EntryId = EntryId(0, 0)  # noqa: RUF009 - immutable
     """Its last committed entry, if the membership there records its incarnation."""
@@ -94,6 +94,6 @@ class Claim:
     testimony: Attestation | None = None
     """The field's name is part of the wire format."""
     addresses: Annotated[tuple[tuple[NodeId, Address], ...], Meta(max_length=1024)] = ()
-    """Where it reaches its members, and where it runs itself. Sent from cluster version 10 on."""
+    """Where it reaches its members, and where it runs itself."""
     is_duplicate: bool = False
     """A member has told it that it is a copy. That member may have restarted and forgotten it."""

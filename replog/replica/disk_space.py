@@ -312,12 +312,7 @@ class SpaceGuard:
             self._heartbeat_tick = now_ticks + self._heartbeat_ticks
             self._release_memory(applied_index)
         leader, term = self._core.leader, self._core.term
-        if (
-            self.is_low
-            and (is_due or not was_low)
-            and leader is not None
-            and self._capabilities.knows_version_4(leader)
-        ):
+        if self.is_low and (is_due or not was_low) and leader is not None and self._capabilities.is_connected(leader):
             yield Send([LowSpace(source=self._node_id, target=leader, term=term)])
         if self._directory is not None and self.measured is not None:
             yield from self._reclaim(self._directory, self.measured, applied_index)

@@ -159,7 +159,7 @@ class Replica:
         self.receiver = IncomingSnapshots(context, state, space, self.corruption, self._deliver)
         self.rollout = Rollout(context, state, self._proposals)
         self.read_rounds = ReadRounds(core, state, peers.admission)
-        self._preferred_leader = PreferredLeader(context, peers.newcomer, may_request=self._may_ask_to_lead)
+        self._preferred_leader = PreferredLeader(context, may_request=self._may_ask_to_lead)
         self._priorities = Priorities(context, self.state.applier, is_fit=self._is_fit_to_lead)
         if application.start.problem:
             self.repairs.report(RepairKind.STATE_REBUILT, f"{application.start.problem}.")
@@ -363,7 +363,7 @@ class Replica:
             case LeaderPriority():
                 self._priorities.receive(message.source, message.priority, has_backlog=message.has_backlog)
             case LeadershipRequest():
-                self._priorities.receive(message.source, message.priority)  # older releases announce no other
+                self._priorities.receive(message.source, message.priority)
                 self._preferred_leader.receive(message)
             case MemberIntent() | StandbyAccepted():
                 yield from self.peers.replacement.receive(message)
@@ -550,7 +550,7 @@ class Replica:
         return Unavailable(f"{self.config.node.node_id} {lag}; try again, or use another node") if lag else None
 
     def _may_ask_to_lead(self, leader: NodeId) -> bool:
-        return self.capabilities.knows_version_4(leader) and self._is_fit_to_lead()
+        return self.capabilities.is_connected(leader) and self._is_fit_to_lead()
 
     def _is_fit_to_lead(self) -> bool:
         return (

@@ -43,17 +43,12 @@ def admin_method(name: str) -> str:
 
 PROTOCOL_VERSION: Final = 3
 """The newest protocol version for peers and clients. Two sides use the lower of theirs."""
-OLDEST_VERSION: Final = 1
+OLDEST_VERSION: Final = 3
 """The oldest supported version, which allows rolling upgrades."""
 
 
 STATUS_FORMAT: Final = 1
 """The version of the status JSON. It rises only if a field is removed or changes its meaning."""
-
-FOLLOW_VERSION: Final = 2
-"""The first version with `Follow` and `Query.wants_index`."""
-SHORT_VERSION: Final = 3
-"""The first version with the compact peer encoding (`replog.transport.messages`)."""
 
 
 def is_understood(version: int, oldest: int) -> bool:

@@ -30,10 +30,6 @@ class FormatHooks:
         """Why builds without a cluster version disagree on this command; empty: they agree."""
         return ""
 
-    def is_of_format_1(self, request: bytes, *, is_query: bool) -> bool:  # noqa: ARG002 - for subclasses
-        """Whether this may be a request of a format 1 client that has another meaning today."""
-        return False
-
 
 class SpaceHooks:
     """Tells the node how much memory and disk space the state needs, and frees some of it."""

@@ -5,8 +5,11 @@ the shared settings (`ClusterConfig.fingerprint`), or the initial membership if 
 Whether their data fits together is then decided from their claims (`replog.replica.admission`).
 A refusal carries a claim too, so that both sides learn from every contact.
 
-From cluster version 4 on, peers may differ in the shared settings that do not affect the format or
-the size limits of messages, so that a rolling restart can change them.
+Peers may differ in the shared settings that do not affect the format or the size limits of
+messages, so that a rolling restart can change them.
+
+A peer that sends no claim is of a release that this node refuses. Unless it shows that it is empty,
+it still proves that the cluster exists, so that two empty nodes do not found another beside it.
 
 The initial membership only keeps unrelated clusters apart while they are founded. It is not
 compared for a peer that has a log and its recorded incarnation, so operators may edit it later.
@@ -18,16 +21,15 @@ from collections.abc import Callable
 from typing import Final
 
 from replog import history
-from replog.cluster_version import VERSION_4
+from replog.cluster_version import VERSION_2, VERSION_4
 from replog.config import ClusterConfig, check_address, first_difference
 from replog.errors import ConfigError, MalformedMessage, PeerRefused
 from replog.replica.admission.routes import Standing
-from replog.replica.admission.table import DUPLICATE, OF_ROLLBACK, ORIGIN, FieldMismatch
+from replog.replica.admission.table import A_MEMBER, DUPLICATE, OF_ROLLBACK, ORIGIN, FieldMismatch, version_refusal
 from replog.replica.claims import Claim
 from replog.replica.replica import Replica
 from replog.rpc import raft_pb2 as pb
 from replog.rpc.methods import OLDEST_VERSION, PROTOCOL_VERSION, describe_versions, is_understood
-from replog.transport import version_4_peers
 from replog.transport.fields import (
     ENTRIES_AHEAD_MAX,
     TERMS_AHEAD_MAX,
@@ -70,8 +72,8 @@ class ReplicaHandshake:
         self._commands = commands
         self._on_peer = on_peer
         self._insisting: set[NodeId] = set()
-        """Members that just refused our initial membership: an earlier release, or one whose log
-        lacks this node. The next hello omits it, as that of a node that joined later does.
+        """Members that just refused our initial membership, because their log lacks this
+        node. The next hello omits it, as that of a node that joined later does.
         """
         self._not_shown: set[NodeId] = set()
         """Members to which the last hello omitted it."""
@@ -110,8 +112,7 @@ class ReplicaHandshake:
             version=PROTOCOL_VERSION,
             oldest_version=OLDEST_VERSION,
             cluster_id=self._cluster.cluster_id,
-            # The origin is sent as one of the shared settings, so that every release compares it.
-            fingerprint=f"{fingerprint} {ORIGIN}={own.origin}" if own.origin else fingerprint,
+            fingerprint=fingerprint,
             members_fingerprint="" if target in self._not_shown else self._cluster.members_fingerprint(),
             source=self.node_id,
             target=target,
@@ -119,14 +120,16 @@ class ReplicaHandshake:
             state_machine=self._state_machine,
             commands=self._commands,
             claim=history.encode(own),
-            **version_4_peers.fields_of(own),
+            incarnation=own.incarnation,
+            cluster_version_max=own.version_max,  # 0.18.0 reads this to decide on pulses
         )
 
     def validate_accepted(self, accepted: pb.Accepted, target: NodeId) -> None:
         if accepted.node != target:
             raise _refusing(target, FieldMismatch("node", accepted.node, target))
-        origin = self._replica.core.membership.origin  # an earlier release has compared it
-        peer = self._claim(accepted.claim, target) or version_4_peers.claim_in(accepted, target, origin)
+        if not accepted.claim:
+            raise _refusing(target, self._refuse_without_claim(target, accepted))
+        peer = self._claim(accepted.claim, target)
         if target in self._not_shown and not self._is_recorded(peer):
             raise PeerRefused(
                 f"refused {target}: its data directory is new, and its initial_members differ from this node's; "
@@ -137,16 +140,17 @@ class ReplicaHandshake:
 
     def refused_by(self, node: NodeId, refused: pb.Refused) -> None:
         admission = self._admission
-        if not refused.incarnation or refused.field in ("cluster_id", "version"):
+        if not refused.claim:
+            # A release without claims may have data. Others send none if they doubt the caller.
+            is_stranger = (refused.field, refused.expected) == ("source", A_MEMBER)
+            if is_stranger or refused.field not in ("cluster_id", "source", "target", _UNCHECKED_SEEDS.field):
+                admission.identity.cluster_seen(node)
             return
         if refused.field == "target":  # another node has that address
-            if refused.claim and history.decode(refused.claim, Claim).has_data:
+            if history.decode(refused.claim, Claim).has_data:
                 admission.identity.cluster_seen(check_peer_name("refused.expected", refused.expected))
             return
         peer = self._claim(refused.claim, node)
-        if peer is None:
-            peer = version_4_peers.claim_in_refusal(refused, node, admission.claims.claim(node))
-            check_claim(peer, node, ProgressBounds(self.reach))
         if refused.field not in _OF_DIRECTORY or (refused.field == "source" and not peer.has_data):
             admission.judge.overhear(peer, is_dialled=True)
             if refused.field.startswith(OF_INITIAL_MEMBERS) and self.expected_incarnation(node) == peer.incarnation:
@@ -158,13 +162,17 @@ class ReplicaHandshake:
 
     def validate_hello(self, hello: pb.Hello, certified: NodeId | None = None) -> pb.Refused | None:
         admission, source = self._admission, hello.source
-        if (refusal := check_hello(hello, certified, self._cluster.cluster_id)) is not None:
+        refusal = check_hello(hello, certified, self._cluster.cluster_id)
+        is_outdated = not hello.claim and hello.version <= PROTOCOL_VERSION
+        if is_outdated and hello.cluster_id == self._cluster.cluster_id and (not refusal or refusal.field == "version"):
+            refusal = self._refuse_without_claim(source, hello)
+        if refusal is not None:
             return encode_refusal(refusal, admission.identity.incarnation)
         if admission.routes.stays_apart:
             # Without an incarnation and a claim, the caller learns nothing from this possible copy.
             return encode_refusal(_UNCHECKED_SEEDS, 0)
-        fingerprint, _, origin = hello.fingerprint.partition(f" {ORIGIN}=")
-        peer = self._claim(hello.claim, source) or version_4_peers.claim_in(hello, source, origin[:200])
+        fingerprint = hello.fingerprint.partition(f" {ORIGIN}=")[0]  # 0.18.0 appends its origin
+        peer = self._claim(hello.claim, source)
         own = admission.claims.claim(source)  # before the verdict, which the peer must reach by itself
         if hello.target != self.node_id:
             refusal = FieldMismatch("target", hello.target, self.node_id)
@@ -176,10 +184,8 @@ class ReplicaHandshake:
             refusal = admission.judge.decide(peer, is_dialled=False)
         if refusal is not None:
             refused = encode_refusal(refusal, own.incarnation)
-            if hello.claim and source != self.node_id:
+            if source != self.node_id:
                 refused.claim = history.encode(own)
-            elif refusal.field == "incarnation" and (attestation := version_4_peers.attestation_of(own)):
-                refused.testimony.CopyFrom(attestation)
             return refused
         if hello.address and peer.has_data and not (peer.addresses or admission.processes.has_answered(peer)):
             admission.routes.offer(source, hello.address, Standing.LEADER if peer.is_leader else Standing.UNSTATED)
@@ -190,14 +196,18 @@ class ReplicaHandshake:
 
     def accepted(self, source: NodeId = "") -> pb.Accepted:
         own = self._admission.claims.claim(source)
-        fields = version_4_peers.fields_of(own)
-        return pb.Accepted(version=PROTOCOL_VERSION, node=self.node_id, claim=history.encode(own), **fields)
+        claim = history.encode(own)
+        return pb.Accepted(version=PROTOCOL_VERSION, node=self.node_id, incarnation=own.incarnation, claim=claim)
+
+    def _refuse_without_claim(self, node: NodeId, shown: pb.Hello | pb.Accepted) -> FieldMismatch:
+        if not shown.joining:
+            self._admission.identity.cluster_seen(node)
+        offered = min(shown.cluster_version_max or VERSION_2, VERSION_4)  # later releases send claims
+        return version_refusal(offered, self._replica.capabilities.peer_version_min())
 
     def _settings_conflict(self, hello: pb.Hello, fingerprint: str, own: Claim, peer: Claim) -> FieldMismatch | None:
         # An older hard state does not record lease promises. A node without a log has made none.
-        may_differ = min(peer.version_max, own.version_max) >= VERSION_4 and (
-            self._replica.capabilities.required_version() >= VERSION_4 or peer.is_blank or own.is_blank
-        )
+        may_differ = self._replica.capabilities.required_version() >= VERSION_4 or peer.is_blank or own.is_blank
         if (conflict := settings_conflict(fingerprint, self._cluster.fingerprint(), may_differ=may_differ)) is not None:
             return conflict
         theirs, ours = hello.members_fingerprint, self._cluster.members_fingerprint()
@@ -210,10 +220,8 @@ class ReplicaHandshake:
         """Whether `peer` has a log, in the data directory that this node's log records."""
         return not peer.is_blank and peer.incarnation != 0 and self.expected_incarnation(peer.node) == peer.incarnation
 
-    def _claim(self, data: bytes, node: NodeId) -> Claim | None:
+    def _claim(self, data: bytes, node: NodeId) -> Claim:
         """Decode a peer's claim, and sample this node's log for the comparison with it."""
-        if not data:
-            return None
         peer = check_claim(history.decode(data, Claim), node, ProgressBounds(self.reach))
         self._admission.claims.sample_for(peer)
         return peer
@@ -274,7 +282,7 @@ def describe(refused: pb.Refused) -> str:
         "join": "; the refusing node is still checking its seeds, or seems to be a copy: see its log",
         "process": "; another process with this node id is connected",
         "addresses": "; the node belongs to a copy of this cluster, or its members have moved and are not reached yet",
-        "entry_bytes_max": "; a rolling restart can change it only below 16 MiB, and from cluster version 4 on",
+        "entry_bytes_max": "; a rolling restart can change it only below 16 MiB",
         **dict.fromkeys(_OF_TIMING, "; a rolling restart can change it only from cluster version 4 on"),
         ORIGIN: "; the nodes were not restored from the same backup and point with the same options, "
         "or one is a member of the old cluster",

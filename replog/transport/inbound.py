@@ -11,7 +11,6 @@ import math
 from collections.abc import Callable, Container
 from typing import Final
 
-from replog.cluster_version import VERSION_14
 from replog.errors import MalformedMessage
 from replog.net import streams
 from replog.net.frames import FramedConnection
@@ -101,7 +100,7 @@ class InboundConnections:
         return {source: size for source, each in self._newest.items() if (size := each.frames.partial_bytes)}
 
     def pulse_writer(self, source: NodeId) -> SideWriter | None:
-        """None unless `source` is connected and understands pulses. Any thread may call this."""
+        """None unless `source` is connected. Any thread may call this."""
         inbound = self._newest.get(source)
         return inbound.pulse_writer if inbound is not None else None
 
@@ -240,6 +239,5 @@ class _Inbound:
         self.generation = identity.generation
         self._gateway = Gateway(hello.source, identity.node_id, local.limits, local.decode_frames, identity.reach)
         self.frames.write((pb.Notice(accepted=identity.accepted(hello.source)).SerializeToString(),))
-        if hello.cluster_version_max >= VERSION_14:
-            self.pulse_writer = self.frames.side_writer()
+        self.pulse_writer = self.frames.side_writer()
         inbounds.accept(hello.source, hello.address, self)

@@ -11,7 +11,7 @@ latency-critical messages in a compact layout::
 A heartbeat that waives the lease has kind 5. It is sent only from cluster version 4 on.
 
 The kind is one byte; numbers are little-endian u64. No protobuf envelope starts with such a byte,
-as it would denote field 0. Peers older than `SHORT_VERSION` receive only envelopes.
+as it would denote field 0.
 
 `source` and `target` are not on the wire. They come from the connection's handshake.
 `InstallSnapshot` is never sent as one message. The replica streams it in chunks, and the receiver

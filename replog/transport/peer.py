@@ -33,13 +33,13 @@ from replog.net.scheduling import cancel_and_wait, sleep_unless
 from replog.net.streams import UNAVAILABLE, Refused
 from replog.replica.messages import Message, Pulse
 from replog.rpc import raft_pb2 as pb
-from replog.rpc.methods import PEER_PROTOCOL, SHORT_VERSION
+from replog.rpc.methods import PEER_PROTOCOL
 from replog.security.trust import Credential, TrustStore
 from replog.text.loggers import named_logger
 from replog.transport.handshake import describe
 from replog.transport.interface import LocalEnd, PeerLost
 from replog.transport.limits import ENVELOPE_BYTES_TARGET, OUTBOX_UNCONNECTED_BYTES_MAX, OUTBOX_UNCONNECTED_MESSAGES_MAX
-from replog.transport.messages import encode_envelope, encode_many, encode_one
+from replog.transport.messages import encode_many, encode_one
 from replog.transport.outbox import Outbox
 from replog.transport.pulses import decode_pulse
 from replog.types import NodeId
@@ -102,8 +102,6 @@ class Peer:
         self._local = local
         self._identity = local.identity
         self._counters = local.counters
-        self._supports_compact = False
-        """The peer supports `replog.transport.messages`."""
         self._on_lost = on_lost
         self._on_unreachable = on_unreachable
         self._on_pulse = on_pulse
@@ -131,7 +129,7 @@ class Peer:
         frames = self._frames
         if frames is None or frames.is_blocked or self.outbox.size_bytes:
             return False
-        pieces = encode_one(message) if self._supports_compact else (encode_envelope((message,)),)
+        pieces = encode_one(message)
         frames.write(pieces)
         counters = self._counters
         counters.messages_sent += 1
@@ -255,7 +253,6 @@ class Peer:
             self._identity.refused_by(self.node, notice.refused)
             raise PeerRefused(f"{self._where} refused this node: {describe(notice.refused)}")
         self._identity.validate_accepted(notice.accepted, self.node)
-        self._supports_compact = notice.accepted.version >= SHORT_VERSION
         return credential
 
     async def _until_ended(self, attempt: _Attempt, credential: tuple[Credential, TrustStore] | None) -> None:
@@ -312,7 +309,7 @@ class Peer:
         while outbox and frames is not None and frames.is_open and not frames.is_blocked:
             messages = outbox.take(ENVELOPE_BYTES_TARGET)
             self._counters.messages_sent += len(messages)
-            for pieces in encode_many(messages) if self._supports_compact else [(encode_envelope(messages),)]:
+            for pieces in encode_many(messages):
                 self._counters.bytes_sent += sum(map(len, pieces))
                 frames.write(pieces)
 

@@ -13,8 +13,6 @@ from replog.kv.commands import encode_put
 from replog.kv.store import KeyValueStore
 from replog.testing.shell import VirtualCluster, run
 
-pytestmark = pytest.mark.usefixtures("old_versions")
-
 TIMERS = {"heartbeat_ticks": 2, "election_timeout_ticks_min": 6, "election_timeout_ticks_max": 10}
 HOLD_DOWN = 1.0
 
@@ -91,15 +89,6 @@ def test_a_node_that_keeps_restarting_never_leads():
                 await cluster.advance(0.8 * HOLD_DOWN)
                 await restart(cluster, best, 9)
             assert cluster.nodes[first].term == term
-
-    run(main(), seed=1)
-
-
-def test_a_leader_of_an_older_release_gets_no_request():
-    async def main():
-        async with with_priorities(0, 9, cluster_version_max=3) as (cluster, (first, *_)):
-            await cluster.advance(2 * HOLD_DOWN)
-            assert cluster.leaders() == [first]
 
     run(main(), seed=1)
 

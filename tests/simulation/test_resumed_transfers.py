@@ -12,8 +12,6 @@ from replog.testing.shell import run
 from tests.machinery.mutants.planting import edit, edited
 from tests.simulation.disks.support import cluster_of, until, whole
 
-pytestmark = pytest.mark.usefixtures("old_versions")
-
 STATE_BYTES, CHUNK_BYTES = 600_000, 10_000
 LINK_BYTES_PER_SECOND = 15_000
 
@@ -130,12 +128,6 @@ async def the_sender_cannot_read():
         assert now() - stuck < scene.half_seconds / 2, "a voter that writes need has waited"
 
 
-async def an_older_release_is_allowed():
-    async with half_sent(cluster_version_max=15) as scene:
-        await scene.transfer()
-        assert 1.4 < await scene.finish() < 1.75
-
-
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [1, 2])
 @pytest.mark.parametrize(
@@ -148,7 +140,6 @@ async def an_older_release_is_allowed():
         the_new_leader_lacks_the_log,
         the_sender_dies,
         the_sender_cannot_read,
-        an_older_release_is_allowed,
     ],
 )
 def test_the_follower_catches_up(scenario, seed):

@@ -22,13 +22,13 @@ leave nothing that a snapshot would lack:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from operator import attrgetter
 from struct import Struct
 from typing import BinaryIO, Final
 
 from replog.errors import SnapshotCorrupt
-from replog.kv.commands import InvalidCommand, Item, decode_command, decode_query
+from replog.kv.commands import InvalidCommand, Item
 from replog.kv.versions.keyspace import KeySpace
 from replog.kv.versions.version import Version, mark_of
 from replog.kv.versions.versions import MemoryVersions
@@ -45,8 +45,6 @@ _REVISION: Final = Struct("<Q")
 _CAS_RESULT: Final = Struct("<BQ")
 _SNAPSHOT_HEAD: Final = Struct("<IQQ")
 _ITEM_HEAD: Final = Struct("<HIQ")
-_SCAN: Final = 2
-_SCAN_HEAD: Final = Struct("<BIIH")
 
 
 def apply_commands(versions: KeySpace, first_index: Index, payloads: Sequence[bytes]) -> list[bytes | CommandError]:
@@ -163,38 +161,3 @@ def _read(source: BinaryIO, size: int) -> bytes:
     if len(data) != size:
         raise SnapshotCorrupt("key-value snapshot of format 1 is truncated")
     return data
-
-
-# -- Requests of the client of format 1, which must not be misread ---------------------------------
-
-
-def is_command(payload: bytes) -> bool:
-    """Whether the client of format 1 could have encoded this command.
-
-    That client says hello with protocol version 1. So may a program that uses today's encoding over
-    plain gRPC, so its requests are told apart by their bytes: one that is well formed in the old
-    encoding and would mean something else today is refused. A get is the same in both.
-    """
-    if len(payload) < _COMMAND_HEAD.size:
-        return False
-    kind, key_bytes = _COMMAND_HEAD.unpack_from(payload)
-    rest = len(payload) - _COMMAND_HEAD.size - key_bytes
-    if not 1 <= key_bytes <= _KEY_BYTES_MAX or rest < 0:
-        return False
-    if kind == _CAS and rest >= _CAS_HEAD.size:
-        expectation, _, expected_bytes = _CAS_HEAD.unpack_from(payload, _COMMAND_HEAD.size + key_bytes)
-        return bool(expectation <= _EXPECTS_VALUE and expected_bytes <= rest - _CAS_HEAD.size)
-    return bool(kind == _PUT or (kind == _DELETE and not rest and not _decodes(decode_command, payload)))
-
-
-def is_query(request: bytes) -> bool:
-    """Whether this is a scan of that client."""
-    return len(request) >= _SCAN_HEAD.size and request[0] == _SCAN and not _decodes(decode_query, request)
-
-
-def _decodes(decode: Callable[[bytes], object], data: bytes) -> bool:
-    try:
-        decode(data)
-    except InvalidCommand:
-        return False
-    return True

@@ -9,10 +9,8 @@ from contextlib import AsyncExitStack, contextmanager
 from typing import Final
 
 import msgspec
-from msgspec.structs import replace
 
 from replog.backup.create import BackupExport, ExportBlock, OpenExport
-from replog.cluster_version import VERSION_8
 from replog.config import MIB
 from replog.errors import Busy, StorageError, Unavailable
 from replog.net.scheduling import cancel_and_wait
@@ -60,8 +58,6 @@ class BackupDownloads:
         try:
             with _storage_errors():
                 export = await resources.enter_async_context(self._open_export(fresh=request.fresh))
-                if not request.copies_manifest and export.manifest.source.cluster_version > VERSION_8:
-                    export = await self._for_old_client(export, resources)
         finally:
             self._opening -= 1
         number = secrets.randbits(64)
@@ -71,18 +67,6 @@ class BackupDownloads:
         message = f"backup of index {export.manifest.last_index} started"
         manifest = msgspec.json.encode(export.manifest)
         return pb.BackupBeginReply(message=message, id=number, manifest=manifest, recipients=self._recipients)
-
-    async def _for_old_client(self, export: BackupExport, resources: AsyncExitStack) -> BackupExport:
-        """Clients before 0.11.0 refuse a cluster version above 8, and drop the manifest's outcomes.
-
-        They get a snapshot without a log, which needs no outcomes. The snapshot keeps its true
-        cluster version, so those releases still refuse to restore it.
-        """
-        if export.manifest.last_index > export.manifest.base_index:
-            await resources.aclose()
-            export = await resources.enter_async_context(self._open_export(fresh=True))
-        source = replace(export.manifest.source, cluster_version=VERSION_8)
-        return export._replace(manifest=replace(export.manifest, source=source))
 
     async def read(self, request: pb.BackupReadRequest, _timeout: float | None) -> pb.BackupReadReply:
         download = self._download(request.id)

@@ -32,7 +32,6 @@ from replog.node.handlers.roles import Roles, in_session
 from replog.rpc import client_pb2 as pb
 from replog.rpc.methods import PROTOCOL_VERSION, describe_versions, is_understood
 from replog.service.deadlines import within
-from replog.statemachine.hooks import hooks_of
 from replog.system.memory_budget import fitted_bytes
 from replog.text.loggers import named_logger
 from replog.tracing import spans
@@ -72,10 +71,6 @@ _REQUESTS_PER_STEP: Final = 64
 """Requests started between two checks of the loop's time budget."""
 _ALONE_BYTES_MAX: Final = 4 * KIB
 """Larger messages never take the fast path for a single command."""
-_UPGRADE_THE_CLIENT: Final = (
-    "this request is in the key-value encoding of data format 1, and nothing was done: upgrade replog on the client. "
-    f"A client that uses the current encoding sends hello.version = {PROTOCOL_VERSION}"
-)
 HELLO_SECONDS_MAX: Final = 5.0
 READ_SECONDS_MAX: Final = 30.0
 """The timeout of an unconfirmed read, even if the client set none."""
@@ -179,7 +174,6 @@ class ServedStream:
         self._announces_to: int | None = None
         """The id of the hello, if it has asked for announcements of new leaders."""
         self._wants_changes = False
-        self._may_be_of_format_1 = False
         self._begun = 0
         self._reading: asyncio.Task[None] | None = None
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -311,9 +305,10 @@ class ServedStream:
             raise MalformedMessage("the first request of a session must be a hello")
         cluster_id, hello = self._group.cluster.cluster_id, first.hello
         if not is_understood(hello.version, hello.oldest_version):
+            is_newer = hello.version > PROTOCOL_VERSION
+            remedy = "a newer client needs an upgrade of the node" if is_newer else "upgrade replog on the client"
             raise MalformedMessage(
-                f"hello.version: found {hello.version}, this node speaks {describe_versions()}; "
-                "a newer client needs an upgrade of the node"
+                f"hello.version: found {hello.version}, this node speaks {describe_versions()}; {remedy}"
             )
         if hello.cluster_id and hello.cluster_id != cluster_id:
             raise MalformedMessage(
@@ -322,7 +317,6 @@ class ServedStream:
         self._wants_changes = hello.wants_changes
         self._welcome(first.id)
         self._is_greeted = True
-        self._may_be_of_format_1 = hello.version == 1
         self._announces_to = first.id if hello.wants_leader or hello.wants_changes else None
 
     def announce(self) -> None:
@@ -353,15 +347,6 @@ class ServedStream:
         self._replies.open(0)
         self._replies.reply({"id": request_id, "welcome": welcome})
 
-    def _is_of_format_1(self, request: pb.Request) -> bool:
-        """Whether the state machine would misread it; see `replog.kv.legacy.format_1_kv`."""
-        if request.propose.session:  # that client had none
-            return False
-        machine = hooks_of(self._group.state_machine).formats
-        is_query = request.HasField("query")
-        items = request.query.requests if is_query else request.propose.commands
-        return any(machine.is_of_format_1(item, is_query=is_query) for item in islice(items, REQUEST_ITEMS_MAX))
-
     def _begin(self, request: pb.Request, size: int = 0) -> None:
         """Start one request of about `size` bytes; nothing here waits."""
         content, caller = request.WhichOneof("content"), self._stream.caller
@@ -384,9 +369,6 @@ class ServedStream:
             if refusal:
                 self._replies.reject(request.id, PermissionDenied(refusal))
                 return
-        if self._may_be_of_format_1 and self._is_of_format_1(request):
-            self._replies.reject(request.id, MalformedMessage(_UPGRADE_THE_CLIENT))
-            return
         match content:
             case "propose":
                 _count(request.propose.commands, "propose.commands")

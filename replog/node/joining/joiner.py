@@ -129,7 +129,7 @@ class Joiner:
         member = membership.members.get(config.node_id)
         has_vote = config.node_id in (membership.voters_outgoing or membership.voters)
         if has_vote:
-            return peers.newcomer.obstacle and f"joining: {peers.newcomer.obstacle}"
+            return ""
         is_spare = len(membership.voters) >= VOTERS_MAX and all(map(peers.intents.is_connected, membership.all_voters))
         is_standby = peers.intents.is_standby and not self._replica.space.is_low
         if is_spare or is_standby or (member is not None and member.stays_learner):
@@ -274,7 +274,6 @@ class Joiner:
         return await self._propose(founding.founders(self.profile(), view))
 
     async def _join(self, leader_address: str) -> str:
-        self._replica.peers.newcomer.begin()
         leader, refusal = await self.seeds.call(leader_address, methods.JOIN, self.profile())
         self._is_confirmed = not refusal
         return refusal or f"{leader.node_id} has added this node; waiting for the log"

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from replog.cluster_version import VERSION_10
+from replog.cluster_version import OLDEST_SERVED_VERSION
 from replog.errors import MalformedMessage, ReplogError
 from replog.history import Stamp
 from replog.node.joining.profile import Profile, View
@@ -34,8 +34,8 @@ async def ask_to_return(seeds: Seeds, view: View, own: Profile, identity: Identi
     for address in leaders:
         try:
             leader, _ = await seeds.call(address, methods.DISCOVER, own)
-            # An earlier release would ignore `member_of`, and add any removed node.
-            if leader.cluster_version_max >= VERSION_10:
+            # A release that this node refuses might ignore `member_of`, and add any removed node.
+            if leader.cluster_version_max >= OLDEST_SERVED_VERSION:
                 _, refusal = await seeds.call(address, methods.JOIN, own)
         except ReplogError as error:
             refusal = str(error)

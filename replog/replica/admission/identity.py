@@ -63,7 +63,6 @@ class Identity:
         self._core = context.core
         self._storage = log.storage
         self._timeline = log.timeline
-        self._capabilities = context.capabilities
         self._directories = directories
         self._readmission = readmission
         self._routes = routes
@@ -193,7 +192,7 @@ class Identity:
         """Take the history of a verified leader, unless this node's own is final."""
         if self.bound is None:
             self._followed = leader.history
-            if leader.is_bound and self._capabilities.supported_version() >= VERSION_5:
+            if leader.is_bound:
                 if not self.has_data:
                     self._directories.forget_proofs(leader)
                 self.bound, self._leader_term = leader.history, leader.term
@@ -385,7 +384,7 @@ class Identity:
     def resume(self, reclaimed: Reclaimed) -> Iterator[Effect]:
         """Take the recorded incarnation again, with the result of `resumption`."""
         latest, members = self._readmission.latest_claim(), self._readmission.agreed_members()
-        if latest is not None and not self.has_data and self._capabilities.supported_version() >= VERSION_5:
+        if latest is not None and not self.has_data:
             self.bound = self._followed = latest.history
             self.known_commit, self.is_due = latest.committed, True
         self._saved = record = self._record()

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from replog.cluster_version import VERSION_5
 from replog.history import Presence
 from replog.replica.admission import table
 from replog.replica.admission.acknowledged import Acknowledged
@@ -209,7 +208,7 @@ class ClaimJudge:
         if (rule := table.first_match(table.OF_COPY, contact)) is not None:
             self._note_copy(contact, rule)
             return rule
-        is_listed = peer.is_bound and peer.records not in (0, own.incarnation) and own.version_max >= VERSION_5
+        is_listed = peer.is_bound and peer.records not in (0, own.incarnation)
         if is_listed and not (own.has_data or own.listed_by):
             self._identity.note_listing(peer.node)
 

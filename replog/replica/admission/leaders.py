@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from replog.cluster_version import VERSION_5, VERSION_7
 from replog.raft.messages import AppendEntries, Heartbeat, TimeoutNow
 from replog.replica.admission import table
 from replog.replica.admission.identity import NODES_MAX, Identity
@@ -34,7 +33,6 @@ class LeaderVerifier:
         self._timeline = context.log.timeline
         self._identity = identity
         self._claims = claims
-        self._capabilities = context.capabilities
         self._routes = routes
         self._now_ticks = 0
         self.verified_term: Term = -1
@@ -74,8 +72,6 @@ class LeaderVerifier:
 
     def _has_sample(self, leader: Claim) -> bool:
         """Whether the table could compare the entry after which `leader` continues this log."""
-        if self._claims.shared_version(leader) < VERSION_7:
-            return True  # it samples only in handshakes
         own = self._timeline.current()
         shared, last = own.stamp(own.shared_index(leader.timeline)), own.stamp(own.last_index)
         is_current = self._core.last_entry == (last.term, last.index)  # it may have appended in this turn
@@ -110,11 +106,6 @@ class LeaderVerifier:
             return True
         if not is_from_leader or message.term < self._core.term:
             return True  # the core answers a deposed leader with its term
-        # A message can outlast its connection, and with it what is known of the sender's version.
-        is_gone = not self._capabilities.is_connected(source) and self._capabilities.required_version() >= VERSION_5
-        if not (is_gone or self._claims.understands(source)):
-            self.verified_term, self._verified_leader = message.term, source
-            return True
         if self._asked != (source, self._now_ticks):  # a leader answers a claim with its own
             self._asked = source, self._now_ticks
             self._claims.recipients.add(source)

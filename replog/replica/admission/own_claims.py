@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from replog.cluster_version import VERSION_5, VERSION_6, VERSION_7, VERSION_10
 from replog.replica.admission.directories import Directories
 from replog.replica.admission.identity import NODES_MAX, Identity
 from replog.replica.admission.readmission import Readmission
@@ -78,7 +77,7 @@ class OwnClaims:
             records_address=self.recorded_address(target),
             refused_run=self.refused_runs.get(target),
             testimony=self._readmission.attest(target) if self._identity.fence is None else None,
-            addresses=self._routes.stated_to(target) if self._capabilities.supported_version() >= VERSION_10 else (),
+            addresses=self._routes.stated_to(target),
             is_duplicate=self._routes.is_duplicate,
         )
 
@@ -89,13 +88,13 @@ class OwnClaims:
 
     def sample_for(self, peer: Claim) -> None:
         """Sample this log for the comparison with `peer`, before its claim is processed."""
-        self._sampled(peer.node, self.sampler.samples_for(peer) if self.shared_version(peer) >= VERSION_6 else ())
+        self._sampled(peer.node, self.sampler.samples_for(peer))
 
     def sample_for_followers(self) -> None:
         """Sample the end of a new leader's log, so that only a follower that lags must ask."""
         samples = self.sampler.latest()
         for peer in self._core.peers:
-            if self._capabilities.knows_version(peer, VERSION_7):
+            if self._capabilities.is_connected(peer):
                 self._sampled(peer, samples)
 
     def _sampled(self, node: NodeId, samples: tuple[Sample, ...]) -> None:
@@ -105,17 +104,9 @@ class OwnClaims:
         if len(self._samples) > NODES_MAX:
             del self._samples[next(iter(self._samples))]
 
-    def shared_version(self, peer: Claim) -> int:
-        """The newest cluster version that both this node and `peer` support."""
-        return min(peer.version_max, self._capabilities.supported_version())
-
-    def understands(self, node: NodeId) -> bool:
-        """Whether this node and `node` can exchange claims on an open connection."""
-        return self._capabilities.knows_version(node, VERSION_5) and self._capabilities.supported_version() >= VERSION_5
-
     def tell_all_peers(self) -> None:
-        """Have the next turn send this node's claim to every peer that understands it."""
-        self.recipients.update(filter(self.understands, self._core.peers))
+        """Have the next turn send this node's claim to every connected peer."""
+        self.recipients.update(filter(self._capabilities.is_connected, self._core.peers))
 
     def withdraw_claimed_loss(self) -> None:
         """Note that this node has got back the entries that it had claimed as possibly lost."""

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from replog.cluster_version import VERSION_14
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import Send
 from replog.replica.messages import MemberIntent
@@ -45,12 +44,6 @@ class Intents:
     def is_connected(self, node: NodeId) -> bool:
         """Whether `node` is this node, or is connected to it."""
         return node == self._config.node_id or self._capabilities.is_connected(node)
-
-    def takes_part(self, node: NodeId) -> bool:
-        """Whether `node` is connected, and knows these messages. It may be this node."""
-        if self._capabilities.supported_version() < VERSION_14:
-            return False
-        return node == self._config.node_id or self._capabilities.knows_version(node, VERSION_14)
 
     def stopping(self) -> dict[NodeId, int]:
         """The connected nodes that are stopping, each with the ticks since that became known."""
@@ -93,6 +86,6 @@ class Intents:
                 source=config.node_id, target=node, term=core.term, expected_size=size, is_stopping=is_stopping
             )
             for node in targets
-            if node != config.node_id and self.takes_part(node)
+            if node != config.node_id and self.is_connected(node)
         ]:
             yield Send(intents)

@@ -13,7 +13,6 @@ from replog.replica.effects import Effect
 from replog.replica.peers.fitness import Fitness
 from replog.replica.peers.intents import Intents
 from replog.replica.peers.members import Members
-from replog.replica.peers.newcomer import Newcomer
 from replog.replica.peers.replacement import Replacement
 from replog.replica.peers.settings import PeerSettings
 from replog.replica.start import base_membership
@@ -45,7 +44,6 @@ class Peers:
         self.fitness = Fitness(context, context.capabilities.is_connected)
         self.intents = Intents(context)
         self.replacement = Replacement(context, self.intents, self.fitness)
-        self.newcomer = Newcomer(context, self.intents)
         self.members = Members(context, self.admission, state.reads, recovered)
 
     def settle(self, now_ticks: int) -> Iterator[Effect]:
@@ -73,7 +71,6 @@ class Peers:
         self.fitness.tick()
         yield from self.intents.tick()
         self.replacement.tick()
-        self.newcomer.tick()
 
     def log_changes(self) -> None:
         """As the leader, record the members' incarnations and addresses in the log."""

@@ -21,25 +21,21 @@ from replog.replica.context import ReplicaContext
 from replog.replica.effects import Effect, Send
 from replog.replica.inputs import Inputs
 from replog.replica.messages import LeadershipRequest
-from replog.replica.peers.newcomer import Newcomer
 from replog.types import Index, NodeId, Term
 
 HOLD_DOWN_TIMEOUTS: Final = 5
 """The initial hold-down, in maximum election timeouts."""
-_PRIORITY_MAX: Final = 100
-"""The limit of `leader_priority`. A node uses it while it must lead (`Newcomer.must_lead`)."""
 _DOUBLINGS_MAX: Final = 6
 _STABLE_HOLD_DOWNS: Final = 30
 """A node that has led for this many initial hold-downs starts again with the initial one."""
 
 
 class PreferredLeader:
-    def __init__(self, context: ReplicaContext, newcomer: Newcomer, *, may_request: Callable[[NodeId], bool]) -> None:
-        """`may_request` says whether this node is fit to lead, and that leader understands it."""
+    def __init__(self, context: ReplicaContext, *, may_request: Callable[[NodeId], bool]) -> None:
+        """`may_request` says whether this node is fit to lead, and that leader is connected."""
         self._agenda = context.agenda
         self._cluster = context.cluster
         self._core = context.core
-        self._newcomer = newcomer
         self._may_request = may_request
         self._hold_down_ticks = HOLD_DOWN_TIMEOUTS * context.cluster.election_timeout_ticks_max
         self._term: Term = 0
@@ -85,7 +81,7 @@ class PreferredLeader:
             is_short = self._leading_ticks < _STABLE_HOLD_DOWNS * self._hold_down_ticks
             self._short_tenures = min(self._short_tenures + 1, _DOUBLINGS_MAX) if is_short else 0
             self._leading_ticks = 0
-        priority = _PRIORITY_MAX if self._newcomer.must_lead else self._config.leader_priority
+        priority = self._config.leader_priority
         leader = core.leader
         if not priority or leader is None or not self._may_request(leader):
             self._healthy_ticks = 0

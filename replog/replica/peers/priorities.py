@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final
 
-from replog.cluster_version import VERSION_16, VERSION_17
+from replog.cluster_version import VERSION_17
 from replog.config import NodeConfig
 from replog.errors import ReplogError
 from replog.replica.apply import Applier
@@ -122,8 +122,6 @@ class Priorities:
 
     def _announce(self, priority: int) -> Iterator[Send]:
         core, capabilities = self._core, self._capabilities
-        if capabilities.supported_version() < VERSION_16:
-            return
         if announcements := [
             LeaderPriority(
                 source=self._node_id,
@@ -133,6 +131,6 @@ class Priorities:
                 has_backlog=priority < 0 and capabilities.knows_version(node, VERSION_17),
             )
             for node in sorted(core.membership.all_voters - {self._node_id})
-            if capabilities.knows_version(node, VERSION_16)
+            if capabilities.is_connected(node)
         ]:
             yield Send(announcements)

@@ -139,7 +139,7 @@ class Replacement:
         """
         core, intents, node_id = self._core, self._intents, self._config.node_id
         membership, committed = core.membership, core.membership_at(core.committed_index)
-        if not (self._config.auto_promote and intents.takes_part(core.leader or node_id)):
+        if not (self._config.auto_promote and intents.is_connected(core.leader or node_id)):
             return False
         if node_id not in membership.all_voters | committed.all_voters:
             return False
@@ -339,9 +339,6 @@ class Replacement:
         count = len(membership.voters)
         if not membership.intended_voters or count < membership.intended_voters or learner in self._invited:
             return True
-        # A voter of an earlier release stops without a handover, so its successor must vote before.
-        if any(intents.is_connected(node) and not intents.takes_part(node) for node in (learner, *membership.voters)):
-            return True
         if not self._asks_for_seat(learner, count):
             return False
         is_doubling = count > _VOTERS_MIN and count + 1 == 2 * self._size()
@@ -365,7 +362,7 @@ class Replacement:
             return False
         voters = self._core.membership.voters
         are_running = self._have_answered(learner) and len(self._answering_voters()) == len(voters)
-        return are_running and all(map(self._intents.takes_part, voters))
+        return are_running and all(map(self._intents.is_connected, voters))
 
     def _absent_voters(self, address: str = "") -> list[NodeId]:
         """The one that is recorded at `address` comes first, and then the longest silent."""

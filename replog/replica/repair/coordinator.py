@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from functools import partial
 
-from replog.cluster_version import VERSION_4, VERSION_14
 from replog.raft.messages import AppendEntries
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import DiskWork, Effect, Send, repair_step
@@ -80,14 +78,10 @@ class CorruptionRepair:
         if self.repairer is None:
             return  # the remaining parts exist only with one
         if (state_files := state.application.checkpoints.files) is not None:
-            can_ask = partial(context.capabilities.knows_version, version=VERSION_14)
-            self.files = FileExchange(context, state, state_files, self.repairer, can_ask)
-
-        def may_ask(node: NodeId) -> bool:  # the cluster version can be lost with the hard state
-            return storage.recovered.cluster_version >= VERSION_4 or context.capabilities.knows_version_4(node)
+            self.files = FileExchange(context, state, state_files, self.repairer, context.capabilities.is_connected)
 
         def new_inquiry() -> Inquiry:
-            return Inquiry(context, self._now_ticks, may_ask)
+            return Inquiry(context, self._now_ticks)
 
         self._holes = Holes(context, self.repairer, state, self._donor, new_inquiry)
         self._rebuild = Rebuild(context, self.repairer, self._donor, new_inquiry(), state.requester)

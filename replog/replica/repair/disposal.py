@@ -70,11 +70,7 @@ class Disposal:
         shared = salvage.lineage.shared_with(core.run_ends(0))
         sample = salvage.read_last(min(shared.index, core.committed_index))
         copy = self._own_copy(sample)
-        if (
-            sample is not None
-            and not core.is_leader
-            and (core.leader is None or self._inquiry.understands(core.leader))
-        ):
+        if sample is not None and not core.is_leader:
             reply = next((each for each in replies if self._answers(each, sample)), None)
             if reply is None:
                 yield from self._inquiry.ask_leader(EntryId(sample.terms[0][1], sample.first_index), now_ticks)

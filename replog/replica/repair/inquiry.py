@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 
 from replog.errors import MalformedMessage
 from replog.replica.context import ReplicaContext
@@ -15,8 +15,7 @@ from replog.types import EntryFrames, EntryId, Index, NodeId
 class Inquiry:
     """The search for one range of entries."""
 
-    def __init__(self, context: ReplicaContext, now_ticks: int, understands: Callable[[NodeId], bool]) -> None:
-        self.understands = understands
+    def __init__(self, context: ReplicaContext, now_ticks: int) -> None:
         self.refusals: dict[NodeId, RepairReply] = {}
         """The latest reply of each peer that has had nothing to offer since the last progress."""
         self.callers: set[NodeId] = set()
@@ -42,8 +41,7 @@ class Inquiry:
             return
         self._asked = self._preferred or next((peer for peer in peers if peer > self._asked), peers[0])
         self._preferred, self._next_tick = None, now_ticks + self._retry_ticks
-        if self.understands(self._asked):
-            yield self._request(self._asked, first, last, lineage.entries(first))
+        yield self._request(self._asked, first, last, lineage.entries(first))
 
     def ask_leader(self, entry: EntryId, now_ticks: int) -> Iterator[Send]:
         """Ask the leader for its copy of `entry`, if that is due."""

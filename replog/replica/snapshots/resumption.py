@@ -15,7 +15,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from replog.cluster_version import VERSION_16
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import Send
 from replog.replica.inputs import Inputs
@@ -145,7 +144,7 @@ class Resumption:
             return
         self._agenda.on_tick.add(self._ask, inputs.now_ticks + NOTICE_TICKS)
         index, messages = partial.meta.index, list[Message]()
-        if leader is not None and self._capabilities.knows_version(leader, VERSION_16):
+        if leader is not None and self._capabilities.is_connected(leader):
             messages.append(
                 SnapshotChunkReply(
                     source=self._node_id,
@@ -157,7 +156,7 @@ class Resumption:
                     is_resuming=True,
                 )
             )
-        if self._capabilities.knows_version(partial.source, VERSION_16):
+        if self._capabilities.is_connected(partial.source):
             messages.append(
                 SnapshotRequest(
                     source=self._node_id, target=partial.source, term=term, snapshot_index=index, resumes=True

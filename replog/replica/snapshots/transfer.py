@@ -28,7 +28,6 @@ from typing import BinaryIO, Final, Literal, Protocol
 
 from msgspec.structs import replace
 
-from replog.cluster_version import VERSION_14, VERSION_16
 from replog.config import KIB, MIB, NodeConfig
 from replog.errors import DiskFull, MalformedMessage, ReplogError, StorageError
 from replog.raft.messages import InstallSnapshot
@@ -395,15 +394,14 @@ class SnapshotStreams:
         return [ReadAndSend(read, partial(self._on_read, sending, len(offsets)))]
 
     def _may_be_resumed(self, sending: _Sending) -> bool:
-        capabilities, target = self._capabilities, sending.install.target
-        return capabilities.supported_version() >= VERSION_16 and capabilities.knows_version(target, VERSION_16)
+        return self._capabilities.is_connected(sending.install.target)
 
     def _should_compress(self, sending: _Sending) -> bool:
         """A link counts as slow until it has proved to be fast."""
         fast_bytes = _FAST_LINK_BYTES_PER_SECOND * sending.waited_ticks * self._tick_seconds
         window_bytes = self._config.snapshot_chunks_in_flight * self._config.snapshot_chunk_bytes
         is_slow = sending.wire_bytes <= window_bytes + fast_bytes
-        return is_slow and self._capabilities.knows_version(sending.install.target, VERSION_14)
+        return is_slow and self._capabilities.is_connected(sending.install.target)
 
     def _on_read(self, sending: _Sending, count: int, chunks: Sequence[Message]) -> AfterRead:
         sending.is_reading, sending.resent_tick = False, self.now_ticks

@@ -272,20 +272,15 @@ async def test_a_node_of_format_2_that_joins_after_the_rise_gets_nothing(tmp_pat
 
 OLD_CLIENT: Final = """
 import asyncio
-from cluster.commands import CompareAndSet, Expectation, Scan
 from cluster.kv_client import KeyValueClient
 from replog import ReplogClient, ReplogError
 
 async def main():
-    async with KeyValueClient(ReplogClient([sys.argv[1]], timeout=60)) as store:
-        print((await store.get(b"key")).value)
-        for key in (b"key", b"k" * 300):
-            cas = CompareAndSet(key, b"new", Expectation.VALUE, expected=b"value")
-            for request in (store.put(key, b"new"), store.delete(key), store.compare_and_set(cas), store.scan_page(Scan(key))):
-                try:
-                    print(await request)
-                except ReplogError as error:
-                    print(error)
+    async with KeyValueClient(ReplogClient([sys.argv[1]], timeout=5)) as store:
+        try:
+            await store.put(b"key", b"new")
+        except ReplogError as error:
+            print(error)
 
 asyncio.run(main())
 """
@@ -297,23 +292,19 @@ from replog import ClusterConfig, Node, NodeConfig
 async def main():
     cluster = ClusterConfig(initial_members={"n1": sys.argv[1], "n2": "127.0.0.1:7000"})
     async with Node(cluster, NodeConfig(node_id="n2", data_dir=sys.argv[2]), KeyValueStore()) as node:
-        while "upgrade replog" not in node.status().peer_errors.get("n1", ""):
+        while "stop all nodes" not in node.status().peer_errors.get("n1", ""):
             await asyncio.sleep(0.05)
 
 asyncio.run(asyncio.wait_for(main(), 60))
 """
 
 
-async def test_clients_and_peers_of_format_1_are_understood_or_told_to_upgrade(tmp_path: Path) -> None:
+async def test_clients_and_peers_of_format_1_are_told_to_upgrade(tmp_path: Path) -> None:
     async with new_node(tmp_path) as node:
         await node.propose(encode_put(b"key", b"value"))
 
         output = await output_of(*old_program(FORMAT_1, tmp_path, OLD_CLIENT), node.bound_address)
         await output_of(*old_program(FORMAT_1, tmp_path, OLD_PEER), node.bound_address, str(tmp_path / "n2"))
-        status = await output_of(*old_program(FORMAT_1, tmp_path), "status", "--endpoints", node.bound_address)
 
-        found, *refusals = output.splitlines()
-        assert found == "b'value'"
-        assert ["upgrade replog on the client" in each for each in refusals] == [True] * 8, refusals
+        assert "upgrade replog on the client" in output
         assert node.state_machine.revision == 2
-        assert "n1 leads" in status

@@ -15,12 +15,11 @@ from replog.cluster_version import NEWEST_VERSION
 from replog.errors import FormatUnknown
 from replog.kv import KeyValueStore
 from replog.kv.commands import Put, encode_command
-from replog.restore import plan_restore
 from replog.rpc import methods
 from tests.compat.releases import extract
-from tests.integration.backup.support import NEVER, Writer, commands_at, real_node, shipped
+from tests.integration.backup.support import NEVER, Writer, real_node, shipped
 from tests.integration.cluster_of_nodes import until
-from tests.integration.restore.clusters import configure, contents
+from tests.integration.restore.clusters import configure
 
 
 async def test_a_client_copies_the_backup_of_a_newer_cluster_unchanged(tmp_path):
@@ -52,34 +51,6 @@ async def test_a_client_copies_the_backup_of_a_newer_cluster_unchanged(tmp_path)
     assert manifests[0] in (tmp_path / "b.rbk").read_bytes()
     with pytest.raises(FormatUnknown, match="cluster version 99"):
         Catalog(made.path).select()
-
-
-@pytest.mark.long
-async def test_the_client_of_0_10_3_backs_up_cluster_version_9_and_refuses_to_restore_it(tmp_path):
-    def old_replog(*arguments):
-        program = "import sys; from replog.cli.main import run; sys.exit(run(sys.argv[1:]))"
-        command = [sys.executable, "-c", program, "backup", *map(str, arguments)]
-        return subprocess.run(command, cwd=release, capture_output=True, text=True, timeout=120, check=False)
-
-    release, path = extract("eaf9726b", tmp_path / "release"), tmp_path / "b.rbk"
-    async with real_node(tmp_path / "n1") as node:
-        await until(lambda: node.status().cluster_version == NEWEST_VERSION)
-        await node.take_snapshot()
-        commands = await Writer().write(node, 3)
-        written = node.applied_index
-
-        done = await asyncio.to_thread(old_replog, "create", path, "--endpoints", node.bound_address)
-
-    assert done.returncode == 0, done.stderr
-    assert commands_at(path) == commands
-    assert Catalog(path).select().snapshot == node._group.started().replica.state.snapshots.stored.meta
-    assert Catalog(path).newest().source.cluster_version == NEWEST_VERSION
-    plan = plan_restore(path)
-    assert plan.snapshot_index >= written  # that client drops the outcomes, so no command may need them
-    assert "the replay of entries" not in plan.describe()
-    refused = await asyncio.to_thread(old_replog, "restore", path, "--config", *configure(tmp_path / "new", "a"))
-    assert "newer than this release supports" in " ".join(refused.stderr.split())
-    assert not contents(tmp_path / "new" / "a")
 
 
 OLD_NODE = """

@@ -521,20 +521,6 @@ async def test_an_idle_cluster_stays_established_across_a_restart(monkeypatch):
 
 
 @virtual
-async def test_a_node_that_is_held_at_version_4_takes_no_history():
-    cluster = cluster_of(count=2)
-    await start(cluster, "n1", ["n1"])
-    await write(cluster, "n1", "k=1")
-    cluster._node_options["cluster_version_max"] = 4
-    await start(cluster, "n2", ())
-    await cluster.nodes["n1"].change_membership([AddLearner(node="n2", address=cluster.addresses["n2"])])
-    await asyncio.sleep(2)
-    assert "cluster_version: found '4'" in cluster.nodes["n1"].status().peer_errors["n2"]
-    assert hard_state.load(cluster.disks["n2"], "data").cluster_version == 2
-    await cluster.stop()
-
-
-@virtual
 async def test_a_learner_of_a_recovered_cluster_may_restart_while_it_replays_the_parent():
     cluster = cluster_of(snapshot_entries=0, snapshot_bytes=0, append_entries_max=1, in_flight_messages_max=1)
     await cluster.start()
@@ -689,25 +675,6 @@ async def test_a_proposal_is_not_forwarded_to_another_history_before_the_first_h
             await start(cluster, "n3", cluster.names)
             with pytest.raises(OutcomeUnknown):
                 await cluster.nodes["n3"].propose(b"stray=1", timeout=LONG_ENOUGH)
-        assert pairs(cluster, "n1") == {"own": "1"}
-
-
-@virtual
-async def test_a_proposal_is_not_forwarded_to_a_cluster_without_an_id(monkeypatch):
-    monkeypatch.setattr(table, "ESTABLISHED_MS", 0)
-    async with cluster_of() as cluster:
-        await whole(cluster)
-        await cluster.stop()
-        wipe(cluster, "n1")
-        cluster._node_options["cluster_version_max"] = 4
-        await start(cluster, "n1", ["n1"])
-        await write(cluster, "n1", "own=1")
-        cluster._node_options["cluster_version_max"] = 5
-        await start(cluster, "n3", cluster.names)
-        await asyncio.sleep(3)
-
-        with pytest.raises(OutcomeUnknown):
-            await cluster.nodes["n3"].propose(b"stray=1", timeout=LONG_ENOUGH)
         assert pairs(cluster, "n1") == {"own": "1"}
 
 

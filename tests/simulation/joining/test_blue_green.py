@@ -7,7 +7,6 @@ from itertools import permutations
 
 import pytest
 
-from replog.cluster_version import VERSION_13
 from replog.node import operations
 from replog.raft.rules.membership import AddLearner, AddVoter
 from replog.replica.peers.replacement import Replacement
@@ -16,8 +15,6 @@ from tests.machinery.mutants.planting import edit, edited
 from tests.simulation.disks.support import Pairs, until, virtual
 from tests.simulation.joining.test_joining import THREE
 from tests.simulation.joining.test_replacement import DEAD, GONE, Fleet
-
-pytestmark = pytest.mark.usefixtures("old_versions")
 
 GREEN = ("n4", "n5", "n6")
 STATED = pytest.mark.parametrize("expected_size", [3, 0], ids=["stated", "unstated"])
@@ -302,14 +299,6 @@ async def test_standbys_never_take_over_from_a_killed_majority_and_it_can_return
         await fleet.write()
         await fleet.stop("n1", "n2")
         await fleet.settles()
-
-
-@virtual
-async def test_there_are_no_standbys_while_a_voter_cannot_hand_over():
-    async with Fleet(cluster_version_max=VERSION_13) as fleet:
-        await add(fleet, "n4", cluster_version_max=14)
-
-        await fleet.becomes(fleet.names)
 
 
 @virtual

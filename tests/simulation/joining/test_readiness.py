@@ -10,8 +10,7 @@ import asyncio
 
 import pytest
 
-from replog.cluster_version import NEWEST_VERSION, VERSION_9, VERSION_13
-from replog.replica.peers.newcomer import Newcomer
+from replog.cluster_version import NEWEST_VERSION, VERSION_16
 from replog.replica.peers.replacement import Replacement
 from replog.testing.shell import run
 from tests.machinery.mutants.planting import edit, edited
@@ -20,76 +19,23 @@ from tests.simulation.joining.test_blue_green import GREEN, STATED, add, by_role
 from tests.simulation.joining.test_joining import THREE
 from tests.simulation.joining.test_replacement import DEAD, GONE, Fleet
 
-pytestmark = pytest.mark.usefixtures("old_versions")
-
 NEW = {"cluster_version_max": NEWEST_VERSION}
 
 
 @STATED
-@pytest.mark.parametrize("version", [VERSION_9, VERSION_13])
 @virtual
-async def test_an_upgrade_replaces_one_machine_at_a_time_and_leaves_no_dead_voter(version, expected_size):
-    async with Fleet(6, cluster_version_max=version) as fleet:
+async def test_an_upgrade_replaces_one_machine_at_a_time_and_leaves_no_dead_voter(expected_size):
+    async with Fleet(6, cluster_version_max=VERSION_16) as fleet:
         for old, new in zip(reversed(await by_role(fleet)), GREEN, strict=True):
             await add(fleet, new, expected_size=expected_size, **NEW)
-            assert version == VERSION_13 or await fleet.leader() in GREEN
             await fleet.stop(old)
 
         await fleet.becomes(GREEN, THREE, seconds=2)
 
 
-async def cluster_doubles_beside_voters_that_cannot_hand_over(expected_size=3):
-    async with Fleet(6, cluster_version_max=VERSION_13) as fleet:
-        await add(fleet, "n4", "n5", expected_size=expected_size, **NEW)
-        await fleet.launch("n6", expected_size=expected_size, **NEW)
-        await asyncio.sleep(2 * DEAD)
-
-        assert "stop one of n1, n2, n3 first" in fleet.nodes["n6"].not_ready_reason(), "it is ready"
-
-        await fleet.stop("n1")
-        await fleet.ready("n6")
-        await fleet.stop("n2", "n3")
-        await fleet.settles()
-
-
-@STATED
-def test_a_node_is_not_ready_while_stopping_the_old_voters_would_end_the_quorum(expected_size):
-    run(cluster_doubles_beside_voters_that_cannot_hand_over(expected_size))
-
-
-def test_mutant_that_expects_only_one_old_voter_to_stop():
-    mutant = edit(Newcomer._obstacle, "len(running) - size", "1")
-    with edited(mutant), pytest.raises(AssertionError, match="it is ready"):
-        run(cluster_doubles_beside_voters_that_cannot_hand_over())
-
-
-@virtual
-async def test_a_node_is_not_ready_under_a_leader_that_replaces_no_voter_and_keeps_leading():
-    async with Fleet(cluster_version_max=VERSION_9, leader_priority=100) as fleet:
-        await fleet.launch("n4", leader_priority=0, **NEW)
-
-        await asyncio.sleep(2 * DEAD)
-
-        assert "does not replace absent voters" in fleet.nodes["n4"].not_ready_reason()
-        await fleet.write()
-
-
-@virtual
-async def test_a_node_is_not_ready_beside_a_dead_voter_that_its_leader_keeps():
-    async with Fleet(cluster_version_max=VERSION_13, auto_replace=False) as fleet:
-        await fleet.stop("n1")
-        await fleet.launch("n4", auto_replace=True, **NEW)
-        await asyncio.sleep(DEAD)
-
-        assert "`replog member remove n1`" in fleet.nodes["n4"].not_ready_reason()
-
-        await fleet.start("n1")
-        await fleet.ready("n4")
-
-
 @virtual
 async def test_a_member_that_restarts_is_ready_although_another_is_down():
-    async with Fleet(cluster_version_max=VERSION_13) as fleet:
+    async with Fleet(cluster_version_max=VERSION_16) as fleet:
         await fleet.stop("n1")
         fleet.options["n2"] |= NEW
 
@@ -133,20 +79,6 @@ def test_mutant_that_accepts_a_standby_beside_a_silent_voter():
     mutant = edit(Replacement._is_standby, "return are_running and ", "return ")
     with edited(mutant), pytest.raises(AssertionError, match="would end the quorum"):
         run(voter_freezes_while_a_node_joins())
-
-
-@STATED
-@virtual
-async def test_surplus_voters_are_demoted_before_a_size_can_be_recorded(expected_size):
-    async with Fleet(6, cluster_version_max=VERSION_9) as fleet:
-        await add(fleet, "n4", "n5", expected_size=expected_size, **NEW)
-        for name in ("n1", "n2"):
-            await fleet.stop(name)
-            await asyncio.sleep(1)
-        await add(fleet, "n6", expected_size=expected_size, **NEW)
-        await fleet.stop("n3")
-
-        await fleet.becomes(GREEN, THREE)
 
 
 @virtual

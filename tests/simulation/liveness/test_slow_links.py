@@ -12,7 +12,7 @@ from replog.config import MIB
 from replog.testing.shell import VirtualCluster
 from tests.simulation.disks.support import until, virtual, whole
 
-pytestmark = [pytest.mark.long, pytest.mark.usefixtures("old_versions")]
+pytestmark = [pytest.mark.long]
 
 SLOW = {"bytes_per_second": 250_000}
 FAR = {"bytes_per_second": 2_500_000, "latency_seconds": 0.04}
@@ -97,11 +97,6 @@ async def test_a_follower_is_sent_what_it_has_missed_once(link, by_snapshot):
 @virtual
 async def test_a_snapshot_is_compressed_in_transit():
     assert await catch_up(TEXT, SLOW, by_snapshot=True, snapshot_chunks_in_flight=2) < 0.2
-
-
-@virtual
-async def test_a_peer_of_an_earlier_release_gets_plain_chunks_once():
-    assert 1 < await catch_up(TEXT, SLOW, by_snapshot=True, cluster_version_max=13) < 1.05
 
 
 @pytest.mark.parametrize("fault", ["power", "partition"])

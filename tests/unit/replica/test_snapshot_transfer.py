@@ -29,7 +29,7 @@ def throttled(limit: int, *, leads: bool = True, window: int = 1000) -> tuple[Sn
     membership = Membership(voters=("n1",))
     meta = storage.write_snapshot(SnapshotMeta(index=5, term=1, membership=membership), BytesSnapshot(bytes(64_000)))
     core = SimpleNamespace(is_leader=leads, term=1, heartbeat_rounds=lambda _: None)
-    capabilities = SimpleNamespace(knows_version=lambda *_: False, supported_version=lambda: 16)
+    capabilities = SimpleNamespace(is_connected=lambda _: False)
     context = SimpleNamespace(
         config=config, core=core, storage=storage, cluster=SimpleNamespace(tick_ms=20), capabilities=capabilities
     )

@@ -124,18 +124,17 @@ def test_a_new_leader_is_verified_without_waiting_for_a_heartbeat(lags, requests
     assert sum(type(each) is ClaimMessage and each.source == "n3" for each in sent) == requests
 
 
-@pytest.mark.parametrize(("version", "is_followed"), [(6, True), (7, False)])
-def test_only_a_leader_of_an_earlier_release_is_followed_without_a_sample(version, is_followed) -> None:
+def test_a_leader_is_not_followed_without_a_sample() -> None:
     cluster = of_version(7)
     cluster.elect()
     cluster.tick(3)
     cluster.passes = lambda message: message.target != "n3"
     cluster["n1"].replica.core.transfer_leadership("n2")
     cluster.tick(2)
-    claim = dataclasses.replace(cluster["n2"].replica.admission.claims.claim("n3"), samples=(), version_max=version)
+    claim = dataclasses.replace(cluster["n2"].replica.admission.claims.claim("n3"), samples=())
     cluster["n3"].inputs.messages = [ClaimMessage(source="n2", target="n3", term=2, claim=claim)]
     cluster["n3"].turn()
-    assert (cluster["n3"].replica.admission.leaders.verified_term == 2) == is_followed
+    assert cluster["n3"].replica.admission.leaders.verified_term != 2
 
 
 def test_a_leader_that_has_just_disconnected_is_not_taken_for_an_earlier_release() -> None:
