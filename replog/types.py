@@ -10,7 +10,7 @@ from array import array
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from enum import Enum, IntEnum
-from typing import BinaryIO, ClassVar, Final, Literal, NamedTuple, Protocol, Self
+from typing import BinaryIO, Final, Literal, NamedTuple, Protocol, Self
 
 from replog.cluster_version import VERSION_2, VERSION_4
 from replog.errors import LocalFailure
@@ -307,18 +307,6 @@ class SnapshotWriter(Protocol):
         Called once, in a worker thread, while the state machine continues to apply commands.
         """
         ...
-
-
-class OrderedCommand(bytes):
-    """Internal: a command whose caller needs its order kept also before cluster version 16.
-
-    The request for order travels in the type of the command. So it reaches the client or the node
-    through an application's wrapper or subclass, which knows only the signature of `propose`.
-    """
-
-    __slots__ = ()
-    filler: ClassVar[bytes]
-    """The state machine's command that has no effect. See `replog.client.pipeline`."""
 
 
 class CommandError:

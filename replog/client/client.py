@@ -47,9 +47,8 @@ from replog.security.discovery import Tls, chosen
 from replog.service.check import ExpectedService
 from replog.service.leases.renewals import is_renewing
 from replog.service.leases.stalls import Stalls
-from replog.types import INDEX_MAX, Index, LogIndex, Numbers, OrderedCommand, Page
+from replog.types import INDEX_MAX, Index, LogIndex, Numbers, Page
 from replog.validation.arguments import (
-    SECONDS_MAX,
     check_bytes,
     check_many_bytes,
     check_number,
@@ -144,7 +143,6 @@ class ReplogClient(ObjectAccess):
         self._replog_open_connects: dict[float | None, ConnectCall] = {}
         self._objects_ready = False
         self._spare_futures: list[asyncio.Future[bytes]] = []
-        self._replog_filler: bytes | None = None
         self._open_queries: dict[_QueryKey, QueryCall] = {}
         self._plain_query: QueryCall | None = None
         """The open call for `_PLAIN`, cached to avoid building and hashing a key."""
@@ -174,8 +172,6 @@ class ReplogClient(ObjectAccess):
         The command is applied exactly once, however often it is retried.
         """
         if type(command) is not bytes:
-            if isinstance(command, OrderedCommand):
-                self._replog_require_order(command.filler)
             check_bytes("command", command)
         if timeout is not None:
             check_seconds("timeout", timeout)
@@ -198,9 +194,7 @@ class ReplogClient(ObjectAccess):
         committed, but not after a later one.
         """
         if type(command) is not bytes:
-            if not isinstance(command, OrderedCommand):  # the `propose` of a subclass may pass one on
-                return asyncio.get_running_loop().create_task(self.propose(command))
-            self._replog_require_order(command.filler)
+            return asyncio.get_running_loop().create_task(self.propose(command))
         call = self._open_proposals.get(None)
         if call is not None and call.open and not is_renewing.get():
             return call.add(command)
@@ -229,8 +223,6 @@ class ReplogClient(ObjectAccess):
         return self._for_renewals
 
     def _propose_behind_others(self, command: bytes, timeout: float | None, seconds: float) -> asyncio.Future[bytes]:
-        if self._is_limited_to_one_batch:
-            return self._propose_alone(command, timeout, seconds)
         latest = self._latest_proposal
         if latest is not None and latest.open and seconds <= latest.timeout:
             shorter = self._open_proposals[timeout] = ShorterTimeout(latest, seconds)
@@ -241,37 +233,10 @@ class ReplogClient(ObjectAccess):
         self._attempts.begin(call)
         return future
 
-    def _propose_alone(self, command: bytes, timeout: float | None, seconds: float) -> asyncio.Future[bytes]:
-        """The same while only one batch may be in flight. See `PipelinedCall.filler`.
-
-        The latest batch collects commands until it is sent, so each has a timer of its own.
-        """
-        latest = self._latest_proposal
-        if latest is not None and latest.open and latest.filler is not None:
-            self._open_proposals[timeout] = group = ShorterTimeout(latest, seconds)
-            return group.add(command)
-        call = self._latest_proposal = self._new_batch(SECONDS_MAX)
-        call.open = True  # even while tracing; the span then belongs to the first caller's trace
-        self._open_proposals = {timeout: (group := ShorterTimeout(call, seconds))}
-        future = group.add(command)
-        self._attempts.begin(call)
-        return future
-
-    @property
-    def _is_limited_to_one_batch(self) -> bool:
-        return self._replog_filler is not None and not self._connections.checks_order
-
     def _new_batch(self, seconds: float) -> PipelinedCall:
         call = PipelinedCall(NumberedBatch(self._sessions), timeout=seconds, on_failure=self._attempts.on_failure)
         call.spare = self._spare_futures
-        if not self._connections.checks_order:
-            call.filler = self._replog_filler
         return call
-
-    def _replog_require_order(self, filler: bytes) -> None:
-        """Keep this client's order from now on, even if the cluster cannot check it."""
-        if self._replog_filler is None:
-            self._replog_filler, self._open_proposals, self._latest_proposal = filler, {}, None
 
     async def propose_many(self, commands: Sequence[bytes], *, timeout: float | None = None) -> list[Result]:
         """Commit `commands` in order as one batch, and return their results.

@@ -167,8 +167,8 @@ class NodeConnection:
         self._frames.write((pb.Requests(requests=[pb.Request(id=_HELLO_ID, hello=hello)]).SerializeToString(),))
 
     def ask(self) -> None:
-        """Ask the node for a new welcome, unless it owes one or is of an earlier release."""
-        if self.welcome.tells_changes and not self._is_asked:
+        """Ask the node for a new welcome, unless it owes one."""
+        if not self._is_asked:
             self._is_asked, self._asked_at = True, asyncio.get_running_loop().time()
             self._send_hello()
             if self._timer.handle is None:
@@ -186,7 +186,7 @@ class NodeConnection:
         """
         before = self._withdrawn
         self._withdrawn = {number for number, call in self._awaited.items() if call.over and call.may_block_node}
-        if self.welcome.tells_changes and (numbers := sorted(self._withdrawn - before)):
+        if numbers := sorted(self._withdrawn - before):
             requests = [pb.Request(id=number, withdraws=True) for number in numbers]
             self._frames.write((pb.Requests(requests=requests).SerializeToString(),))
 
@@ -226,7 +226,7 @@ class NodeConnection:
     @property
     def is_to_follower(self) -> bool:
         """Whether the node is known to follow another one."""
-        return self.welcome.tells_changes and self.welcome.leader not in ("", self.welcome.node)
+        return self.welcome.leader not in ("", self.welcome.node)
 
     def explain_delay(self, delay: str) -> None:
         """Add `delay` to the error of each call in flight, should it time out."""

@@ -59,8 +59,6 @@ class Connections:
         """Why no request may go to a node that has answered; empty if it may."""
         self.machine_kinds: tuple[str, ...] | None = None
         """What the node of the latest connection hosts."""
-        self.checks_order = False
-        """`Welcome.checks_order` of the latest welcome."""
         self.own_welcome: Callable[[], pb.Welcome] | None = None
         """A node that forwards asks itself about a silent node, and needs no other."""
         self.own_node = ""
@@ -294,7 +292,6 @@ class Connections:
             self._for_renewals.follow_own_node()
 
     def _take_welcome(self, welcome: pb.Welcome) -> None:
-        self.checks_order = welcome.checks_order
         if self.own_welcome is not None:
             return  # the node's own view is at least as good
         if self._follow_leader:
@@ -307,7 +304,7 @@ class Connections:
         self._tell_of_silent_nodes(welcome)
 
     def _move_to_leader(self, welcome: pb.Welcome) -> None:
-        is_outdated = welcome.tells_changes and welcome.term < self._tracker.term
+        is_outdated = welcome.term < self._tracker.term
         if self._follow_leader and welcome.leader and not is_outdated:
             self._is_searching &= not self._tracker.announced(welcome.leader, welcome.leader_address)
             self.leader_announced.set()
@@ -319,7 +316,7 @@ class Connections:
             self._refresh.stop()
             return True
         for connection in self._open.values():
-            if connection.welcome.members or not connection.welcome.tells_changes:
+            if connection.welcome.members:
                 connection.ask()  # its machine may have vanished
                 return True
         others = [each for each in self._tracker.candidates() if each not in self._open and each not in self._opening]
@@ -348,7 +345,8 @@ class Connections:
                 self._connect_to_all()
                 self._tell_of_silent_nodes(self.own_welcome())
             elif not connection.is_idle or connection.address == self._tracker.current:
-                silence.has_answer = self._ask_others(connection)
+                silence.has_answer = False
+                self._ask_others(connection)
                 if has_no_answer and self._second is None and self._opening_second is None:
                     self._opening_second = asyncio.create_task(self._open_second(connection), context=self.context)
 
@@ -358,13 +356,11 @@ class Connections:
             if address not in self._open:
                 self._begin_opening(address)
 
-    def _ask_others(self, silent: NodeConnection) -> bool:
-        """Return whether a node of an earlier release is connected, which counts as an answer."""
+    def _ask_others(self, silent: NodeConnection) -> None:
         self._connect_to_all()
         others = [each for each in (*self._open.values(), self._second) if each is not None and each is not silent]
         for other in others:
             other.ask()
-        return not all(other.welcome.tells_changes for other in others)
 
     async def _open_second(self, silent: NodeConnection) -> None:
         second = self._new_connection(silent.address)

@@ -85,14 +85,14 @@ class LeaderTracker:
         """Take what a node of our cluster reports, unless it is out of date."""
         if welcome.leader and welcome.history not in ("", self._cluster.history):
             self._cluster, self.term = welcome, 0
-        if welcome.term < self.term and welcome.tells_changes:
+        if welcome.term < self.term:
             return
         if welcome.leader:
             self.term = max(self.term, welcome.term)
         if welcome.members:
             self._gives_up_at = math.inf
             self._set_members(dict(sorted(welcome.members.items())[:MET_ADDRESSES_MAX]))
-        elif not (self.members and welcome.tells_changes):
+        elif not self.members:
             self.learned(welcome.other_addresses)
 
     def _set_members(self, members: Mapping[NodeId, str]) -> None:

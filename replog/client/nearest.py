@@ -92,4 +92,4 @@ class NearestNode(ReadTarget):
         seconds = connection.round_trip_seconds
         if address == self._current:
             seconds = min(seconds * _GAIN_FACTOR, seconds - _GAIN_SECONDS)
-        return failed_at, False, connection.welcome.tells_changes and not connection.welcome.leader, seconds
+        return failed_at, False, not connection.welcome.leader, seconds

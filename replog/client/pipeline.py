@@ -7,9 +7,6 @@ only the oldest batch retries by itself, and the others follow each of its attem
 
 A command whose caller has given up is not sent again. If it may be in a log already, its batch is
 split around it, so that the other commands keep their numbers.
-
-Before cluster version 16, a leader does not make that check. A client that needs its order there,
-as the event log does, has a window of one batch (`PipelinedCall.filler`).
 """
 
 from __future__ import annotations
@@ -26,7 +23,6 @@ from replog.client.requests import ProposeCall
 from replog.client.sessions import NumberedBatch
 from replog.errors import (
     Busy,
-    ClientClosed,
     DeadlineExceeded,
     OutcomeUnknown,
     ReplogError,
@@ -44,7 +40,6 @@ _WINDOW_AFTER_FAILURE: Final = 8
 
 Otherwise each refusal under backpressure would send the whole backlog again.
 """
-_ROUNDS_BETWEEN_QUESTIONS: Final = 64
 _SWEEP_SECONDS: Final = 0.25
 """While no batch succeeds, the abandoned commands are dropped this often."""
 OPEN_PART: Final = 1 / 1000
@@ -65,14 +60,6 @@ class PipelinedCall(ProposeCall):
     """A connection has the batch, in its queue or in flight."""
     is_part = False
     """The batch continues the one before it, and is sent only once that one has succeeded."""
-    filler: bytes | None = None
-    """A command without effect, if this batch must keep its order although no leader checks it.
-
-    The batch is then sent only when all earlier ones have ended. It outlasts the timeouts of its
-    commands, since a delayed request could otherwise be applied after the next batch. A retry sends
-    the filler under the number of each abandoned command, and the cluster applies whichever of the
-    two arrives first.
-    """
     timers: list[asyncio.TimerHandle] | None = None
     """See `replog.client.shorter_timeouts`."""
 
@@ -87,11 +74,7 @@ class PipelinedCall(ProposeCall):
         if self._numbers.has_expired and not self.renew_session():
             self.end(SessionExpired(time=welcome.time))
             return False
-        if self.filler is not None and self.maybe_appended and self.whole is None:
-            pairs = zip(self.items, self.futures, strict=True)
-            self.items = [self.filler if future.done() else item for item, future in pairs]
-        else:
-            self.end_abandoned()
+        self.end_abandoned()
         return not self.over and super().fits(welcome)
 
     def fill(self, request: pb.Request) -> None:
@@ -125,8 +108,6 @@ class PipelinedCall(ProposeCall):
     def end_abandoned(self) -> None:
         """Stop keeping and sending the commands whose callers have stopped waiting."""
         assert self.pipeline is not None
-        if self.filler is not None and (self.maybe_appended or self.in_flight):
-            return  # its numbers must be used up, since no leader can be told to skip them
         futures: Sequence[asyncio.Future[Any]] = self.futures if self.whole is None else [self.whole]
         if not any(map(asyncio.Future.done, futures)):
             return
@@ -147,16 +128,10 @@ class PipelinedCall(ProposeCall):
             part.items, part.futures = self.items[run.start : run.stop], self.futures[run.start : run.stop]
             part.size_bytes, part.deadline, part.open = sum(map(len, part.items)), self.deadline, False
             part.maybe_appended, part.needs_forwarding = self.maybe_appended, self.needs_forwarding
-            part.filler = self.filler
             parts.append(part)
         # The timers of shorter timeouts go on, and cannot know whether a part has been sent.
         self.timers, self.maybe_appended = None, True
         return parts
-
-    def client_closed(self) -> None:
-        if self.filler is not None and not self.round:  # it has waited for an earlier batch
-            self.end(ClientClosed())
-        super().client_closed()
 
     def finish_unanswered(self) -> None:
         """End without an outcome for the callers, who now wait for the parts from `divide`."""
@@ -247,7 +222,7 @@ class Pipeline:
         if self._unsent is None:
             self._unsent = call
             self._advance()
-        if not call.is_submitted and call.filler is None:
+        if not call.is_submitted:
             seconds = min(call.timeout, 10) * OPEN_PART if self._has_backpressure else 0
             asyncio.get_running_loop().call_later(seconds, _close, call)
 
@@ -256,8 +231,6 @@ class Pipeline:
         self.round += 1
         self._connection = connection
         self._submit(call, connection)
-        if call.filler is not None and not self.round % _ROUNDS_BETWEEN_QUESTIONS:
-            connection.ask()  # the cluster version may have risen
         if self._unsent is not None:
             self._advance()
 
@@ -358,7 +331,7 @@ class Pipeline:
                 return
             connection = self._connection
             assert self._first is not None
-            if call.is_part or call.filler is not None or call.rank - self._first.rank >= self._window:
+            if call.is_part or call.rank - self._first.rank >= self._window:
                 return
             # A batch that was refused in this round, as by backpressure, would be refused again.
             if call.round == self.round or connection is not self._leader_connection():

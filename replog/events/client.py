@@ -32,17 +32,12 @@ from replog.events.requests import (
 from replog.events.values import ConsumerInfo, LogInfo, NewRecord, Record
 from replog.events.worker import ATTEMPTS_DEFAULT, Worker
 from replog.system.wall_clock import unix_ms
-from replog.types import Consistency, OrderedCommand
+from replog.types import Consistency
 from replog.validation.arguments import WrongArgument, check_bytes, check_number, check_type
 
 _STREAMS: Final = Decoder(list[tuple[str, int]])
 _INFO: Final = Decoder(LogInfo)
 _CONSUMERS: Final = Decoder(list[ConsumerInfo])
-
-
-class _OrderedAppend(OrderedCommand):
-    __slots__ = ()
-    filler = pack(protocol.Append([], {}, None))
 
 
 class EventLog:
@@ -96,12 +91,10 @@ class EventLog:
             expected[stream] = expected_version
         if id is not None or headers:
             command = pack(protocol.AppendFull([checked_record(stream, data, id, headers)], expected, None, unix_ms()))
-            positions: list[int] = await outcome_of(
-                self._replog_gate.access.propose(_OrderedAppend(command), timeout=timeout)
-            )
+            positions: list[int] = await outcome_of(self._replog_gate.access.propose(command, timeout=timeout))
             return positions[0]
         command = pack(protocol.Append([(stream, data)], expected, None, unix_ms()))
-        position: int = result_of(await self._replog_gate.access.propose(_OrderedAppend(command), timeout=timeout))
+        position: int = result_of(await self._replog_gate.access.propose(command, timeout=timeout))
         return position
 
     async def append_batch(
@@ -120,7 +113,7 @@ class EventLog:
         may name streams to which the batch appends nothing. Order and errors are as in `append`.
         """
         command = checked_append(records, expected_versions)
-        result = await outcome_of(self._replog_gate.access.propose(_OrderedAppend(pack(command)), timeout=timeout))
+        result = await outcome_of(self._replog_gate.access.propose(pack(command), timeout=timeout))
         return result if isinstance(result, list) else range(result, result + len(command.records))
 
     async def delete_stream(
@@ -136,7 +129,7 @@ class EventLog:
         check_optional("before_version", before_version)
         check_optional("expected_version", expected_version)
         command = pack(protocol.DeleteStream(stream, before_version, expected_version))
-        return bool(await outcome_of(self._replog_gate.access.propose(_OrderedAppend(command))))
+        return bool(await outcome_of(self._replog_gate.access.propose(command)))
 
     # -- reading ----------------------------------------------------------------------------------
 

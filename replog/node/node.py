@@ -52,7 +52,7 @@ from replog.statemachine import StateMachine
 from replog.storage import hard_state
 from replog.storage.interface import Storage
 from replog.storage.repairs import Repair, ScrubReport
-from replog.types import EntryId, Index, NodeId, OrderedCommand, Page, SnapshotMeta, Term, Time
+from replog.types import EntryId, Index, NodeId, Page, SnapshotMeta, Term, Time
 from replog.validation.arguments import check_bytes, check_many_bytes, check_seconds, check_timeout, check_type
 
 if TYPE_CHECKING:
@@ -317,10 +317,6 @@ class Node(EmbeddedAccess):
         - `NodeStopped`: this node is not serving.
         """
         if type(command) is not bytes:
-            if isinstance(command, OrderedCommand):
-                self._group.writes.require_order(command.filler)
-                if timeout is not None:  # the `propose` of a subclass has already seen the append
-                    return await within(timeout, Node.propose(self, command))
             check_bytes("command", command)
         if timeout is not None:
             return await within(timeout, self.propose(command))
@@ -344,9 +340,7 @@ class Node(EmbeddedAccess):
             and get_ident() == self._group.loop_affinity.thread
         ):
             return inbox.add(command)
-        if isinstance(command, OrderedCommand):  # the `propose` of a subclass may have passed it on
-            self._group.writes.require_order(command.filler)
-        if type(command) is bytes or isinstance(command, OrderedCommand):
+        if type(command) is bytes:
             with suppress(ReplogError, RuntimeError):  # the future of `propose` gets the same error
                 return self._group.writes.own.submit(command)
         return asyncio.get_running_loop().create_task(self.propose(command))

@@ -81,7 +81,7 @@ class _Request(OwnGroup):
         return self.future.done()
 
     def enter(self, inbox: Inbox) -> None:
-        """The state machine must get plain bytes here too, and not an `OrderedCommand`."""
+        """The state machine must get plain bytes here too, and no subclass of them."""
         inbox.add_own_group([bytes(self.commands[0])] if self.is_single else self.commands, self)
 
     def set_result(self, results: list[Result]) -> None:

@@ -24,7 +24,6 @@ class Writes:
         self._group = group
         self._peers = peers
         self._client: ReplogClient | None = None
-        self._filler: bytes | None = None
         self.may_forward = True
         self.own = OwnCommands(group, self, lambda: peers.context)
         """The way in for the commands of this node's own callers."""
@@ -128,16 +127,7 @@ class Writes:
                 return None
             self._client = self._peers.new_client(addresses, follow_leader=True)
             self._client._connections.follow_own_node()
-            if self._filler is not None:
-                self._client._replog_require_order(self._filler)
         return self._client
-
-    def require_order(self, filler: bytes) -> None:
-        """Keep the order of forwarded commands in every cluster version. See `OrderedCommand`."""
-        if self._filler is None:
-            self._filler = filler
-            if self._client is not None:
-                self._client._replog_require_order(filler)
 
     def redirect_forwarder(self, observed: Observe) -> None:
         """Tell the forwarder of a new leader or membership, since its own peer may be silent."""

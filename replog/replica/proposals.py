@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 from typing import Final
 
-from replog.cluster_version import NEWEST_VERSION, VERSION_16
+from replog.cluster_version import NEWEST_VERSION
 from replog.errors import Busy, DiskFull, MalformedMessage, NotLeader, ProposalTooLarge, ReplogError
 from replog.raft.ready import EntriesToWrite
 from replog.replica.admission.admission import Admission
@@ -191,11 +191,8 @@ class Proposals:
         if self._core.is_leader and session == self._core.term and not self._has_given(numbers, len(payloads)):
             return MalformedMessage(f"session {session} belongs to the leader, which never issued {numbers.first}")
         highest = self._logged.highest(session, self._core.term)
-        # A client relies on the check once any node has applied version 16, and this one may lag.
-        is_ordered = numbers.is_ordered and self._core.is_leader and self._is_order_logged
+        is_ordered = numbers.is_ordered and self._core.is_leader
         has_gap = is_ordered and numbers.first - 1 > highest
-        if has_gap and self._application.cluster_version < VERSION_16:
-            return Busy(MISSING_PREDECESSOR, numbers.first - 1, highest)
         # A full disk causes a gap with each refusal. Neither the entry that would close the gap nor
         # the wait for the predecessor is of use to commands that are refused next.
         if has_gap and (no_space := self._lack_of_space(payloads)) is not None:
@@ -224,10 +221,6 @@ class Proposals:
         if numbers.settled and session in sessions:
             self._settled[session] = numbers.settled
         return numbers
-
-    @property
-    def _is_order_logged(self) -> bool:
-        return self._application.cluster_version >= VERSION_16 or self._capabilities.required_version() >= VERSION_16
 
     def _lack_of_space(self, payloads: Sequence[bytes]) -> ReplogError | None:
         """Predict the refusal of `_append` for lack of space, without framing the commands."""

@@ -14,8 +14,6 @@ from tests import ROOT
 from tests.simulation.test_order import Journal
 from tests.unit.events.test_client import virtual
 
-pytestmark = pytest.mark.usefixtures("old_versions")
-
 FIXTURE = json.loads((ROOT / "tests/data/compat/ordered-session-16.json").read_text())
 SESSION = 2**63 + 1
 
@@ -31,14 +29,14 @@ def test_the_bytes_of_an_ordered_request_and_of_an_abandonment():
     )
 
 
-@pytest.mark.parametrize(("version", "expected"), [(15, [1, 5, 3, 2]), (16, [1, 3])])
+@pytest.mark.parametrize(("is_ordered", "expected"), [(False, [1, 5, 3, 2]), (True, [1, 3])])
 @virtual
-async def test_a_gap_is_refused_and_an_abandoned_number_stays_unused_also_after_a_restart(version, expected):
+async def test_a_gap_is_refused_and_an_abandoned_number_stays_unused_also_after_a_restart(is_ordered, expected):
     async def send(number, after):
-        numbers = Numbers(SESSION, number, opens=True, is_ordered=True, after=after)
+        numbers = Numbers(SESSION, number, opens=True, is_ordered=is_ordered, after=after)
         return await cluster.nodes["n1"]._group.writes.propose_local([b"a %d" % number], numbers)
 
-    async with VirtualCluster(Journal, count=1, node_options={"cluster_version_max": version}) as cluster:
+    async with VirtualCluster(Journal, count=1) as cluster:
         await asyncio.sleep(3)
         await send(1, 0)
         refusal, _ = await asyncio.gather(send(5, 4), send(3, 1), return_exceptions=True)
@@ -48,5 +46,5 @@ async def test_a_gap_is_refused_and_an_abandoned_number_stays_unused_also_after_
 
         await send(2, 1)
 
-        assert isinstance(refusal, Busy) == (version == 16)
+        assert isinstance(refusal, Busy) == is_ordered
         assert json.loads(await cluster.nodes["n1"].query(b"")) == {"a": expected}

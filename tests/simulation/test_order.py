@@ -17,11 +17,8 @@ from replog.replica.sessions.session import Session
 from replog.testing.shell import VirtualCluster, run
 from tests.support.sweeps import exhaustive
 
-pytestmark = pytest.mark.usefixtures("old_versions")
-
 FAULTS = ("kill", "stop", "transfer", "pause", "isolate", "cut the clients", "lose the quorum", "delay forwarding")
 CRAMPED = {"inbox_proposals_max": 8, "turn_bytes_max": 4096, "uncommitted_bytes_max": 4096}
-OLDER = {"cluster_version_max": 15}
 
 
 class Journal(replog.StateMachine):
@@ -94,24 +91,15 @@ class Caller:
 
 class Scene:
     def __init__(self, seed, **options):
-        self.random, self.version = Random(seed), options.get("cluster_version_max", 16)
+        self.random = Random(seed)
         options = {"snapshot_entries": 2000} | options
         self.cluster = VirtualCluster(Journal, cluster_options={"entry_bytes_max": 4096}, node_options=options)
         self.callers, self.tasks, self.stopped = [], {}, set()
 
     def add_caller(self, host, access):
         self.callers.append(caller := Caller(f"{host}.{len(self.callers)}", access, Random(self.random.random())))
-        if self.version < 16:
-            self.require_order(access)
         with self.cluster.machine(host):
             self.tasks[host] = caller, asyncio.create_task(caller.work())
-
-    def require_order(self, access):
-        """Do what the first append of the event log does."""
-        if isinstance(access, replog.Node):
-            access._group.writes.require_order(b"filler 0")
-        else:
-            access._replog_require_order(b"filler 0")
 
     async def restart(self, name, *, is_orderly):
         caller, task = self.tasks[name]
@@ -177,7 +165,7 @@ class Scene:
             for source, target in permutations([*cluster.names, "c1", "c2"], 2):
                 cluster.network.link(source, target).change(latency_seconds=0.005, jitter_seconds=0.005)
             await cluster.leader()
-            await asyncio.sleep(1)  # the cluster version is in force
+            await asyncio.sleep(1)
             for host in ("c1", "c2"):
                 self.add_caller(host, await stack.enter_async_context(cluster.client(timeout=60)))
             for name, node in cluster.nodes.items():
@@ -203,7 +191,7 @@ def play(seed, faults=None, **options):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("options", [{}, CRAMPED, CRAMPED | OLDER], ids=["defaults", "backpressure", "version 15"])
+@pytest.mark.parametrize("options", [{}, CRAMPED], ids=["defaults", "backpressure"])
 @pytest.mark.parametrize("seed", [1, 2, *map(exhaustive, range(3, 13))])
 def test_each_callers_order_holds_through_faults(seed, options):
     play(seed, **options)
@@ -222,10 +210,6 @@ def a_new_leader_overtakes_its_forwarded_commands(monkeypatch):
     monkeypatch.setattr(Pipeline, "__bool__", lambda _: False)
 
 
-def an_older_cluster_gets_several_batches_at_once(monkeypatch):
-    monkeypatch.setattr(replog.ReplogClient, "_replog_require_order", lambda *_: None)
-
-
 def a_single_command_overtakes_a_group(monkeypatch):
     monkeypatch.setattr(Inbox, "add_own_group", Inbox.add_group)
 
@@ -237,7 +221,6 @@ def a_single_command_overtakes_a_group(monkeypatch):
         (the_leader_accepts_a_batch_without_its_predecessor, ["kill"], CRAMPED),
         (an_abandoned_command_may_arrive_late, ["delay forwarding"], {}),
         (a_new_leader_overtakes_its_forwarded_commands, ["transfer"] * 3, {}),
-        (an_older_cluster_gets_several_batches_at_once, ["kill"], CRAMPED | OLDER),
         (a_single_command_overtakes_a_group, ["transfer"], {}),
     ],
 )

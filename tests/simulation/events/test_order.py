@@ -12,16 +12,14 @@ from replog.events import EventLog, EventLogService, VersionConflict, protocol
 from replog.testing.shell import VirtualCluster, run
 from tests.unit.events.test_client import data_of, now, virtual
 
-pytestmark = pytest.mark.usefixtures("old_versions")
-
 ACCESSES = ["client", "leader", "follower"]
 
 
 @asynccontextmanager
-async def connected(kind, count=3, version=15):
+async def connected(kind, count=3):
     """A cluster, and a client or node that has appended one record to the stream `first`."""
     async with (
-        VirtualCluster(EventLogService, count=count, node_options={"cluster_version_max": version}) as cluster,
+        VirtualCluster(EventLogService, count=count) as cluster,
         AsyncExitStack() as stack,
     ):
         leader = await cluster.leader()
@@ -45,9 +43,9 @@ async def outcomes(*appends):
     ]
 
 
-async def append_through_failovers(kind, seed, version):
+async def append_through_failovers(kind, seed):
     random, appends = Random(seed), []
-    async with connected(kind, version=version) as (cluster, access):
+    async with connected(kind) as (cluster, access):
 
         async def produce():
             while True:
@@ -76,16 +74,14 @@ async def append_through_failovers(kind, seed, version):
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [1, 2])
 @pytest.mark.parametrize("kind", ACCESSES)
-@pytest.mark.parametrize("version", [15, 16])
-def test_failovers_keep_the_order(kind, seed, version):
-    run(append_through_failovers(kind, seed, version), seed=seed)
+def test_failovers_keep_the_order(kind, seed):
+    run(append_through_failovers(kind, seed), seed=seed)
 
 
 @pytest.mark.parametrize("kind", ACCESSES)
-@pytest.mark.parametrize("version", [15, 16])
 @virtual
-async def test_appends_in_one_batch_succeed_or_fail_by_themselves(kind, version):
-    async with connected(kind, version=version) as (_, access):
+async def test_appends_in_one_batch_succeed_or_fail_by_themselves(kind):
+    async with connected(kind) as (_, access):
         appends = [
             start(access, b"1"),
             start(access, b"conflict", expected_version=0),
@@ -130,10 +126,9 @@ async def test_appends_that_reach_no_node_time_out_one_by_one_with_nothing_store
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("version", [15, 16])
 @virtual
-async def test_a_request_that_arrives_after_its_timeout_cannot_overtake_a_later_append(version):
-    async with connected("client", 1, version) as (cluster, client):
+async def test_a_request_that_arrives_after_its_timeout_cannot_overtake_a_later_append():
+    async with connected("client", 1) as (cluster, client):
         (old,) = cluster.network.connections("c1")
         old.change(cut=True)
         assert await outcomes(start(client, b"late", timeout=1)) == [OutcomeUnknown]
@@ -160,10 +155,9 @@ async def test_closing_the_client_ends_the_appends_that_wait():
 
 
 @pytest.mark.parametrize("kind", ACCESSES)
-@pytest.mark.parametrize("version", [15, 16])
 @virtual
-async def test_another_command_does_not_pass_the_appends_before_it(kind, version):
-    async with connected(kind, version=version) as (_, access):
+async def test_another_command_does_not_pass_the_appends_before_it(kind):
+    async with connected(kind) as (_, access):
         first = start(access, b"1")
         await asyncio.sleep(0)
         await asyncio.sleep(0)
@@ -176,10 +170,9 @@ async def test_another_command_does_not_pass_the_appends_before_it(kind, version
 
 
 @pytest.mark.parametrize("kind", ["client", "follower"])
-@pytest.mark.parametrize(("version", "round_trips_max"), [(15, 4.5), (16, 2.5)])
 @virtual
-async def test_steady_appends_over_a_slow_link_wait_for_at_most_one_other_batch(kind, version, round_trips_max):
-    async with connected(kind, version=version) as (cluster, access):
+async def test_steady_appends_over_a_slow_link_wait_for_no_other_batch(kind):
+    async with connected(kind) as (cluster, access):
         for source, target in permutations([*cluster.names, "c1"], 2):
             cluster.network.link(source, target).change(latency_seconds=0.025)
 
@@ -192,7 +185,7 @@ async def test_steady_appends_over_a_slow_link_wait_for_at_most_one_other_batch(
         with cluster.machine("c1"):
             waits = await asyncio.gather(*(timed(number / 100) for number in range(300)))
 
-        assert max(waits) < round_trips_max * 0.05
+        assert max(waits) < 2.5 * 0.05
 
 
 @virtual
@@ -212,11 +205,10 @@ async def test_an_append_that_joins_a_waiting_batch_gets_its_whole_timeout():
 
 
 @pytest.mark.parametrize("kind", ACCESSES)
-@pytest.mark.parametrize("version", [15, 16])
 @virtual
-async def test_a_full_disk_refuses_an_append_but_not_the_commit_beside_it(kind, version):
+async def test_a_full_disk_refuses_an_append_but_not_the_commit_beside_it(kind):
     async with (
-        connected(kind, version=version) as (cluster, access),
+        connected(kind) as (cluster, access),
         EventLog(access).consumer("c", "first") as consumer,
     ):
         record = await anext(aiter(consumer))

@@ -19,7 +19,7 @@ def test_an_acknowledged_command_is_applied_on_every_node() -> None:
     waiters = cluster.propose("n1", b"a", b"b", b"c")
     cluster.tick()
 
-    assert [leader.answers[waiter] for waiter in waiters] == [b"2:a", b"3:b", b"4:c"]
+    assert [leader.answers[waiter] for waiter in waiters] == [b"3:a", b"4:b", b"5:c"]
     assert [node.machine.commands for node in cluster.nodes.values()] == [[b"a", b"b", b"c"]] * 3
 
 

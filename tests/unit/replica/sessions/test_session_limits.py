@@ -192,7 +192,7 @@ def test_a_client_that_names_a_time_to_come_has_to_wait_for_it() -> None:
     error = propose(cluster, "n1", Numbers(CLIENT, 1, opens=True, drawn=2**62), b"a")
 
     assert isinstance(error, Unavailable)
-    assert propose(cluster, "n1", Numbers(CLIENT + 1, 1, opens=True), b"b") == [b"3:b"]
+    assert propose(cluster, "n1", Numbers(CLIENT + 1, 1, opens=True), b"b") == [b"4:b"]
 
 
 def test_with_too_many_sessions_in_use_new_clients_have_to_wait() -> None:

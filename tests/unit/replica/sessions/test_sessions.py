@@ -207,7 +207,7 @@ def test_every_state_machine_hears_of_a_new_leader_before_its_first_command() ->
 
 def test_the_clusters_time_is_the_leaders_monotonic_time_and_goes_on_under_the_next_leader() -> None:
     cluster = LocalCluster(machine=Timed)
-    cluster.elect()
+    assert cluster.elect().replica.cluster_time == 0
     cluster.tick()
     cluster.propose("n1", b"a")
     cluster.tick(10)
@@ -355,11 +355,9 @@ def test_a_leader_whose_wake_up_was_lost_wakes_the_state_machine_in_its_next_ter
     assert commands_of(cluster) == [[b"a", b"woken"]] * 3
 
 
-def test_a_leader_checks_the_order_before_it_has_applied_the_cluster_version() -> None:
+def test_a_leader_refuses_a_command_whose_predecessor_is_missing() -> None:
     cluster, waiter = LocalCluster(), object()
     leader = cluster.elect()
-    leader.replica.capabilities.raise_to(16)
-    assert leader.replica.application.cluster_version < 16
 
     leader.inputs.groups.append(([b"second"], waiter, Numbers(CLIENT, 2, opens=True, is_ordered=True, after=1)))
     cluster.stabilize()
