@@ -10,7 +10,7 @@ from msgspec.msgpack import Decoder
 
 from replog.events import protocol
 from replog.events.fetcher import Fetcher
-from replog.events.requests import Access, answer_of, check_name, has_version, unknown_consumer, upgrade_pending
+from replog.events.requests import Access, answer_of, check_name, unknown_consumer
 from replog.events.values import UNIX_EPOCH, Record
 
 _PAGE: Final = Decoder(protocol.Backoffs | None)
@@ -35,8 +35,6 @@ class Backoffs:
         return None
 
     async def _list(self) -> bool:
-        if not await has_version(self._access, 16):
-            raise upgrade_pending(16)
         query = protocol.pack(protocol.ListBackoffs(self._name, self._after))
         if (page := await answer_of(self._access.query(query), _PAGE)) is None:
             raise unknown_consumer(self._name)

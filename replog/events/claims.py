@@ -13,7 +13,6 @@ from collections import OrderedDict
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from replog.events.patience import Patience
 from replog.events.values import Record
 from replog.events.window import Window
 
@@ -43,10 +42,6 @@ class Claim:
     has_outlived_loop: bool = False
     rank: int = 0
     """How many records the worker held once it had received this one."""
-    record_id: int = 0
-    """The `id` of the delivered object, which tells this delivery from an earlier one."""
-    expired_since: float = math.inf
-    """The `renewed_at` of the first delivery that has expired."""
 
 
 class Interruption(NamedTuple):
@@ -59,7 +54,6 @@ class Interruption(NamedTuple):
 class Claims:
     def __init__(self, ttl: float, max_in_flight: int | None) -> None:
         self._ttl, self._window = ttl, Window(ttl, max_in_flight)
-        self.patience = Patience(ttl)
         self.held: dict[tuple[int, int], Claim] = {}
         """By position and history, in the order of delivery."""
         self._ended: OrderedDict[tuple[int, int], Claim] = OrderedDict()
@@ -81,12 +75,12 @@ class Claims:
         known = self.held.pop(key, None) or self._ended.pop(key, None)
         if known is not None and not known.is_finished:
             self.resume(known)
-            claim.users, claim.answers, claim.expired_since = known.users, known.answers, known.expired_since
+            claim.users, claim.answers = known.users, known.answers
             for name in Claim.__slots__:
                 setattr(known, name, getattr(claim, name))
             claim = known
         self.held[key] = claim
-        claim.rank, claim.record_id = len(self.held), id(record)
+        claim.rank = len(self.held)
         return claim
 
     def is_held(self, record: Record) -> bool:
@@ -109,8 +103,6 @@ class Claims:
             return
         claim.is_finished, self.finished_at = True, now
         self._window.note_answer(claim.rank, now - claim.received_at)
-        is_late = not self.is_held(record) or id(record) != claim.record_id
-        self.patience.note_answer(now - (claim.expired_since if is_late else claim.renewed_at), now, is_late=is_late)
         self.drop(record)
         if self.held:
             self._progress.append((claim.ticket, now))
@@ -166,17 +158,15 @@ class Claims:
         self._renew(now)
         return min((each.renewed_at + self._ttl - now for each in self.held.values()), default=0.0)
 
-    def expire(self, now: float, *, is_patient: bool) -> tuple[list[Claim], float]:
+    def expire(self, now: float) -> tuple[list[Claim], float]:
         """End the claims whose time is up. Return them, and when the next one may expire."""
         self._renew(now)
         expired, next_at = [], math.inf
         for key, claim in list(self.held.items()):
-            seconds = self.patience.seconds(claim.ticket, now) if is_patient else self._ttl
-            if (due_at := claim.renewed_at + seconds) > now:
+            if (due_at := claim.renewed_at + self._ttl) > now:
                 next_at = min(next_at, due_at)
             else:
                 expired.append(claim)
-                claim.expired_since = min(claim.expired_since, claim.renewed_at)
                 self._end(key)
         return expired, next_at
 

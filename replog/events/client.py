@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from msgspec.msgpack import Decoder
 
-from replog.errors import ConfigError, PositionUnknown, UpgradePending
+from replog.errors import ConfigError, PositionUnknown
 from replog.events import protocol
 from replog.events.backoffs import Backoffs
 from replog.events.consumer import Consumer
@@ -24,10 +24,8 @@ from replog.events.requests import (
     check_optional,
     checked_append,
     checked_record,
-    has_version,
     outcome_of,
     unknown_consumer,
-    upgrade_pending,
 )
 from replog.events.values import ConsumerInfo, LogInfo, NewRecord, Record
 from replog.events.worker import ATTEMPTS_DEFAULT, Worker
@@ -213,10 +211,7 @@ class EventLog:
 
     async def info(self) -> LogInfo:
         """Return the first and last position, the size and the retention of the log."""
-        try:
-            info: LogInfo = await self._ask(protocol.GetDetails(), _INFO)
-        except UpgradePending:
-            info = await self._ask(protocol.GetInfo(), _INFO)
+        info: LogInfo = await self._ask(protocol.GetDetails(), _INFO)
         return info
 
     async def _ask(self, query: protocol.Query, decoder: Decoder[Any] | None = None) -> Any:
@@ -289,7 +284,6 @@ class EventLog:
         if keep_commits:
             if start is not None:
                 raise ConfigError("the new position", "start and keep_commits", "only one of them")
-            await self._need_version(15)
             return bool(await outcome_of(self._replog_gate.access.propose(pack(protocol.AcceptLoss(name)))))
         return bool(result_of(await self._replog_gate.access.propose(pack(protocol.ResetConsumer(name, start)))))
 
@@ -308,7 +302,6 @@ class EventLog:
 
     async def _settle_letters(self, name: str, *, redelivers: bool) -> int:
         check_name("name", name)
-        await self._need_version(15)
         # Without this bound, records that fail again could keep the call going for ever.
         settle, total = pack(protocol.SettleLetters(name, (await self.info()).last_position + 1, redelivers)), 0
         while count := await outcome_of(self._replog_gate.access.propose(settle)):
@@ -333,15 +326,10 @@ class EventLog:
         The records keep their count of attempts. Raises `ConfigError` for an unknown consumer.
         """
         check_name("name", name)
-        await self._need_version(16)
         count: int | None = await outcome_of(self._replog_gate.access.propose(pack(protocol.EndBackoffs(name))))
         if count is None:
             raise unknown_consumer(name)
         return count
-
-    async def _need_version(self, version: int) -> None:
-        if not await has_version(self._replog_gate.access, version):
-            raise upgrade_pending(version)
 
     async def delete_consumer(self, name: str) -> bool:
         """Forget a consumer and its position, and return whether it existed. A holder loses it."""

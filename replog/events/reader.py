@@ -15,9 +15,9 @@ from functools import partial
 from typing import Any, Final
 
 from msgspec.msgpack import Decoder
-from msgspec.structs import asdict, astuple, replace
+from msgspec.structs import asdict, replace
 
-from replog.errors import ConfigError, PositionUnknown, RepairPending, UpgradePending
+from replog.errors import ConfigError, PositionUnknown, RepairPending
 from replog.events.protocol import NUMBER_MAX, Anchor, Follow, Read, Scan, pack
 from replog.events.requests import (
     PAUSE_SECONDS_MIN,
@@ -33,9 +33,7 @@ from replog.types import Consistency
 from replog.validation.arguments import WrongArgument, check_seconds, check_type
 
 _Page = tuple[list[Record], int, int, Anchor | None]
-_PAGE: Final = Decoder(tuple[list[Record], int, int])
 _SCANNED: Final = Decoder(_Page)
-_OLDER_NODE_SECONDS: Final = 30.0
 _REPAIR_ATTEMPTS: Final = 100
 _REPAIR_PAUSE_SECONDS: Final = 0.1
 _CURSOR: Final = re.compile(r"([0-9]{1,18})-([0-9]{1,18})-([0-9a-f]{8})([0-9a-f]{8})")
@@ -96,8 +94,6 @@ class Reader:
         self._access, self._read, self._consistency = access, read, consistency
         self._last: int | None = None
         """The last number at the first request. Without this bound, a busy log would never end."""
-        self._scans_from = 0.0
-        """Until this time the node is taken for one before 0.16, which has no `Scan`."""
         self._has_ended = not read.limit
         self.has_caught_up = False
         """Whether the last request has reached the end."""
@@ -139,18 +135,8 @@ class Reader:
         return records
 
     async def _ask(self, send: Callable[[bytes], Awaitable[bytes]]) -> _Page:
-        read, anchor, clock = self._read, None, asyncio.get_running_loop().time
-        is_node_older = clock() < self._scans_from
-        try:
-            if is_node_older:
-                records, following, last = await answer_of(send(pack(Read(*astuple(read)[:-1]))), _PAGE)
-            else:
-                records, following, last, anchor = await self._scan(send)
-        except UpgradePending:
-            if read.prefix or is_node_older:
-                raise
-            self._scans_from = clock() + _OLDER_NODE_SECONDS
-            return await self._ask(send)
+        read = self._read
+        records, following, last, anchor = await self._scan(send)
         if self._last is None:
             self._last = last
             if not records and (name := read.stream or read.prefix).endswith("*"):
@@ -187,8 +173,6 @@ class Subscriber(Reader):
         self._idle_timeout, self._check = idle_timeout, check
         self._searched: Anchor | None = None
         """For one stream: the end of the log when the subscriber had last caught up."""
-        self._follows_from = 0.0
-        """Until this time the node is taken for one before 0.17, which has no `Follow`."""
 
     async def next_page(self) -> list[Record]:
         """The next records; none after `idle_timeout`, which counts only at the end of the log."""
@@ -227,16 +211,11 @@ class Subscriber(Reader):
         return records
 
     async def _scan(self, send: Callable[[bytes], Awaitable[bytes]]) -> _Page:
-        """Read a stream in a way that outlasts `max_expired_streams`, if the node can."""
-        clock = asyncio.get_running_loop().time
-        if self._read.stream is not None and clock() >= self._follows_from:
-            with suppress(UpgradePending):
-                page: _Page = await answer_of(
-                    send(pack(Follow(**asdict(self._read), searched=self._searched))), _SCANNED
-                )
-                return page
-            self._follows_from = clock() + _OLDER_NODE_SECONDS
-        return await super()._scan(send)
+        """Read a stream in a way that outlasts `max_expired_streams`."""
+        if self._read.stream is None:
+            return await super()._scan(send)
+        page: _Page = await answer_of(send(pack(Follow(**asdict(self._read), searched=self._searched))), _SCANNED)
+        return page
 
 
 class _Records(AsyncGenerator[Record, None]):

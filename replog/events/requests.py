@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from contextlib import suppress
 from typing import Any, Final, Protocol, TypeVar
 
 from msgspec.msgpack import Decoder
 
 from replog.errors import (
     ClientClosed,
-    CommandFailed,
     ConfigError,
     OutcomeUnknown,
     QueryFailed,
@@ -19,19 +17,15 @@ from replog.errors import (
     TryElsewhere,
     TryLater,
     Unavailable,
-    UpgradePending,
 )
 from replog.events.protocol import (
     BATCH_RECORDS_MAX,
     NAME_LENGTH_MAX,
     NUMBER_MAX,
-    UNKNOWN_REQUEST,
     Append,
     AppendFull,
     Commit,
     FullRecord,
-    GetClusterVersion,
-    pack,
     result_of,
 )
 from replog.events.values import NewRecord
@@ -45,8 +39,6 @@ logger = named_logger("replog")
 _T = TypeVar("_T")
 PAUSE_SECONDS_MIN: Final = 0.05
 _PAUSE_SECONDS_MAX: Final = 1.0
-_RELEASES: Final = {14: "0.16", 15: "0.17", 16: "0.18"}
-"""The first release that supports each cluster version."""
 _FAILURES_OF_A_NODE: Final = ("StateCorrupt", "LocalFailure", "Unavailable")
 
 
@@ -99,7 +91,7 @@ def checked_append(
     expected_versions: Mapping[str, int] | None,
     commit: Commit | None = None,
 ) -> Append | AppendFull:
-    """Return an `Append` if that is enough, since every cluster version has it."""
+    """Return an `Append`, which is more compact, unless a record has an id or headers."""
     pairs: list[Any] = list(records)
     is_full = False
     for number, pair in enumerate(pairs):
@@ -134,42 +126,16 @@ async def answer_of(query: Awaitable[bytes], decoder: Decoder[Any] | None = None
     except QueryFailed as failure:
         if failure.kind in _FAILURES_OF_A_NODE:
             raise Unavailable(f"a node could not read its files ({failure.detail}); try again") from failure
-        if failure.detail == UNKNOWN_REQUEST:
-            raise upgrade_pending(14) from None
         raise
 
 
 async def outcome_of(proposal: Awaitable[bytes], decoder: Decoder[Any] | None = None) -> Any:
-    """The decoded result of a command, which an older cluster version may lack."""
-    try:
-        return result_of(await proposal, decoder)
-    except CommandFailed as failure:
-        if failure.detail == UNKNOWN_REQUEST:
-            raise upgrade_pending(14) from None
-        raise
-
-
-async def has_version(access: Access, version: int) -> bool:
-    """Return whether the cluster version is at least `version`, which is 15 or later."""
-    return await cluster_version(access) >= version
-
-
-async def cluster_version(access: Access) -> int:
-    """Return the cluster version, or 0 if the node is older than 0.17.0 and lacks the query."""
-    with suppress(UpgradePending):
-        return int(await answer_of(access.query(pack(GetClusterVersion()))))
-    return 0
+    """The decoded result of a command."""
+    return result_of(await proposal, decoder)
 
 
 def unknown_consumer(name: str) -> ConfigError:
     return ConfigError("name", name, "the name of an existing consumer")
-
-
-def upgrade_pending(version: int) -> UpgradePending:
-    return UpgradePending(
-        f"this feature of the event log needs cluster version {version}; start all members, and upgrade them to"
-        f" replog {_RELEASES[version]} or raise their cluster_version_max"
-    )
 
 
 async def through_outages(attempt: Callable[[], Awaitable[_T]]) -> _T:

@@ -20,7 +20,6 @@ from replog.errors import (
     PositionUnknown,
     ProposalTooLarge,
     ReplogError,
-    UpgradePending,
 )
 from replog.events import letters, protocol
 from replog.events.claims import Claim, Claims, Interruption
@@ -33,11 +32,9 @@ from replog.events.requests import (
     answer_of,
     check_name,
     checked_append,
-    cluster_version,
     logger,
     outcome_of,
     through_outages,
-    upgrade_pending,
 )
 from replog.events.values import ConsumerInfo, Record
 from replog.service.leases.keeper import RENEWALS
@@ -58,9 +55,6 @@ _AHEAD_SECONDS_MAX: Final = 0.1
 """A record that was taken ahead is confirmed after this time, since it may have been deleted."""
 _REVIEW_SECONDS_MAX: Final = 5.0
 _REVIEWS_PER_TTL_MAX: Final = 20
-_VERSION_15: Final = 15
-_VERSION_16: Final = 16
-_OLDER_CLUSTER_SECONDS: Final = 30.0
 _WARNING_SECONDS: Final = 60.0
 _ASSIGNMENT: Final = Decoder(Assignment | int | None)
 _CONSUMERS: Final = Decoder(list[ConsumerInfo])
@@ -88,11 +82,7 @@ def _counted(answer: Callable[..., _T]) -> Callable[..., _T]:
 
 
 class Worker(Consumer):
-    """Holds single records, and extends each one in the cluster until its claim expires.
-
-    Before cluster version 15 nothing can be renewed, and a record expires `ttl` after its delivery.
-    Under version 15, `Patience` lengthens the claims of slow jobs.
-    """
+    """Holds single records, and extends each one in the cluster until its claim expires."""
 
     def __init__(
         self,
@@ -117,9 +107,6 @@ class Worker(Consumer):
         self._max_in_flight = max_in_flight
         self._source = protocol.Source(name, read.stream, read.prefix)
         self._claims = Claims(ttl, max_in_flight)
-        self._version = 0
-        """The cluster version, as far as this worker knows."""
-        self._asks_version_at = -math.inf
         self._ticket = 1
         """The ticket changes only when the caller gets a record, so a cancelled wait loses none."""
         self._taking = asyncio.Lock()
@@ -164,7 +151,7 @@ class Worker(Consumer):
         self._has_fewer_claims.set()
         await asyncio.wait(tasks)
         has_failed = isinstance(error, Exception)
-        is_stop = self._has_version_15 and error is not None and not has_failed
+        is_stop = error is not None and not has_failed
         if not is_stop:  # a timeout has cancelled these blocks, and not a shutdown
             retries = (self._retry_of(claim, holder, None, each.time) for claim, each in interrupted.items())
             await asyncio.gather(*map(self._give_back, retries))
@@ -172,24 +159,13 @@ class Worker(Consumer):
             (protocol.Stop if is_stop else protocol.Leave)(self.name, holder, self._ticket, has_failed)
         )
 
-    @property
-    def _has_version_15(self) -> bool:
-        return self._version >= _VERSION_15
-
-    async def _learn_version(self) -> None:
-        if self._version < _VERSION_16 and _now() >= self._asks_version_at:
-            self._version = await through_outages(partial(cluster_version, self._access))
-            self._asks_version_at = _now() + _OLDER_CLUSTER_SECONDS
-
     # -- receiving --------------------------------------------------------------------------------
 
     async def _receive(self) -> Record | None:
         async with self._taking:
             self._held()
-            self._claims.patience.leave_loop()
             self._is_prompt = _now() < self._committed_at + _PROMPT_SECONDS
             await self._until_room()
-            await self._learn_version()
             while (assignment := await self._take()) is not None:
                 if (record := await self._fetcher.record_of(assignment)) is None:
                     continue  # the next `Take` decides what that means
@@ -216,8 +192,6 @@ class Worker(Consumer):
     def _hand_out(self, record: Record, assignment: Assignment, *, is_last: bool) -> Claim:
         now = _now()
         claim = Claim(record.position, self._ticket, assignment.attempt, assignment.retries, is_last, now, now, now)
-        failures = assignment.attempt - 1 - assignment.retries - assignment.stops
-        self._claims.patience.enter_loop(claim.ticket, max(failures, is_last))
         self._ticket, self._expects_record = self._ticket + 1, assignment.has_more
         self._has_claims.set()
         return self._claims.add(record, claim)
@@ -253,7 +227,7 @@ class Worker(Consumer):
             self._ahead = None
             if _now() < self._ahead_until and (assignment := ahead.result()) is not None:
                 return assignment  # otherwise the repeat of its ticket sets a new deadline
-        asks_now = self._expects_record or (self._is_new and self._has_version_15)
+        asks_now = self._expects_record or self._is_new
         offer: Offer | bool = asks_now or await self._until_offer(began)
         while offer:
             if (assignment := await self._try_to_take(offer if isinstance(offer, Offer) else None)) is not None:
@@ -309,18 +283,11 @@ class Worker(Consumer):
                 return offer
 
     async def _try_to_take(self, offer: Offer | None) -> Assignment | None:
-        kind = protocol.Assign if self._has_version_15 else protocol.Take
-        take = pack(kind(self._source, self._held(), self._ticket, round(self._ttl * 1000), offer))
+        take = pack(protocol.Assign(self._source, self._held(), self._ticket, round(self._ttl * 1000), offer))
         self._expects_record = True  # until the caller has the record, only this ticket finds it
-        try:
-            found: Assignment | int | None = await through_outages(
-                lambda: outcome_of(self._access.propose(take), _ASSIGNMENT)
-            )
-        except UpgradePending:
-            if kind is protocol.Take:
-                raise
-            self._version = 0  # the cluster was restored from an earlier backup
-            return await self._try_to_take(offer)
+        found: Assignment | int | None = await through_outages(
+            lambda: outcome_of(self._access.propose(take), _ASSIGNMENT)
+        )
         self._log_loss(found.expired if isinstance(found, Assignment) else found or 0)
         self._expects_record, self._is_new = isinstance(found, Assignment), False
         return found if isinstance(found, Assignment) else None
@@ -361,7 +328,7 @@ class Worker(Consumer):
             if not claims.held:
                 self._has_claims.clear()
                 await self._has_claims.wait()
-            expired, expires_at = claims.expire(began := _now(), is_patient=self._version == _VERSION_15)
+            expired, expires_at = claims.expire(began := _now())
             oldest = min(claims.held.values(), key=attrgetter("extended_at"), default=None)
             extend_at = (began if oldest is None else oldest.extended_at) + interval
             if expired:
@@ -390,8 +357,6 @@ class Worker(Consumer):
             )
 
     async def _extend(self, expired: list[int]) -> None:
-        if not self._has_version_15:
-            return
         held, sent_at = list(self._claims.held.values()), _now()
         kept = [each.ticket for each in held] + [self._ticket] * self._awaits_solitude
         extend = protocol.Extend(self.name, self._held(), round(self._ttl * 1000), kept, expired)
@@ -416,18 +381,10 @@ class Worker(Consumer):
     def _attempt(self, record: Record) -> int:
         return self._claim_of(record).attempt
 
-    async def _need_version_15(self) -> None:
-        if not self._has_version_15:
-            self._asks_version_at = -math.inf
-            await self._learn_version()
-            if not self._has_version_15:
-                raise upgrade_pending(15)
-
     async def _retry(self, record: Record, delay: float | None) -> None:
         if delay is not None:
             check_seconds("delay", delay)
         holder = self._commit_of(record).holder
-        await self._need_version_15()
         if (claim := self._claims.find(record)) is None or claim.is_finished:
             return
         await self._send_retry(record, self._retry_of(claim, holder, delay, _now()))
@@ -462,7 +419,6 @@ class Worker(Consumer):
 
     async def _begin_work(self, record: Record, user: object) -> EndOfWork:
         claim, holder = self._claim_of(record), self._held()
-        await self._need_version_15()
         if not claim.is_finished and self._claims.hold_again(record, _now()):  # its claim has expired
             self._has_claims.set()
             await self._extend([])

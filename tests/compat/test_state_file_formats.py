@@ -9,7 +9,6 @@ import pytest
 
 from replog.config import ClusterConfig
 from replog.events import EventLogService, protocol
-from replog.events.reader import _PAGE
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.replica.application import Application
 from replog.replica.messages import FileReply, FileRequest
@@ -18,6 +17,7 @@ from replog.storage.snapshots import files
 from replog.transport.limits import WireLimits
 from replog.transport.messages import Gateway, encode_envelope
 from tests.data.compat.generate_event_log import RECORDS, TARGET
+from tests.unit.events.support import PAGE
 
 HEAD = {"source": "a", "target": "b", "term": 3}
 
@@ -37,7 +37,7 @@ def test_the_fixture_opens_whole(source, tmp_path):
                 application.loader.restore(header.meta.index, body, cluster_version=14)
 
         page = service.query(protocol.pack(protocol.Read(None, None, None, False, 99, None)))
-        assert [(each.stream, each.data) for each in protocol.result_of(page, _PAGE)[0]] == RECORDS
+        assert [(each.stream, each.data) for each in protocol.result_of(page, PAGE)[0]] == RECORDS
         listed = service.state_files()
         assert [each.name.partition("-")[0] for each in listed] == ["1", "9", "16"]
         assert all(hashlib.sha256(Path(each.path).read_bytes()).digest() == each.sha256 for each in listed)

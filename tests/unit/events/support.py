@@ -3,11 +3,14 @@
 import subprocess
 from dataclasses import dataclass
 
+from msgspec.msgpack import Decoder
+
 from replog import ClusterConfig, NodeConfig, blocking
 from replog.events import EventLogService, Record, index, pages, protocol, segments, store
-from replog.events.reader import _PAGE
 from replog.server.local_files import free_ports
 from replog.types import Entry, EntryKind
+
+PAGE = Decoder(tuple[list[Record], int, int])
 
 
 def shrink(monkeypatch):
@@ -63,14 +66,14 @@ class Driver:
 
     def read(self, stream=None, start=None, *, since_ms=None, backwards=False) -> list[Record]:
         found, anchor = [], None
-        records, start, last = self.ask(protocol.Read(stream, start, since_ms, backwards, 10**6, None), _PAGE)
+        records, start, last = self.ask(protocol.Read(stream, start, since_ms, backwards, 10**6, None), PAGE)
         while records:
             found += records
             if start == last + (-1 if backwards else 1):
                 break
             anchor = protocol.Anchor(found[-1].position, found[-1].history)
             limit = abs(last - start) + 1
-            records, start, _ = self.ask(protocol.Read(stream, start, None, backwards, limit, anchor), _PAGE)
+            records, start, _ = self.ask(protocol.Read(stream, start, None, backwards, limit, anchor), PAGE)
         return found
 
 

@@ -6,13 +6,10 @@ from datetime import timedelta
 import pytest
 from prometheus_client import generate_latest
 
-from replog.errors import ConfigError, UpgradePending
-from replog.events import ConsumerInfo, EventLog, EventLogService, pools
-from replog.testing.shell import VirtualCluster
+from replog.errors import ConfigError
+from replog.events import ConsumerInfo, pools
 from tests.unit.events.test_client import event_log, now, virtual
 from tests.unit.events.test_job_queue import add_jobs, commit_all, worker
-
-pytestmark = pytest.mark.usefixtures("old_versions")
 
 
 @pytest.mark.parametrize("count", [1, 3])
@@ -65,15 +62,4 @@ async def test_a_consumer_that_is_not_shared_has_no_backoff_and_an_unknown_one_i
         assert (await log.retry_now("single"), [each async for each in log.in_backoff("single")]) == (0, [])
         for call in (log.retry_now("unknown"), anext(log.in_backoff("unknown"))):
             with pytest.raises(ConfigError, match="existing consumer"):
-                await call
-
-
-@virtual
-async def test_the_calls_name_the_upgrade_at_cluster_version_15():
-    async with (
-        VirtualCluster(EventLogService, count=1, node_options={"cluster_version_max": 15}) as cluster,
-        cluster.client() as client,
-    ):
-        for call in (EventLog(client).retry_now("c"), anext(EventLog(client).in_backoff("c"))):
-            with pytest.raises(UpgradePending, match=r"version 16.*0\.18"):
                 await call

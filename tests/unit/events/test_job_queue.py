@@ -10,15 +10,12 @@ import pytest
 from prometheus_client import generate_latest
 
 from replog import blocking
-from replog.errors import ConfigError, LeaseLost, RecordsRemoved, UpgradePending, VersionConflict
-from replog.events import EventLog, EventLogService, Record, pools, window
+from replog.errors import ConfigError, LeaseLost, RecordsRemoved, VersionConflict
+from replog.events import Record, pools, window
 from replog.events.claims import Claim, Claims
 from replog.events.worker import Worker
-from replog.testing.shell import VirtualCluster
 from tests.unit.events.support import embedded_node
 from tests.unit.events.test_client import data_of, event_log, now, virtual
-
-pytestmark = pytest.mark.usefixtures("old_versions")
 
 FILLER = [("other", bytes(5000))] * 9
 
@@ -676,30 +673,6 @@ async def test_a_short_retention_of_other_streams_does_not_overtake_those_who_wa
 
 
 # -- other clients and clusters --
-
-
-@virtual
-async def test_workers_run_at_cluster_version_14_and_the_new_calls_name_the_upgrade():
-    async with (
-        VirtualCluster(EventLogService, count=1, node_options={"cluster_version_max": 14}) as cluster,
-        cluster.client() as client,
-        worker(log := EventLog(client), max_attempts=2, max_in_flight=1) as consumer,
-    ):
-        await add_jobs(log, 2)
-        await consumer.commit(await anext(consumer))
-        record = await anext(consumer)
-
-        for call in (
-            consumer.retry(record),
-            consumer.working_on(record).__aenter__(),
-            log.redeliver_dead_letters("c"),
-            log.reset_consumer("c", keep_commits=True),
-        ):
-            with pytest.raises(UpgradePending, match="version 15"):
-                await call
-        assert [consumer.attempt(each) async for each in consumer] == [2]
-        assert await outcome(log) == (0, 1)
-        assert not cluster.nodes["n1"].status().application_failures
 
 
 def test_threads_retry_keep_their_claims_and_redeliver(tmp_path):

@@ -11,8 +11,6 @@ from replog.testing.shell import VirtualCluster
 from tests.unit.events.test_client import data_of, event_log, virtual
 from tests.unit.events.test_job_queue import add_jobs, commit_all, dead_letters, finish, worker
 
-pytestmark = pytest.mark.usefixtures("old_versions")
-
 SOURCE = protocol.Source("c", None, "job")
 
 
@@ -210,7 +208,7 @@ def test_a_restart_does_not_change_which_former_holders_are_forgotten(make_drive
 
 @pytest.mark.parametrize(("in_tasks", "max_attempts"), [(False, None), (False, 1), (True, None)])
 @virtual
-async def test_slow_jobs_are_committed_before_cluster_version_16_too(in_tasks, max_attempts):
+async def test_a_job_that_outlasts_its_claim_is_committed_once(in_tasks, max_attempts):
     async def handle(consumer, record):
         await asyncio.sleep(3)
         await finish(consumer, record)
@@ -224,7 +222,7 @@ async def test_slow_jobs_are_committed_before_cluster_version_16_too(in_tasks, m
                     await job
 
     async with (
-        VirtualCluster(EventLogService, count=1, node_options={"cluster_version_max": 15}) as cluster,
+        VirtualCluster(EventLogService, count=1) as cluster,
         cluster.client() as client,
     ):
         await add_jobs(log := EventLog(client), 1)

@@ -3,23 +3,16 @@
 import asyncio
 
 import pytest
-from msgspec.msgpack import Decoder
 
-from replog.errors import ConfigError, UpgradePending
+from replog.errors import ConfigError
 from replog.events import (
     EventLog,
-    EventLogService,
     IdConflict,
     NewRecord,
     PositionUnknown,
     VersionConflict,
-    protocol,
-    service,
 )
-from replog.testing.shell import VirtualCluster
 from tests.unit.events.test_client import data_of, event_log, virtual
-
-pytestmark = pytest.mark.usefixtures("old_versions")
 
 NOISE = [("other", bytes(100))] * 300
 
@@ -127,23 +120,6 @@ async def test_readers_and_consumers_pass_a_gap():
                 await log.record_at(position)
         assert [each async for each in log.streams()] == [("a", 3)]
         assert (await log.record_at(await log.append("other", b""))).version == 601
-
-
-@virtual
-async def test_an_older_cluster_serves_reads_and_names_the_upgrade_for_the_rest(monkeypatch):
-    monkeypatch.setattr(service, "QUERIES", Decoder(protocol.Read | protocol.GetInfo))
-    async with (
-        VirtualCluster(EventLogService, count=1, node_options={"cluster_version_max": 13}) as cluster,
-        cluster.client() as client,
-    ):
-        log = EventLog(client)
-        await log.append_batch([NewRecord("a", b"1")])
-
-        assert await data_of(log.read()) == await data_of(log.subscribe("a", idle_timeout=1)) == [b"1"]
-        assert (await log.info()).last_position == 1
-        for call in (log.append("a", b"", id="1"), log.delete_stream("a"), anext(log.read(prefix="a"))):
-            with pytest.raises(UpgradePending, match="version 14"):
-                await call
 
 
 @virtual
