@@ -8,7 +8,6 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from replog.client.object_access import ObjectAccess
-from replog.cluster_version import VERSION_4
 from replog.service import Service
 from replog.service.check import wrong_service
 from replog.service.hosted_objects import HostedObjects
@@ -47,9 +46,6 @@ class EmbeddedAccess(ObjectAccess):
         if self._replog_objects is None:
             raise wrong_service(MachineKind.OBJECTS, self._replog_machine_kinds())
         return self._replog_objects
-
-    def _makes_exact_calls(self) -> bool:
-        return (objects := self._replog_objects) is not None and objects.machine.cluster_version >= VERSION_4
 
     def _in_older_words(self, call: bytes) -> bytes | None:
         return self._replog_objects.machine.in_older_words(call) if self._replog_objects is not None else None

@@ -5,19 +5,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from math import inf
 from typing import Any, Final, NoReturn, ParamSpec, TypeVar, get_args
 
 from msgspec.msgpack import decode
 
 from replog.config import check_choice
-from replog.errors import CommandFailed, QueryFailed, UnknownCall, UpgradePending
+from replog.errors import CommandFailed, QueryFailed
 from replog.objects.binding import method_of
-from replog.objects.calls import EXACT, ObjectMethod
+from replog.objects.calls import ObjectMethod
 from replog.objects.evolution.versions import VERSIONS_QUERY, Versions
-from replog.objects.exceptions import exception_of, understood_exact
+from replog.objects.exceptions import exception_of
 from replog.objects.execution.foreign_commands import NOT_ANNOUNCED, UPGRADE_PENDING
-from replog.objects.moments import NEEDS_CLOCK
 from replog.objects.results import decode_with_gaps
 from replog.service.check import ExpectedService
 from replog.service.leases.renewals import is_renewing, renewing
@@ -29,12 +27,6 @@ from replog.validation.arguments import WrongArgument, check_seconds, check_time
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
 _ANNOUNCE_PAUSE_SECONDS: Final = 0.02
-_NOT_APPLIED: Final = (UPGRADE_PENDING, UnknownCall.__name__)
-_PLAIN_SECONDS: Final = 1.0
-"""How long a caller makes plain calls after the cluster has rejected an exact one."""
-_VERSION_ATTEMPTS: Final = 10
-_VERSION_PAUSE_SECONDS: Final = 0.2
-"""A call that needs a later cluster version waits a little: a new cluster is about to reach it."""
 
 SERVICE: Final = ExpectedService(
     kind=MachineKind.OBJECTS, probe=VERSIONS_QUERY, is_answer=lambda response: decode(response, type=Versions).admitted
@@ -70,33 +62,19 @@ class Caller:
         access, payload, timeout = self._access, known.encode_exact(*args, **kwargs), self._timeout
         if not access._objects_ready:
             timeout = await access._replog_prepare_call(timeout)
-        is_exact, is_new, attempts = True, True, 0
-        if not access._makes_exact_calls() and known.has_plain_form(payload):
-            payload, is_exact = known.encode(*args, **kwargs), False
+        is_new = True
         while True:
             try:
                 data = await access.propose(payload, timeout=timeout)
             except CommandFailed as failure:
                 if failure.kind == NOT_ANNOUNCED:
                     await asyncio.sleep(_ANNOUNCE_PAUSE_SECONDS)
-                elif failure.kind == UPGRADE_PENDING and failure.detail.startswith(NEEDS_CLOCK):
-                    if (attempts := attempts + 1) >= _VERSION_ATTEMPTS:
-                        raise UpgradePending(NEEDS_CLOCK) from failure
-                    await self._await_version()
-                elif is_exact and failure.kind in _NOT_APPLIED and not understood_exact(failure):  # below version 4
-                    access._plain_until = asyncio.get_running_loop().time() + _PLAIN_SECONDS
-                    if known.has_plain_form(payload):
-                        payload, is_exact = known.encode(*args, **kwargs), False
-                    elif (attempts := attempts + 1) < _VERSION_ATTEMPTS:
-                        await self._await_version()
-                    else:
-                        raise _needs_version_4(known) from failure
                 elif failure.kind == UPGRADE_PENDING and is_new:
                     if (older := await access._replog_older_call(payload, self._timeout)) is None:
-                        _raise(failure, known, is_exact=is_exact)
+                        _raise(failure, known)
                     payload, is_new = older, False
                 else:
-                    _raise(failure, known, is_exact=is_exact)
+                    _raise(failure, known)
             else:
                 result: _R = await self._decode(known, data)
                 return result
@@ -106,9 +84,6 @@ class Caller:
             return method.decode_result(data)
         query = partial(self._access.query, consistency=self._consistency, max_age=self._max_age, timeout=self._timeout)
         return await decode_with_gaps(method, data, self._access._replog_known_results, query)
-
-    async def _await_version(self) -> None:
-        await asyncio.sleep(min(_VERSION_PAUSE_SECONDS, (self._timeout or inf) / _VERSION_ATTEMPTS))
 
     async def read(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
         """See `ObjectAccess.read`."""
@@ -134,41 +109,25 @@ class Caller:
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
     ) -> _R:
-        """Send an exact query. If the node runs an earlier release, send a plain one."""
         request, timeout = method.encode_exact(*args, **kwargs), self._timeout
         if not self._access._objects_ready:
             timeout = await self._access._replog_prepare_call(timeout, reads=True)
         try:
             return await send(request, timeout=timeout)
         except QueryFailed as failure:
-            # Only an earlier release quotes the name with its suffix.
-            if failure.kind != UnknownCall.__name__ or f"{method.tag}{EXACT}" not in failure.detail:
-                _raise(failure, method, is_exact=True)
-            if not method.has_plain_form(request):
-                raise _needs_version_4(method) from failure
-        try:
-            return await send(method.encode(*args, **kwargs), timeout=timeout)
-        except QueryFailed as failure:
-            _raise(failure, method, is_exact=False)
+            _raise(failure, method)
 
 
-def _raise(failure: CommandFailed | QueryFailed, method: ObjectMethod, *, is_exact: bool) -> NoReturn:
+def _raise(failure: CommandFailed | QueryFailed, method: ObjectMethod) -> NoReturn:
     """Raise the exception of `method`. After a local query, that is the original one."""
     original = failure.__cause__ if isinstance(failure, QueryFailed) else None
     is_original = isinstance(original, Exception) and type(original).__name__ == failure.kind
     if original is not None and is_original and not isinstance(original, StopIteration | StopAsyncIteration):
         raise original from original.__cause__
-    error = exception_of(failure, method.scope, is_exact=is_exact)
+    error = exception_of(failure, method.scope, is_exact=True)
     if error is failure:
         raise failure
     raise error from failure
-
-
-def _needs_version_4(method: ObjectMethod) -> UpgradePending:
-    return UpgradePending(
-        f"an argument of {method.name}, such as a time with a time zone or a tuple for `Any`, would not arrive"
-        " unchanged before cluster version 4; upgrade and start all members"
-    )
 
 
 def query_of(method: object) -> ObjectMethod:

@@ -234,13 +234,6 @@ class ObjectMethod:
         values = [codec.decode(each) for codec, each in zip(codecs, arguments, strict=True)]
         return (self.exact_arguments if exact else self.arguments)(*values)
 
-    def has_plain_form(self, payload: bytes) -> bool:
-        """Whether a plain call delivers the arguments of the exact call `payload`.
-
-        The one difference that it may make is to deliver an `int` for a `float` as the equal float.
-        """
-        return not self.is_native or set(tags.tag_names(tags.parse(payload))) <= {"int"}
-
     def encode(self, *args: Any, **kwargs: Any) -> bytes:
         """Encode a plain call. Raises `TypeError` for arguments that a node would reject."""
         values = self._bind(args, kwargs)

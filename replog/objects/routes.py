@@ -162,8 +162,5 @@ class _Sender(Requests):
         # The shorter timeout reports that nothing was sent, where the request's own could not tell.
         await self._node._before_objects(timeout and timeout / 2, reads=reads)
 
-    def _makes_exact_calls(self) -> bool:
-        return self._node._makes_exact_calls()
-
     def _in_older_words(self, call: bytes) -> bytes | None:
         return self._node._in_older_words(call)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from functools import cached_property
@@ -78,14 +77,6 @@ class Requests(ABC):
     def _replog_history_id(self) -> str:
         """The id of the cluster's history, as in `NodeStatus`; empty if it is unknown."""
         return ""
-
-    _plain_until = 0.0
-
-    def _makes_exact_calls(self) -> bool:
-        """False if the cluster version is known to be below 4."""
-        if self._plain_until and asyncio.get_running_loop().time() >= self._plain_until:
-            self._plain_until = 0.0
-        return not self._plain_until
 
     def _in_older_words(self, call: bytes) -> bytes | None:  # noqa: ARG002 - a client does not know the others' versions
         """Re-encode `call` for members that are not upgraded yet; None if that is impossible."""

@@ -15,6 +15,7 @@ import replog
 from replog.client.cluster_report import report_of
 from replog.errors import IncompatibleSchema, Unavailable, UnknownCall, UpgradePending
 from replog.objects import Counter, Queue
+from replog.objects.binding import method_of
 from replog.testing.shell import run
 from tests.support.sweeps import sweep
 from tests.unit.objects.releases import (
@@ -296,7 +297,8 @@ async def test_arguments_are_matched_by_name_also_in_calls_from_before_the_names
         "replog.objects.evolution.announcements.agreed_parameters", lambda _: {}
     )  # as in earlier releases
     async with Fleet(named_as("Jobs", Jobs), count=1, cluster_version_max=3) as fleet:
-        await fleet.nodes["n1"].call(Jobs().add, "backup", "ann")
+        await fleet.nodes["n1"]._before_objects()
+        await fleet.nodes["n1"].propose(method_of(Jobs().add).encode("backup", "ann"))  # a plain call
         with pytest.raises(IncompatibleSchema, match=r"could be misassigned.*keyword-only"):
             await fleet.deploy(named_as("Jobs", QueuedJobs))
         del fleet._node_options["cluster_version_max"]
@@ -323,15 +325,14 @@ async def test_a_late_member_matches_by_name_the_calls_from_before_the_cluster_w
     await fleet.stop()
 
 
-@pytest.mark.parametrize("version", [3, 4])
 @virtual
-async def test_a_new_cluster_of_mixed_versions_can_use_a_command_that_gained_a_parameter(version):
+async def test_a_new_cluster_of_mixed_versions_can_use_a_command_that_gained_a_parameter():
     class NotedJobs(Jobs):
         @replog.command
         def add(self, name: str, owner: str = "", note: int = 0) -> None:
             super().add(name, owner)
 
-    fleet = Fleet(Jobs, count=2, cluster_version_max=version)
+    fleet = Fleet(Jobs, count=2)
     fleet.releases["n2"] = named_as("Jobs", NotedJobs)
     async with fleet:
         for node in fleet.nodes.values():

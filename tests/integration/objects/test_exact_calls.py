@@ -24,7 +24,7 @@ from hypothesis import strategies as st
 import replog
 import replog.testing
 from replog.cluster_version import VERSION_3, VERSION_4
-from replog.errors import CommandFailed, UpgradePending
+from replog.errors import CommandFailed
 from replog.objects import Dict, Set
 from replog.objects.binding import method_of
 from replog.objects.exceptions import exception_of, with_details
@@ -142,18 +142,28 @@ class WithoutThirdNode(VirtualCluster):
 
 
 @pytest.mark.long
-def test_until_cluster_version_4_calls_keep_their_rules_and_a_time_zone_is_refused():
+@pytest.mark.usefixtures("old_versions")
+def test_a_plain_call_from_before_cluster_version_4_keeps_its_rules_in_a_replay():
+    values = Dict[str, Any]()
+
+    async def main():
+        cluster = VirtualCluster(Dict[str, Any], count=1, node_options={"cluster_version_max": 3})
+        async with cluster:
+            await asyncio.sleep(5)
+            await cluster.nodes["n1"].propose(method_of(values.set).encode("pair", (1, 2)))
+        del cluster._node_options["cluster_version_max"]
+        async with cluster:
+            assert await cluster.nodes["n1"].read(values.get, "pair") == [1, 2]
+
+    run(main(), seed=1)
+
+
+@pytest.mark.long
+def test_calls_are_exact_although_a_member_has_never_been_up():
     values = Dict[str, Any]()
 
     async def main():
         async with WithoutThirdNode(Dict[str, Any]) as cluster, cluster.client() as client:
-            for caller in (client, cluster.nodes["n1"]):
-                await caller.call(values.set, "pair", (1, 2))
-                assert await caller.read(values.get, "pair") == [1, 2]
-                with pytest.raises(UpgradePending, match="cluster version 4"):
-                    await caller.call(values.set, "at", TOKYO)
-            await cluster.start("n3")
-            await asyncio.sleep(5)
             for caller in (client, cluster.nodes["n1"]):
                 await caller.call(values.set, "pair", (1, TOKYO))
                 assert exact(await caller.call(values.pop, "pair")) == exact((1, TOKYO))

@@ -74,13 +74,6 @@ def test_an_argument_of_another_type_is_refused_with_its_place_and_the_remedy(hi
         method_of(holder(hint)().put).encode_exact(given)
 
 
-@pytest.mark.parametrize(("hint", "given"), [(Any, (1,)), (Sequence[int], (1,)), (Any, b"a"), (datetime, TOKYO)])
-def test_a_plain_call_is_no_substitute_for_one_whose_argument_it_would_change(hint, given):
-    put = method_of(holder(hint)().put)
-
-    assert put.has_plain_form(put.encode_exact(given)) == (type(given) is bytes)
-
-
 @pytest.mark.parametrize(("hint", "given"), [(Sequence[int], (1,)), (Any, (1,)), (float, 1)])
 def test_an_argument_that_has_its_declared_type_is_not_converted(hint, given):
     machine = at_version(VERSION_5, held := holder(hint)())
