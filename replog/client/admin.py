@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, Final, Self, cast
 
 from google.protobuf.message import DecodeError, Message
 
-from replog.client.old_status import completed
 from replog.config import MIB, check_address
 from replog.errors import (
     MalformedMessage,
@@ -123,7 +122,7 @@ class AdminClient:
                 f"{self.address}: status format {found!r:.20} is newer than this release supports "
                 f"(up to {methods.STATUS_FORMAT}); upgrade replog"
             )
-        return completed(status)
+        return status
 
     async def health(self) -> tuple[bool, bool, str]:
         """Return `(live, ready, reason)`. `reason` explains why the node is not ready."""

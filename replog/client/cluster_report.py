@@ -12,11 +12,10 @@ from datetime import timedelta
 from statistics import mode
 from typing import Any, Final
 
-from replog.client.old_status import completed
 from replog.cluster_version import VERSION_9
 from replog.config import MIB, VOTERS_MAX
 from replog.raft.quorum import failures_tolerated
-from replog.security.description import WARNING_DAYS, remaining
+from replog.security.description import remaining
 from replog.service.query_deadline import A_QUERY
 from replog.statemachine.kinds import are_alike
 
@@ -129,9 +128,19 @@ class ClusterReport:
         return asdict(self)
 
 
+def _unless_outdated(status: Status) -> Status | str:
+    """The status of a release before 0.18.0 lacks fields, so it counts as no answer."""
+    release = status.get("replog_version", "0.1.0")
+    if tuple(map(int, release.split(".")[:2])) >= (0, 18):
+        return status
+    return f"it runs replog {release}; use that release's command, or stop all nodes and upgrade them"
+
+
 def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:
     """Merge statuses, keyed by address. A string is the error of a node that did not respond."""
-    statuses = {address: each if isinstance(each, str) else completed(each) for address, each in statuses.items()}
+    statuses = {
+        address: each if isinstance(each, str) else _unless_outdated(each) for address, each in statuses.items()
+    }
     best = newest(statuses.values())
     silent = {address: why for address, why in statuses.items() if isinstance(why, str)}
     if best is None:
@@ -409,8 +418,7 @@ def restore_advice(best: Status, node: str) -> str:
 
 def _expiry_notes(status: Status) -> list[str]:
     left = timedelta(seconds=status["certificate_seconds_left"])
-    # Earlier releases report only the time.
-    expiring = status.get("certificate_expiring", "certificate" if left.days < WARNING_DAYS else "")
+    expiring = status["certificate_expiring"]
     verb = "expires" if left > timedelta() else "expired"
     advice = "rotate it (`replog cert rotate`)" if expiring == "CA" else "renew it (`replog cert renew`)"
     return [f"{status['node_id']}: its {expiring} {verb} {remaining(left)}: {advice}"] if expiring else []

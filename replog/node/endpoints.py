@@ -140,7 +140,6 @@ class Endpoints:
         )
         self._repair_log = repair_log
         self.certificates, self._audit = certificates, audit = host.certificates, host.audit
-        audit.follow_version(lambda: replica.application.cluster_version)
         self.transport, self.ticker = host.connect(self.identity)
         if services is not None:
             group.services.roles.add(services.for_admins)

@@ -27,7 +27,6 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Final, Literal
 
-from replog.cluster_version import VERSION_2, VERSION_14
 from replog.security.callers import ANONYMOUS, Principal
 from replog.text.loggers import LineQuota
 
@@ -97,13 +96,8 @@ class AuditLog:
     def __init__(self, node_id: str = "", clock: Callable[[], float] = time.monotonic) -> None:
         self.refusals = 0
         """Since the start."""
-        self.cluster_version: Callable[[], int] = lambda: VERSION_2
-        """Returns the version in force. The node sets this once it has opened its log."""
         self._node_id = node_id
         self._quota = LineQuota(clock)
-
-    def follow_version(self, cluster_version: Callable[[], int]) -> None:
-        self.cluster_version = cluster_version
 
     def session(self, address: str, caller: Principal) -> None:
         """Record an authenticated connection."""
@@ -121,9 +115,9 @@ class AuditLog:
 
     @contextmanager
     def serving(self, address: str, caller: Principal) -> Iterator[None]:
-        """Name `caller` to the leader in whatever this block forwards, from cluster version 14."""
+        """Name `caller` to the leader in whatever this block forwards."""
         claim = {**_origin(address, caller), "forwarded_by": self._node_id}
-        token = on_behalf_of.set(json.dumps(claim) if self.cluster_version() >= VERSION_14 else "")
+        token = on_behalf_of.set(json.dumps(claim))
         try:
             yield
         finally:

@@ -3,13 +3,11 @@
 import json
 import re
 import zlib
-from pathlib import Path
 
 import pytest
 
 from replog import ClusterConfig, EntryKind, Node, NodeConfig, ReplogError, wal
 from replog.client.admin import AdminClient
-from replog.client.cluster_report import report_of
 from replog.cluster_version import NEWEST_VERSION
 from replog.errors import FormatUnknown, MalformedMessage, SnapshotCorrupt
 from replog.kv.commands import encode_put
@@ -165,7 +163,7 @@ def test_a_peer_that_speaks_only_newer_versions_is_refused_by_name():
 
     refused = identity.validate_hello(raft_pb2.Hello(source="b", version=NEWER, oldest_version=NEWER))
 
-    assert re.match(r"version: found '99', expected '1 to \d'; .*upgrade", describe(refused))
+    assert re.match(r"version: found '99', expected '\d'; .*upgrade", describe(refused))
 
 
 async def test_a_newer_status_is_refused_by_name(tmp_path, monkeypatch):
@@ -182,11 +180,3 @@ async def test_an_unknown_key_value_command_is_refused_with_the_version(tmp_path
             assert f"newer than cluster version {NEWEST_VERSION}, upgrade" in result.message
 
 
-@pytest.mark.parametrize("version", [1, 2])
-def test_the_status_of_an_earlier_release_makes_a_report(version):
-    status = json.loads((Path(__file__).parent.parent / f"data/compat/status-{version}.json").read_text())
-
-    report = report_of({"n1:7000": status})
-
-    assert (report.leader, report.cluster_version, report.notes) == ("n1", version, ())
-    assert report.as_json()["nodes"][0]["applied_index"] == status["applied_index"]

@@ -11,8 +11,7 @@ import asyncio
 from hashlib import blake2b
 from typing import Final
 
-from replog.cluster_version import VERSION_14
-from replog.errors import CommandFailed, OutcomeUnknown, SessionExpired, UpgradePending
+from replog.errors import CommandFailed, OutcomeUnknown, SessionExpired
 from replog.net.http1 import HttpRequest
 from replog.node.group import Group
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, KEY_REUSED, KEYED_NUMBER_MIN
@@ -20,8 +19,6 @@ from replog.service.http import HttpError, wrong_argument
 from replog.types import Numbers, Refusal
 
 KEY_CHARACTERS_MAX: Final = 255
-_VERSION_ATTEMPTS: Final = 20
-_PAUSE_SECONDS: Final = 0.1
 
 
 def numbers_for(request: HttpRequest, content: bytes, position: int = 0) -> Numbers | None:
@@ -50,7 +47,6 @@ def _spread(data: bytes, least: int) -> int:
 
 async def propose_once(group: Group, command: bytes, numbers: Numbers) -> bytes:
     """Like `Node.propose`, but return the first result if `numbers` were used before."""
-    await _until_supported(group)
     drawn = group.cluster_time()
     while True:
         try:
@@ -70,16 +66,3 @@ async def propose_once(group: Group, command: bytes, numbers: Numbers) -> bytes:
     if result.kind == OutcomeUnknown.__name__:
         raise HttpError(410, "ResultNotKept", "the call with this key has run, and its result is no longer kept")
     raise CommandFailed(result.kind, result.message)
-
-
-async def _until_supported(group: Group) -> None:
-    """Wait a little for cluster version 14, which a new cluster is about to reach."""
-    application = group.running().replica.application
-    for _ in range(_VERSION_ATTEMPTS):
-        if application.cluster_version >= VERSION_14:
-            return
-        await group.reads.read_barrier()
-        await asyncio.sleep(_PAUSE_SECONDS)
-    raise UpgradePending(
-        "an Idempotency-Key needs cluster version 14; upgrade replog on all members, or raise cluster_version_max"
-    )

@@ -89,7 +89,7 @@ class ReadJobs:
     def start(self, connection: bytes, query: protocol.Read) -> Job:
         job, path = Job(None, changes=self._flushes.changes, origin=Origin(connection)), self._worker.file.path
         job.origin.note(query)
-        job.limit = self._worker.limit_for(query)
+        job.limit = self._worker.read_limit
         job.may_stream = query.streams and self._worker.cluster_version >= VERSION_14
         if query.snapshot:
             job.snapshot = self.snapshots.use(connection, query.snapshot)

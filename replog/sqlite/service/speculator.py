@@ -48,7 +48,7 @@ class Speculator:
 
     def start(self, connection: bytes, query: protocol.Speculate) -> Job | SQLReply:
         worker = self._worker
-        limit, version = worker.limit_for(query), worker.cluster_version
+        limit, version = worker.read_limit, worker.cluster_version
         failure: Exception | None = None
         try:
             if len(query.steps) <= 1 and (reply := self._inline.run(self._run_inline, connection, query)):

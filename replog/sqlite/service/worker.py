@@ -9,13 +9,12 @@ from functools import partial
 from typing import Any, NoReturn, TypeVar
 
 from replog.errors import LocalFailure
-from replog.sqlite import protocol
 from replog.sqlite.budget import Budget
 from replog.sqlite.engine import Engine
 from replog.sqlite.machine import SQLiteStateMachine
 from replog.sqlite.protocol import SQLReply
 from replog.sqlite.service.jobs import encoded
-from replog.sqlite.service.read_limits import ReadLimit, limit_for
+from replog.sqlite.service.read_limits import NO_LIMIT, ReadLimit
 from replog.system.interrupts import reraise_if_interrupt
 
 _T = TypeVar("_T")
@@ -37,8 +36,9 @@ class Worker:
         """Whether the thread has commands whose results the node has not taken yet."""
         return self._machine._batch is not None
 
-    def limit_for(self, query: protocol.Read | protocol.Speculate) -> ReadLimit:
-        return limit_for(query, self._read_seconds_max, self._machine.query_seconds_max)
+    @property
+    def read_limit(self) -> ReadLimit:
+        return ReadLimit(self._read_seconds_max, "sql_read_seconds_max") if self._read_seconds_max else NO_LIMIT
 
     def submit(self, work: Callable[..., SQLReply | None], *arguments: Any) -> Future[bytes | None]:
         """Queue work for the thread. Unlike the node's own, it does not end the speculation."""

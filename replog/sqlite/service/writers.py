@@ -241,6 +241,5 @@ def _in_place_of(command: bytes) -> bytes:
 
 
 def _resumes(query: protocol.Speculate) -> bool:
-    """Whether its transaction has already had the lock. Drivers before 0.16.0 do not say so."""
-    has_written = any(step.digest and step.kind is protocol.StepKind.WRITE for step in query.steps)
-    return query.resumes or bool(query.after) or has_written
+    """Whether its transaction has already had the lock."""
+    return query.resumes or bool(query.after)

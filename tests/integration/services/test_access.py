@@ -12,17 +12,19 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from replog import ReplogClient
+from replog import ReplogClient, history
 from replog.client import AdminClient
 from replog.client.admin import add_voter, remove
+from replog.cluster_version import NEWEST_VERSION
 from replog.config import CertificateFiles
 from replog.errors import PeerRefused, PermissionDenied, ReplogError
 from replog.net.certificates import Certificates
 from replog.net.dial import ConnectFailed
 from replog.net.streams import StreamBroken
 from replog.node.node import Node
+from replog.replica.claims import Claim
 from replog.rpc import raft_pb2 as pb
-from replog.rpc.methods import CLIENT_PROTOCOL, CLOCK_PROTOCOL, PEER_PROTOCOL
+from replog.rpc.methods import CLIENT_PROTOCOL, CLOCK_PROTOCOL, PEER_PROTOCOL, PROTOCOL_VERSION
 from replog.security.identity import ClientRole
 from tests.integration.cluster_of_nodes import nodes
 from tests.integration.door import frames_to
@@ -51,12 +53,13 @@ async def unharmed(authority: Authority) -> AsyncIterator[Node]:
 async def sent_as_peer(node: Node, files: CertificateFiles | None, source: str) -> str:
     """Raft's worst messages, from who shows `files` and says that it is `source`: the answer."""
     hello = pb.Hello(
-        version=1,
+        version=PROTOCOL_VERSION,
         cluster_id=node.cluster.cluster_id,
         fingerprint=node.cluster.fingerprint(),
         source=source,
         target="n1",
         incarnation=1,
+        claim=history.encode(Claim(node=source, incarnation=1, version_max=NEWEST_VERSION)),
     )
     worst = pb.Message(term=2**63 - 1, heartbeat=pb.Heartbeat(committed_index=2**62))
     chunk = pb.SnapshotChunk(meta=pb.SnapshotMeta(index=2**62, term=1), done=True)

@@ -22,6 +22,7 @@ from replog.rpc import client_pb2 as cpb
 from replog.rpc import methods
 from replog.rpc import raft_pb2 as rpb
 from replog.rpc.channel import channel_options
+from replog.rpc.methods import PROTOCOL_VERSION
 from replog.testing import virtual_time
 from tests.integration.door import RawFrames
 from tests.integration.served_node import ENTRY_BYTES_MAX, ServedNode, served, until
@@ -62,7 +63,7 @@ async def end_of(call: Any) -> tuple[str, str]:
 
 def hello(**fields: Any) -> bytes:
     values = {
-        "version": 1,
+        "version": PROTOCOL_VERSION,
         "cluster_id": "test",
         "fingerprint": CLUSTER.fingerprint(),
         "source": "a",
@@ -79,7 +80,7 @@ def requests(*items: cpb.Request) -> bytes:
     return cpb.Requests(requests=items).SerializeToString()
 
 
-HELLO = cpb.Request(id=0, hello=cpb.Hello(version=1))
+HELLO = cpb.Request(id=0, hello=cpb.Hello(version=PROTOCOL_VERSION))
 
 
 @pytest.mark.parametrize(
@@ -89,8 +90,9 @@ HELLO = cpb.Request(id=0, hello=cpb.Hello(version=1))
         (b"", "first request of a session must be a hello"),
         (requests(cpb.Request(id=1, barrier=cpb.Barrier())), "first request of a session must be a hello"),
         (requests(cpb.Request(id=1, hello=cpb.Hello(version=7))), "found 7"),
+        (requests(cpb.Request(id=1, hello=cpb.Hello(version=1))), "upgrade replog on the client"),
         (
-            requests(cpb.Request(id=1, hello=cpb.Hello(version=1, cluster_id="other"))),
+            requests(cpb.Request(id=1, hello=cpb.Hello(version=PROTOCOL_VERSION, cluster_id="other"))),
             "found 'other', this node belongs to cluster 'test'",
         ),
         (requests(HELLO, HELLO), "second hello"),

@@ -17,17 +17,10 @@ from replog.node.code_version import identify_code
 from replog.server.config_file import load
 from replog.server.process import configured_machine
 from replog.sqlite import SQLService, dbapi
-from replog.sqlite.service import read_limits
 from tests.integration.sql.conftest import ENDLESS, column, sql_node, states, wait_until
 
 pytestmark = pytest.mark.long
 with_and_without_lock = pytest.mark.parametrize("has_lock", [True, False], ids=["under the lock", "alone"])
-
-
-def imitate_old_driver(connection):
-    """The node recognizes a driver before 0.16.0 by queries that do not describe their caller."""
-    connection._open().renewal.describe_caller = lambda: ""
-    connection.statement_timeout = None
 
 
 def set_read_limit(node, seconds):
@@ -42,20 +35,6 @@ def read_endlessly(connection, has_lock, cause):
             connection.execute("INSERT INTO other VALUES (1)")
         with pytest.raises(sqlite3.OperationalError, match=cause):
             connection.execute(ENDLESS)
-
-
-@with_and_without_lock
-def test_a_driver_without_timeouts_keeps_its_limits(has_lock, auto, connect, monkeypatch):
-    monkeypatch.setattr(SQLService, "query_seconds_max", 0.1)  # an old driver's limit under the lock
-    monkeypatch.setattr(read_limits, "_OLD_DRIVER_SECONDS_MAX", 0.1)  # and its limit without the lock
-    old, new = connect(), connect()
-    imitate_old_driver(old)
-    new.statement_timeout = 1  # longer than those limits, which must not apply to a new driver
-
-    read_endlessly(old, has_lock, "ran longer than 0.1 s")
-    read_endlessly(new, has_lock, "exceeded statement_timeout")
-
-    assert column(auto, "SELECT v FROM other") == ([1, 1] if has_lock else [])
 
 
 @with_and_without_lock

@@ -107,10 +107,9 @@ def test_a_warning_of_several_nodes_is_shown_once_with_its_command_on_one_line()
 
 
 def test_different_versions_are_shown_by_node():
-    found = answers(replace(LEADER, replog_version="0.8.1"), status("n2"))
-    del found["10.0.0.2:7000"]["replog_version"]
+    found = answers(replace(LEADER, replog_version="0.19.1"), status("n2", replog_version="0.18.0"))
 
-    assert "replog 0.8.1 on n1, 0.1.0 on n2\n" in shown(found)
+    assert "replog 0.19.1 on n1, 0.18.0 on n2\n" in shown(found)
 
 
 def test_a_diverged_node_is_named() -> None:
@@ -451,27 +450,13 @@ def test_a_certificate_that_ends_soon_is_named_and_one_that_does_not_is_not() ->
     )
 
 
-@pytest.mark.parametrize(("days", "is_noted"), [(13, True), (14, False)])
-def test_the_expiry_of_an_earlier_releases_certificate_is_noted_by_its_time(days, is_noted):
-    old = json.loads(replace(LEADER, certificate_seconds_left=days * 86_400).to_json())
-    del old["certificate_expiring"]
-    assert any("its certificate expires" in note for note in report_of({"10.0.0.1:7000": old}).notes) == is_noted
 
 
-FIELDS_OF_FORMAT_1 = (
-    *("node_id", "cluster_id", "role", "term", "leader", "leader_address", "committed_index", "applied_index"),
-    *("persisted_index", "first_index", "last_index", "snapshot_index", "log_bytes", "incarnation", "membership"),
-    *("membership_index", "peers", "transfer_target", "removed", "diverged_since", "divergences", "incarnations_seen"),
-    *("peer_errors", "failure", "fenced_by_epoch", "bootstrap_pending"),
-)
+@pytest.mark.parametrize("release", [{}, {"replog_version": "0.17.0"}])
+def test_a_release_before_0_18_is_named_with_the_way_to_upgrade(release: dict[str, str]) -> None:
+    notes = report_of({"10.0.0.1:7000": {"node_id": "n1", **release}}).notes
 
-
-@pytest.mark.parametrize("later", [(), ("cluster_version", "cluster_version_max")])
-def test_a_report_needs_no_field_that_an_earlier_release_lacks(later: tuple[str, ...]) -> None:
-    found = answers(LEADER, status("n2"), status("n3"))
-    old = {address: {name: each[name] for name in (*FIELDS_OF_FORMAT_1, *later)} for address, each in found.items()}
-
-    assert "n1 leads" in shown(old)
+    assert "use that release's command, or stop all nodes and upgrade them" in notes[0]
 
 
 def test_code_versions_are_listed_and_a_rollout_is_described_once() -> None:

@@ -114,7 +114,8 @@ class LocalNode:
                     case DiskWork(work):
                         work()
                     case RestoreState(meta):
-                        self.replica.application.loader.restore(meta.index, self.storage.open_snapshot(meta))
+                        body, loader = self.storage.open_snapshot(meta), self.replica.application.loader
+                        loader.restore(meta.index, body, cluster_version=meta.cluster_version)
                     case TakeSnapshot(meta, writer):
                         if self.snapshot_error is not None:
                             self.inputs.snapshots_done.append((meta, self.snapshot_error))

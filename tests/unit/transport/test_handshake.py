@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from replog.cluster_version import NEWEST_VERSION
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import MalformedMessage, PeerRefused
 from replog.replica.admission.table import FieldMismatch
@@ -38,7 +39,7 @@ def cluster() -> LocalCluster:
         node.start()
     made["n1"].replica.admission.directories.seen |= {"n2": 2, "n3": 3}
     for name in ("n2", "n3"):
-        made["n1"].replica.announcer.version_seen(name, 5)
+        made["n1"].replica.announcer.version_seen(name, NEWEST_VERSION)
     made.elect()
     made.tick(8)
     assert all(node.disk.history.history for node in made.nodes.values())
@@ -60,14 +61,28 @@ def earlier_release(node: LocalNode, **fields) -> FakeHandshake:
     return FakeHandshake(node_id=node.name, fingerprint=node.cluster.fingerprint(), **defaults | fields)
 
 
-def test_members_accept_each_other_also_across_releases(cluster):
-    old = earlier_release(cluster["n3"])
-    old._identity = lambda: (
-        FakeHandshake._identity(old) | {"promises": pb.Promises(term=1, last_index=cluster["n3"].disk.last_index)}
-    )
-    for other in (side(cluster["n2"]), old):
-        assert dial(other, side(cluster["n1"])) is None
-        assert dial(side(cluster["n1"]), other) is None
+def test_members_accept_each_other(cluster):
+    assert dial(side(cluster["n2"]), side(cluster["n1"])) is None
+    assert dial(side(cluster["n1"]), side(cluster["n2"])) is None
+
+
+@pytest.mark.parametrize("has_data", [True, False])
+@pytest.mark.parametrize("protocol", [1, 3])
+def test_a_caller_without_a_claim_is_refused_and_shows_whether_the_cluster_exists(cluster, protocol, has_data):
+    new, hello = empty("n2", cluster["n1"].cluster), earlier_release(cluster["n1"]).hello("n2")
+    hello.version, hello.oldest_version, hello.joining = protocol, 0, not has_data
+
+    assert "stop all nodes and start them with the new release" in describe(side(new).validate_hello(hello))
+    assert new.replica.admission.identity.knows_cluster is has_data
+
+
+@pytest.mark.parametrize("has_data", [True, False])
+def test_an_answer_without_a_claim_is_refused_and_shows_whether_the_cluster_exists(cluster, has_data):
+    new, accepted = empty("n2", cluster["n1"].cluster), pb.Accepted(version=3, node="n1", joining=not has_data)
+
+    with pytest.raises(PeerRefused, match="stop all nodes and start them with the new release"):
+        side(new).validate_accepted(accepted, "n1")
+    assert new.replica.admission.identity.knows_cluster is has_data
 
 
 @pytest.mark.parametrize(
@@ -128,7 +143,9 @@ def test_an_empty_node_adopts_no_history_from_a_leader_that_refuses_it(cluster):
 def test_a_member_that_insists_on_its_list_gets_one_hello_without_it(cluster):
     caller = side(cluster["n2"])
     assert caller.hello("n1").members_fingerprint
-    caller.refused_by("n1", encode_refusal(FieldMismatch("initial_members.n3", "h:3", "(nothing)"), 1))
+    refused = encode_refusal(FieldMismatch("initial_members.n3", "h:3", "(nothing)"), 1)
+    refused.claim = side(cluster["n1"]).accepted("n2").claim
+    caller.refused_by("n1", refused)
     assert not (hello := caller.hello("n1")).members_fingerprint
     assert side(cluster["n1"]).validate_hello(hello) is None
     caller.validate_accepted(side(cluster["n1"]).accepted("n2"), "n1")

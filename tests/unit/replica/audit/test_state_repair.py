@@ -166,10 +166,9 @@ def test_a_donor_whose_snapshots_cannot_be_restored_is_replaced(monkeypatch: pyt
         return True
 
     def restore(machine: Register, source: BinaryIO) -> None:
+        Register.restore(machine, source)
         if senders[-1] == "n1":
             state.restoring.become_failed(ValueError("unknown format"))  # as the shell reports it
-        else:
-            Register.restore(machine, source)
 
     cluster.passes = record_sender
     monkeypatch.setattr(Forgetful, "restore", restore)
