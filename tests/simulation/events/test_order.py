@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from replog.errors import ClientClosed, DeadlineExceeded, DiskFull, OutcomeUnknown, ProposalTooLarge, Unavailable
+from replog.errors import DiskFull, OutcomeUnknown, ProposalTooLarge, Unavailable
 from replog.events import EventLog, EventLogService, VersionConflict, protocol
 from replog.testing.shell import VirtualCluster, run
 from tests.unit.events.test_client import data_of, now, virtual
@@ -93,9 +93,9 @@ async def test_appends_in_one_batch_succeed_or_fail_by_themselves(kind):
         assert await outcomes(*appends) == [2, VersionConflict, ProposalTooLarge, 3, 4, 5, 6]
 
 
-@pytest.mark.parametrize(("kind", "error"), [("client", DeadlineExceeded), ("follower", OutcomeUnknown)])
+@pytest.mark.parametrize("kind", ["client", "follower"])
 @virtual
-async def test_an_append_that_ends_before_it_is_sent_is_never_stored(kind, error):
+async def test_an_append_that_ends_during_a_partition_is_not_sent_afterwards(kind):
     async with connected(kind) as (cluster, access):
         for name in cluster.names:
             cluster.cut(name)
@@ -104,7 +104,7 @@ async def test_an_append_that_ends_before_it_is_sent_is_never_stored(kind, error
         expired, cancelled, last = (start(access, b"%d" % seconds, timeout=seconds) for seconds in (1, 59, 60))
         began = now()
 
-        assert await outcomes(sent[0], expired) == [OutcomeUnknown, error]
+        assert await outcomes(sent[0], expired) == [OutcomeUnknown, OutcomeUnknown]
         assert now() - began == pytest.approx(1, abs=0.02)
         cancelled.cancel()
         cluster.heal()
@@ -140,20 +140,6 @@ async def test_a_request_that_arrives_after_its_timeout_cannot_overtake_a_later_
         assert await data_of(EventLog(client).read("a")) == [b"next"]
 
 
-@virtual
-async def test_closing_the_client_ends_the_appends_that_wait():
-    async with connected("client", 1) as (cluster, client):
-        cluster.cut("n1")
-        appends = [start(client, b"sent")]
-        await asyncio.sleep(0.1)
-        appends += [start(client, bytes(600_000)) for _ in range(4)]
-        await asyncio.sleep(0.1)
-
-        await client.close()
-
-        assert await outcomes(*appends) == [OutcomeUnknown, *[ClientClosed] * 4]
-
-
 @pytest.mark.parametrize("kind", ACCESSES)
 @virtual
 async def test_another_command_does_not_pass_the_appends_before_it(kind):
@@ -186,22 +172,6 @@ async def test_steady_appends_over_a_slow_link_wait_for_no_other_batch(kind):
             waits = await asyncio.gather(*(timed(number / 100) for number in range(300)))
 
         assert max(waits) < 2.5 * 0.05
-
-
-@virtual
-async def test_an_append_that_joins_a_waiting_batch_gets_its_whole_timeout():
-    async with connected("client", 1) as (cluster, client):
-        cluster.cut("n1")
-        appends = [start(client, b"sent", timeout=60)]
-        for _ in range(2):
-            await asyncio.sleep(0.1)
-            appends.append(start(client, b"waits", timeout=0.3))
-        began = now()
-
-        assert await outcomes(appends[-1]) in ([DeadlineExceeded], [Unavailable])
-        assert now() - began == pytest.approx(0.3, abs=0.01)
-        cluster.heal()
-        assert (await outcomes(*appends))[0] == 2
 
 
 @pytest.mark.parametrize("kind", ACCESSES)

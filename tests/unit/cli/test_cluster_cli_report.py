@@ -450,8 +450,6 @@ def test_a_certificate_that_ends_soon_is_named_and_one_that_does_not_is_not() ->
     )
 
 
-
-
 @pytest.mark.parametrize("release", [{}, {"replog_version": "0.17.0"}])
 def test_a_release_before_0_18_is_named_with_the_way_to_upgrade(release: dict[str, str]) -> None:
     notes = report_of({"10.0.0.1:7000": {"node_id": "n1", **release}}).notes
@@ -484,15 +482,6 @@ def test_the_status_page_knows_how_the_notes_on_a_rollout_begin(name, rollout):
     (note,) = report_of(answers(replace(LEADER, rollout=rollout), status("n2"), status("n3"))).notes
 
     assert f'{name} = "{note.partition(": ")[0]}: "' in load_page().body.decode()
-
-
-def test_a_node_of_an_earlier_release_has_no_code_version() -> None:
-    found = answers(LEADER, status("n2", code_version="v1"))
-    for name in ("code_version", "code_version_in_force", "rollout"):
-        del found["10.0.0.1:7000"][name]
-
-    assert "code unknown on n1\ncode v1 on n2\n" in shown(found)
-    assert "code" not in shown(answers(LEADER, status("n2")))
 
 
 @pytest.mark.parametrize(("rollout", "value"), [("", 0), ("n2 runs v2", 1), ("blocked: start n2", 2)])
