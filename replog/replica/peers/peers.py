@@ -23,7 +23,7 @@ from replog.text.loggers import named_logger
 logger = named_logger("replog")
 
 _ABSENCE_MS: Final = 30_000
-"""After this long, the leader warns of a member that holds the cluster version back."""
+"""After this long, the leader warns of a member that is new or holds the cluster version back."""
 
 
 class Peers:
@@ -36,6 +36,7 @@ class Peers:
         self._core = context.core
         self._node_id = context.node_id
         self._absence_ticks = max(1, _ABSENCE_MS // context.cluster.tick_ms)
+        self._led_ticks = 0
         self._state = state
         self._journal = context.journal
         self.settings = PeerSettings(context)
@@ -78,18 +79,20 @@ class Peers:
             self._core.take_leases_on_demand()
         self.admission.directories.record()
         self.admission.routes.record()
-        if self._capabilities.required_version() < self._capabilities.supported_version():
+        self._led_ticks += 1
+        if not self._led_ticks % self._absence_ticks:
             self._warn_of_absent_members()
 
     def _warn_of_absent_members(self) -> None:
+        """This runs once in each period of absence, and so warns once of each member."""
+        version = self._capabilities.required_version()
         for node, member in self._core.membership.members.items():
-            if self._core.silent_ticks(node) == self._absence_ticks:
-                logger.warning(
-                    "%s: the cluster version stays at %d while %s is absent; start it, or run"
-                    " `replog member remove %s`%s",
-                    self._node_id,
-                    self._capabilities.required_version(),
-                    node,
-                    node,
-                    "" if member.incarnation else ". It has never connected, and can join only while there is a leader",
-                )
+            if self._core.silent_ticks(node) // self._absence_ticks != 1:
+                continue
+            remedy = f"start it, or run `replog member remove {node}`"
+            if version < self._capabilities.supported_version():
+                text = "%s: the cluster version stays at %d while %s is absent; %s"
+                logger.warning(text, self._node_id, version, node, remedy)
+            if not member.incarnation:
+                text = "%s: %s has never connected, and can join only while there is a leader; %s"
+                logger.warning(text, self._node_id, node, remedy)

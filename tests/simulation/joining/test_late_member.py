@@ -6,7 +6,7 @@ import asyncio
 import json
 
 from replog.client.cluster_report import report_of
-from replog.cluster_version import NEWEST_VERSION
+from replog.cluster_version import NEWEST_VERSION, VERSION_16
 from tests.simulation.disks.support import cluster_of, until, virtual, whole
 
 
@@ -19,9 +19,22 @@ async def test_the_leader_and_the_status_warn_of_it(caplog):
     statuses = {cluster.addresses[name]: json.loads(node.status().to_json()) for name, node in cluster.nodes.items()}
     notes = "\n".join(report_of(statuses).notes)
     assert "n3 has never connected, and can join only while there is a leader" in notes
-    assert "the cluster version stays at 2 without n3" in notes
-    (warning,) = (text for text in caplog.messages if "the cluster version stays at 2 while n3 is absent" in text)
-    assert "It has never connected" in warning
+    assert sum("n3 has never connected" in text for text in caplog.messages) == 1
+    assert "the cluster version stays" not in notes + caplog.text
+    await cluster.stop()
+
+
+@virtual
+async def test_they_warn_of_an_absent_member_that_holds_the_version_back(caplog):
+    async with cluster_of(cluster_version_max=VERSION_16) as cluster:
+        await cluster.nodes["n1"].propose(b"k=1")
+    del cluster._node_options["cluster_version_max"]
+    await cluster.start("n1", "n2")
+    await asyncio.sleep(100)
+
+    statuses = {cluster.addresses[name]: json.loads(node.status().to_json()) for name, node in cluster.nodes.items()}
+    assert "the cluster version stays at 16 without n3" in "\n".join(report_of(statuses).notes)
+    assert sum("the cluster version stays at 16 while n3 is absent" in text for text in caplog.messages) == 1
     await cluster.stop()
 
 

@@ -411,7 +411,7 @@ class World:
         if (found := self._last_write(name)) is None:
             raise NoEffect
         self._faults[name].add(fault)
-        # A cluster keeps its first version until all initial members have been up together.
+        # A node has the first version until it has logged the leader's raise.
         if hard_state.load(self.cluster.disks[name], "data").cluster_version < VERSION_4:
             self._faults[name].add("too early to repair")
         return found
