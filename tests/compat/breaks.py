@@ -25,6 +25,7 @@ _ONLY_FOR_OLD_PROGRAMS = (
     "replog.*(idempotent)",
     "replog.NodeConfig.__init__(_deprecated)",
     "replog.transport.PeerTransport.__init__(leader)",
+    "*replog.*.is_of_format_1",
     "extra cli",
     *(f"*replog.{owner}.{name}" for owner, names in _MEMBERS.items() for name in names.split()),
     *(f"json *.{name}" for name in ("founding", "shut_out_by_epoch")),
