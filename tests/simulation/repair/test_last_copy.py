@@ -3,12 +3,15 @@
 import asyncio
 import copy
 import itertools
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 
 from replog.config import NodeConfig
+from replog.replica.admission.leaders import LeaderVerifier
+from replog.replica.admission.own_claims import OwnClaims
 from replog.replica.replica import ReplicaConfig
 from replog.storage import hard_state
 from replog.storage.corruption.evidence import Evidence
@@ -67,9 +70,19 @@ async def same_terms_in_another_history():
         assert not scene.said(name, "log_repaired")
 
 
+@asynccontextmanager
+async def without_samples():
+    """A sample that reaches the differing entries fences the node before its repair begins."""
+    with (
+        patch.object(OwnClaims, "_sampled", lambda *_: None),
+        patch.object(LeaderVerifier, "_has_sample", lambda *_: True),
+    ):
+        yield
+
+
 async def own_entries_in_a_foreign_log():
     """The node has appended its salvage to a log whose leader has other entries of that term."""
-    async with scene_with(commands=30, cluster_version_max=5) as scene:  # or a handshake fences it first
+    async with without_samples(), scene_with(commands=30) as scene:
         _, name, _ = await scene.roles()
         await salvage_of_another_log(scene, name)
         path = scene.paths(name, ".wal")[0]
