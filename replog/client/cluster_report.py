@@ -79,7 +79,7 @@ class NodeRow:
     """The newest cluster version that it supports."""
     replog_version: str | None = None
     code_version: str = ""
-    """Empty for the key-value store, and for a node of an earlier release."""
+    """Empty for the key-value store."""
     disk_stalls: bool = False
     disk_free_bytes: int | None = None
     disk_headroom_bytes: int | None = None
@@ -259,9 +259,8 @@ def _row(node: str, best: Status, status: Status | None, queried_at: str, silent
         "lag": _lag(node, best, status),
         "silent_seconds": best["silent_seconds"].get(node),
     }
-    if status is not None:  # the other fields are the node's own; earlier releases lack these four
-        own = {"corruption": "", "fenced": "", "history_id": "", "history_conflicts": (), **status}
-        row |= {each.name: own[each.name] for each in fields(NodeRow) if each.name not in row}
+    if status is not None:  # the other fields are the node's own
+        row |= {each.name: status[each.name] for each in fields(NodeRow) if each.name not in row}
     return NodeRow(**row)
 
 
@@ -307,7 +306,7 @@ def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_n
             notes.append(f"{row.node}: failed: {row.failure}")
         if row.fenced:
             notes.append(f"{row.node}: {row.fenced}")
-        elif row.fenced_by_epoch:  # an earlier release gives no reason
+        elif row.fenced_by_epoch:
             notes.append(
                 f"{row.node}: fenced, because the cluster was recovered without it (epoch {row.fenced_by_epoch}): "
                 "it may have writes that the recovered node lacks. To keep those, stop the recovered node and run "

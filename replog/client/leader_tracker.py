@@ -46,7 +46,7 @@ class LeaderTracker:
         self.term = 0
         """The highest term in which a leader was reported."""
         self.members: Mapping[NodeId, str] = {}
-        """The advertised addresses. Nodes of earlier releases do not report them."""
+        """The advertised addresses."""
         self._cluster = pb.Welcome()
         """Identifies the cluster that this client belongs to."""
         self._gives_up_at = math.inf

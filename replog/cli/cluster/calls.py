@@ -110,7 +110,7 @@ class ClusterCalls:
     async def at_leader(self, call: Callable[[AdminClient], Awaitable[_T]], *, repeatable: bool = False) -> _T:
         """Run `call` on the leader and return its result.
 
-        Any node forwards it. One of an earlier release names the leader instead.
+        Any node forwards it, or names the leader if it cannot.
 
         If `repeatable`, the call is retried when its outcome is unknown. Raises the leader's error,
         or `Unavailable` if no leader responds before the deadline.

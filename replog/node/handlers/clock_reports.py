@@ -11,7 +11,6 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from replog.cluster_version import VERSION_15
 from replog.net.frames import LENGTH, FramedConnection
 from replog.net.http1 import HttpRequest, Response
 from replog.net.side_writer import SideWriter
@@ -69,12 +68,7 @@ class ClockReports:
         is_leader = replica.established_term == term and core.is_leader
         since_ms, members = replica.log.clock.stands_since_ms, core.membership
         report.term = core.term
-        if (
-            is_leader
-            and report.term == term
-            and since_ms < now_ms
-            and replica.application.cluster_version >= VERSION_15
-        ):
+        if is_leader and report.term == term and since_ms < now_ms:
             report.stall.since_ms, report.stall.slack_ms = since_ms, grace_ms(replica.config.cluster)
             report.stall.voters[:], report.stall.voters_outgoing[:] = members.voters, members.voters_outgoing
         return report.SerializeToString()

@@ -26,7 +26,7 @@ class CodeIdentity:
     ignores_python: bool = False
     """The results do not depend on Python, whose version earlier releases recorded all the same."""
     cluster_version_max: int = NEWEST_VERSION
-    """The node's setting, which keeps a new cluster open to earlier releases."""
+    """The node's setting, which selects the name that a new cluster records."""
     parts: dict[str, int] = field(default_factory=dict)
     """A 32-bit checksum of each file and distribution in the fingerprint; empty for a label."""
 

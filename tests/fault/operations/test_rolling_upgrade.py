@@ -205,24 +205,22 @@ async def test_a_new_node_says_why_a_leader_of_0_18_does_not_serve_it(
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
     """That leader stays at cluster version 2 until all members have been up together."""
-    cluster = make_cluster()
+    cluster = make_cluster(count=5)
     new, cluster.command = cluster.command, (*old_program("71741295", tmp_path), "serve")
-    for name in ("n1", "n2"):
+    for name in ("n1", "n2", "n4"):
         cluster.start(name)
     await output_of(*old_program("71741295", tmp_path, OLD_WRITER), *cluster.addresses)
-    await lead(cluster, "n1")
-    await asyncio.to_thread(cluster.stop, "n2")
     old, cluster.command = cluster.command, new
-    cluster.start("n3")  # it has no log, so it cannot become the leader
+    cluster.start("n3")
 
     await cluster.wait_serving("n3")
     async with asyncio.timeout(60):
-        address, reason = cluster.nodes["n3"].address, b"If the leader n1 runs replog 0.18.0"
+        address, reason = cluster.nodes["n3"].address, b"runs replog 0.18.0, it waits for all members"
         while reason not in (await fetch(address, None, "GET", "/readyz", [], b"", 60))[-1]:
             await asyncio.sleep(0.05)
 
     cluster.command = old
-    cluster.start("n2")
+    cluster.start("n5")
     await cluster.wait_serving()
     async with KeyValueClient(cluster.client_of("n3")) as store:
         assert await store.get_value(b"key") == b"old"

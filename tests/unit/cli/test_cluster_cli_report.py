@@ -279,13 +279,12 @@ def test_a_superseded_node_is_never_simply_told_to_wipe_its_data() -> None:
     found = answers(
         LEADER, status("n2", fenced_by_epoch=1, fenced="fenced: its own reason"), status("n3", fenced_by_epoch=1)
     )
-    del found["10.0.0.3:7000"]["fenced"]
 
-    own, of_earlier_release = report_of(found).notes
+    own, without_reason = report_of(found).notes
 
     assert own == "n2: fenced: its own reason"
-    assert "it may have writes that the recovered node lacks. To keep those" in of_earlier_release
-    assert "wipe" not in of_earlier_release
+    assert "it may have writes that the recovered node lacks. To keep those" in without_reason
+    assert "wipe" not in without_reason
 
 
 def test_a_copy_is_named_once_with_its_remedy() -> None:
@@ -295,7 +294,6 @@ def test_a_copy_is_named_once_with_its_remedy() -> None:
     found = answers(
         LEADER, status("n2", history_conflicts=(clone, other)), status("n3", history_conflicts=(clone, copy))
     )
-    del found["10.0.0.1:7000"]["history_conflicts"]  # as in an earlier release
 
     report = json.loads(json.dumps(report_of(found).as_json()))
 
