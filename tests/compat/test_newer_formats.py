@@ -178,5 +178,3 @@ async def test_an_unknown_key_value_command_is_refused_with_the_version(tmp_path
         await until(lambda: node.status().cluster_version == NEWEST_VERSION)
         for result in await node.propose_many([bytes([NEWER]), b"\2\x91" + bytes([NEWER])]):
             assert f"newer than cluster version {NEWEST_VERSION}, upgrade" in result.message
-
-

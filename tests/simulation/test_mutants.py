@@ -146,7 +146,7 @@ def test_the_check_on_the_command_line_fails_if_one_lives(monkeypatch: pytest.Mo
     monkeypatch.setattr("tests.machinery.command.ALL", (found, HARMLESS))
     alone, both, listing = io.StringIO(), io.StringIO(), io.StringIO()
 
-    assert main(["mutants", "--judge", found.name], alone) == 0
+    assert main(["mutants", "--check", found.name], alone) == 0
     assert main(["mutants", "--check"], both) == 1
     assert main(["mutants"], listing) == 0
 
