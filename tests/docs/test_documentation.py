@@ -17,17 +17,12 @@ PAGES = (*sorted(ROOT.glob("*.md")), ROOT / "cluster/README.md", *sorted((ROOT /
 ARCHITECTURE = (ROOT / "docs" / "internals" / "architecture.md").read_text(encoding="utf-8")
 
 
-def anchors_in(text: str, heading: str = "#+") -> set[str]:
-    """Return the names that GitHub gives to the headings, and those kept for former headings."""
-    text = re.sub(r"(?ms)^ *```.*?^ *```", "", text)
-    headings = re.findall(rf"(?m)^{heading} (.+)$", text)
-    kept = re.findall(r'<a id="([^"]+)"></a>', text)
-    return {*kept, *(re.sub(r"[^\w\- ]", "", each.lower()).replace(" ", "-") for each in headings)}
-
-
 @cache
 def anchors(page: Path) -> set[str]:
-    return anchors_in(page.read_text(encoding="utf-8"))
+    """Return the names that GitHub gives to the headings."""
+    text = re.sub(r"(?ms)^ *```.*?^ *```", "", page.read_text(encoding="utf-8"))
+    headings = re.findall(r"(?m)^#+ (.+)$", text)
+    return {re.sub(r"[^\w\- ]", "", each.lower()).replace(" ", "-") for each in headings}
 
 
 def leads_to_a_page(link: str) -> bool:
