@@ -232,6 +232,10 @@ class QueryTurns:
         self.time = for_new
         """The budget of the next query."""
 
+    @property
+    def has_small_results(self) -> bool:
+        return self.time is self._for_small
+
     async def wait(self) -> None:
         await (time := self.time).wait()
         if self.time is not time:  # an earlier query has run meanwhile

@@ -6,9 +6,10 @@ import asyncio
 from typing import Final
 
 from replog.client.futures import set_error
+from replog.config import MIB
 from replog.errors import ReplogError
 from replog.node.driver.owner import Owner
-from replog.node.driver.read_batches import EmbeddedQueries, Forward
+from replog.node.driver.read_batches import PORTION_MAX, EmbeddedQueries, Forward
 from replog.node.forwarded_reads import ForwardedReads
 from replog.node.group_context import GroupContext
 from replog.node.long_polls import LongPollConditions
@@ -16,6 +17,7 @@ from replog.replica.application.queries import start_answers
 from replog.replica.effects import Waiter
 from replog.service.deadlines import too_late, within
 from replog.service.query_deadline import run_query
+from replog.system.memory_budget import fitted_bytes
 from replog.types import Index
 
 _READS_BETWEEN_PAUSES: Final = 64
@@ -28,13 +30,23 @@ class Reads:
         self._group = group
         self._forwarded = forwarded
         self.queries: EmbeddedQueries | None = None
+        self.client_queries: EmbeddedQueries | None = None
+        """Batches the single queries of different connections."""
+        self.results_at_once = PORTION_MAX
+        """Clients' queries per call of the state machine. Any of their results may be large."""
         self._reads_here = 0
+
+    def fit_to(self, memory_limit_bytes: int) -> None:
+        self.results_at_once = fitted_bytes("results", PORTION_MAX * MIB, memory_limit_bytes) // MIB or 1
 
     def connect(self, owner: Owner) -> None:
         """Attach the queries and long polls to the group's new owner."""
         machine = self._group.state_machine
         self.long_polls = LongPollConditions(machine, owner)
         self.queries = EmbeddedQueries(machine, owner.inbox, owner.gate.wait, self._forward)
+        self.client_queries = EmbeddedQueries(
+            machine, owner.inbox, owner.gate.wait, self._forward, lambda: self.results_at_once
+        )
 
     def _forward(self) -> Forward | None:
         return self.query_anywhere if self._forwarded.are_needed() else None

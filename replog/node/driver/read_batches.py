@@ -28,7 +28,8 @@ from replog.types import Index
 
 UNSPLIT_BATCH_MAX: Final = 512
 """Batches up to this size are resolved together: a second round would cost more than it saves."""
-_PORTION_MAX: Final = 128
+PORTION_MAX: Final = 128
+"""The most queries that a client's connection, or a paced batch, runs in one step."""
 Forward = Callable[[bytes], Coroutine[None, None, bytes]]
 
 
@@ -44,11 +45,14 @@ class EmbeddedQueries:
         inbox: Inbox,
         pass_gate: Callable[[], Awaitable[None]],
         forward: Callable[[], Forward | None],
+        results_at_once: Callable[[], int] | None = None,
     ) -> None:
         """`pass_gate` returns when the state may be read, or raises.
 
         `forward` returns how to run a query while the node's code is not in force, or else None.
+        With `results_at_once`, a larger batch runs in portions, between which results can leave.
         """
+        self._results_at_once = results_at_once
         self._state_machine = state_machine
         self._pass_gate = pass_gate
         self._forward = forward
@@ -80,8 +84,11 @@ class EmbeddedQueries:
             for request, future in zip(requests, futures, strict=True):
                 pass_on(self._tasks.start(forward(request)), future)
             return
-        if len(requests) > 1 and forwarded_hook(self._state_machine, "_queries_on_loop"):
-            self._tasks.start(self._answer_in_portions(requests, futures, deadline))
+        count = self._results_at_once() if self._results_at_once is not None else None
+        is_on_disk = len(requests) > 1 and forwarded_hook(self._state_machine, "_queries_on_loop")
+        if is_on_disk or (count is not None and len(requests) > count):
+            start = first_answers_of if is_on_disk else start_answers
+            self._tasks.start(self._answer_in_portions(requests, futures, deadline, start, count or PORTION_MAX))
             return
         try:
             answers = run_query(deadline - self._loop.time(), start_answers, self._state_machine, requests)
@@ -108,7 +115,12 @@ class EmbeddedQueries:
                 pass_on(self._tasks.start(self.finish(answer)), future)
 
     async def _answer_in_portions(
-        self, requests: list[bytes], futures: list[asyncio.Future[bytes]], deadline: float
+        self,
+        requests: list[bytes],
+        futures: list[asyncio.Future[bytes]],
+        deadline: float,
+        start: Callable[[StateMachine, list[bytes]], Sequence[Answer | Steps]],
+        count: int,
     ) -> None:
         """Answer a confirmed batch within the time budget. The state only advances meanwhile."""
         done = 0
@@ -116,8 +128,10 @@ class EmbeddedQueries:
             while done < len(requests):
                 await self._time.wait()
                 await self._pass_gate()
-                portion = requests[done : done + _PORTION_MAX]
-                answers = run_query(deadline - self._loop.time(), first_answers_of, self._state_machine, portion)
+                portion = requests[done : done + count]
+                answers = run_query(deadline - self._loop.time(), start, self._state_machine, portion)
+                if self._results_at_once is not None:
+                    self._time.spend_bytes(sum([len(each) for each in answers if type(each) is bytes]))
                 self._resolve(futures[done : done + len(answers)], answers)
                 done += len(answers)
         except ReplogError as error:

@@ -14,6 +14,7 @@ from replog.errors import PermissionDenied, Unavailable
 from replog.net.slots import ConnectionSlot
 from replog.node.handlers.portions import Portions
 from replog.node.handlers.session import Shared
+from replog.node.operations import first_query
 from replog.node.service_context import FORWARDED_POLL_SECONDS, NodeCalls
 from replog.node.staleness import has_caught_up
 from replog.security.callers import Principal
@@ -81,7 +82,7 @@ class ClientAccess:
         else:
             await self._shared.query_time.wait()
             await self._shared.group.reads.long_polls.wait(request, READ_ATTEMPT_SECONDS_MAX)
-        return await self._answered(partial(self._read, request, "linearizable", None, None))
+        return await self.answer_alone(request)
 
     def admit_query(self, request: bytes) -> None:
         """Raise if the client may not run this query, or should try another node."""
@@ -91,6 +92,10 @@ class ClientAccess:
             raise PermissionDenied(refusal)
         if not self._shared.group.forwarded_reads.are_needed():
             self._shared.group.gate.admit()  # the client would rather try another node than wait
+
+    async def answer_alone(self, request: bytes) -> bytes:
+        """Run a linearizable query that is admitted, and that no other of the connection joins."""
+        return await self._answered(partial(self._read, request, "linearizable", None, None))
 
     async def confirm(self) -> bool:
         """Confirm the admitted queries. Returns False if another node may have to answer them."""
@@ -125,13 +130,21 @@ class ClientAccess:
     async def _read(
         self, request: bytes, consistency: Consistency, max_age: float | None, timeout: float | None
     ) -> bytes:
-        """Run the query once there is time and room for its result."""
+        """Run the query once there is time and room for its result.
+
+        While a connection's results are small, its query shares a batch with those of others,
+        which is a third cheaper.
+        """
         group = self._shared.group
-        is_confirmed = consistency != "stale" and not group.forwarded_reads.are_needed()
+        is_shared = consistency == "linearizable" and self._turns.has_small_results
+        is_confirmed = not is_shared and consistency != "stale" and not group.forwarded_reads.are_needed()
         if is_confirmed:
             await group.reads.read_barrier(by_lease=consistency == "lease")
         await self._until_turn()
-        if is_confirmed and not group.forwarded_reads.are_needed():
+        if is_shared:
+            joined = queries.join(request) if timeout is None and (queries := group.reads.client_queries) else None
+            response = await (joined or first_query(group, request, timeout, of_client=True))
+        elif is_confirmed and not group.forwarded_reads.are_needed():
             response = await group.reads.query_here(request, timeout)
         else:
             response = await self._node.query(request, consistency, max_age, timeout)

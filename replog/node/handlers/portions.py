@@ -7,17 +7,15 @@ from contextlib import suppress
 from types import GeneratorType
 from typing import Final
 
-from replog.config import KIB, MIB
+from replog.config import KIB
 from replog.errors import CallerError, RepairPending, ReplogError
 from replog.net.scheduling import QueryTurns
+from replog.node.driver.read_batches import PORTION_MAX
 from replog.node.group import Group
 from replog.node.handlers.replies import REPLIES_BYTES_TARGET
 from replog.replica.application.queries import Steps, first_answers_of
 from replog.service.query_deadline import QueryOverdue, run_query
-from replog.system.memory_budget import fitted_bytes
 
-PORTION_MAX: Final = 128
-"""Queries per portion; fewer if recent results were large."""
 _ONLY_BYTES: Final = {bytes}
 _ERROR_BYTES: Final = 8 * KIB
 """An error counts as this many bytes, because it takes as long to encode."""
@@ -26,14 +24,10 @@ _ERROR_BYTES: Final = 8 * KIB
 class Portions:
     """The caller confirms the reads, and waits for its turn and for room before each portion."""
 
-    def __init__(
-        self, group: Group, turns: QueryTurns, memory_limit_bytes: int, has_many_unread: Callable[[], bool]
-    ) -> None:
+    def __init__(self, group: Group, turns: QueryTurns, has_many_unread: Callable[[], bool]) -> None:
         """`has_many_unread` tells whether the client leaves too much unread, on any connections."""
         self._group, self._has_many_unread = group, has_many_unread
         self.turns = turns
-        self._at_once = fitted_bytes("results", PORTION_MAX * MIB, memory_limit_bytes) // MIB or 1
-        """Queries per call of the state machine. Large results can always follow small ones."""
         self._count = 1
 
     def next_count(self) -> int:
@@ -57,7 +51,7 @@ class Portions:
         answers: list[bytes | Exception] = []
         count = size = 0
         while True:
-            following = requests[count : count + self._at_once]
+            following = requests[count : count + self._group.reads.results_at_once]
             try:
                 some = run_query(seconds, first_answers_of, self._group.state_machine, following)
             except QueryOverdue as overdue:

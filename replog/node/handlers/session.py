@@ -109,10 +109,11 @@ class Shared:
         return QueryTurns(for_new=self._first_query_time, for_small=self.query_time, for_large=self._large_query_time)
 
     def portions(self, client: str, turns: QueryTurns) -> Portions:
-        return Portions(self.group, turns, self.memory_limit_bytes, partial(self.has_many_unread, client))
+        return Portions(self.group, turns, partial(self.has_many_unread, client))
 
     def fit_to(self, memory_limit_bytes: int) -> None:
         self.memory_limit_bytes = memory_limit_bytes
+        self.group.reads.fit_to(memory_limit_bytes)
         self.proposals.set_limit(fitted_bytes("proposals", self.proposals.limit, memory_limit_bytes))
         self.pipelines.set_limit(fitted_bytes("pipelines", self.pipelines.limit, memory_limit_bytes))
 

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Awaitable
 from functools import partial
 from inspect import isawaitable
-from typing import Final
+from typing import Any, Final
 
 from replog.client.requests import CONSISTENCIES
 from replog.config import KIB, MIB, check_choice
@@ -36,6 +36,15 @@ _NO_FAILURES: Final = (*OUTAGES, PermissionDenied, EOFError)
 """These end a connection without a fault of the service."""
 
 
+class _Reply:
+    """A reply that `send` got as an awaitable."""
+
+    work: asyncio.Future[Any]
+    is_done = False
+    data: bytes | None = None
+    """It stays None if the reply fails."""
+
+
 class ServedConnection(Connection):
     """Runs `HasPort.serve` for one client, and sends its replies in order.
 
@@ -53,8 +62,7 @@ class ServedConnection(Connection):
         self._room = asyncio.Event()
         self._calls = OrderedCalls(node, shared, slot, self._until_room, self._room.set)
         self._serving: asyncio.Task[None] | None = None
-        self._replies: deque[bytes | asyncio.Task[bytes | None]] = deque()
-        """A task's result is None if its reply has failed."""
+        self._replies: deque[bytes | _Reply] = deque()
         self._ready_bytes = 0
         """The size of the finished replies that still wait for their turn."""
         self._expected_bytes = MIB
@@ -134,9 +142,11 @@ class ServedConnection(Connection):
         self.closed.set_result(None)
         self._slot.drained()
         self._calls.close()
-        for each in (self._serving, *self._replies):
-            if isinstance(each, asyncio.Task):
-                each.cancel()
+        if self._serving is not None:
+            self._serving.cancel()
+        for each in self._replies:
+            if isinstance(each, _Reply):
+                each.work.cancel()
         self._replies.clear()
         self._charge(-self._ready_bytes)
         self._room.set()
@@ -159,30 +169,40 @@ class ServedConnection(Connection):
         # A connection's only reply may be a long poll, which must not take the others' room.
         reserved_bytes = _REPLY_BYTES + (self._expected_bytes if self._replies else 0)
         self._shared.pipelines.add(self._client, reserved_bytes)
-        self._replies.append(task := self._loop.create_task(self._finish(reply)))
-        task.add_done_callback(partial(self._finished, reply, reserved_bytes))
+        pending = _Reply()
+        # A future needs no task, which would be the largest cost of a request.
+        pending.work = reply if type(reply) is asyncio.Future else self._loop.create_task(self._finish(pending, reply))
+        pending.work.add_done_callback(partial(self._finished, pending, reply, reserved_bytes))
+        self._replies.append(pending)
 
-    async def _finish(self, reply: Awaitable[object]) -> bytes | None:
+    async def _finish(self, pending: _Reply, reply: Awaitable[object]) -> None:
         try:
-            if isinstance(data := await reply, bytes):
-                self._expected_bytes = max(len(data), self._expected_bytes // 2)
-                if not self.closed.done():
-                    self._charge(len(data))
-                return data
-            self._failures.add("serve", None, wrong_type("a reply", data))
+            self._accept(pending, await reply)
         except BaseException as error:  # noqa: BLE001 - it must end only this connection
             self._record(error)
-        return None
+
+    def _accept(self, pending: _Reply, data: object) -> None:
+        if isinstance(data, bytes):
+            pending.data, self._expected_bytes = data, max(len(data), self._expected_bytes // 2)
+            if not self.closed.done():
+                self._charge(len(data))
+        else:
+            self._failures.add("serve", None, wrong_type("a reply", data))
 
     def _record(self, error: BaseException) -> None:
         reraise_unless_failure(error)
         if not isinstance(error, _NO_FAILURES) and not is_cancelling():
             self._failures.add("serve", None, error)
 
-    def _finished(self, reply: Awaitable[bytes], reserved_bytes: int, task: asyncio.Task[bytes | None]) -> None:
+    def _finished(self, pending: _Reply, reply: object, reserved_bytes: int, work: asyncio.Future[Any]) -> None:
         self._shared.pipelines.add(self._client, -reserved_bytes)
-        if task.cancelled():
+        pending.is_done = True
+        if work.cancelled():
             _discard(reply)
+        elif (error := work.exception()) is not None:
+            self._record(error)
+        elif work is reply:
+            self._accept(pending, work.result())
         self._flush_soon()
 
     def _charge(self, size: int) -> None:
@@ -235,12 +255,12 @@ class ServedConnection(Connection):
         while self._replies and not has_failed:
             if isinstance(first := self._replies[0], bytes):
                 parts.append(first)
-            elif not first.done():
+            elif not first.is_done:
                 break
-            elif first.cancelled() or (data := first.result()) is None:
+            elif first.data is None:
                 has_failed = True
             else:
-                parts.append(data)
+                parts.append(first.data)
             self._replies.popleft()
         if parts:
             self._piled_up = 0

@@ -33,6 +33,9 @@ class QueryBatch:
         """Give each future its outcome."""
         self.is_open = False
         try:
+            if len(self._requests) == 1:
+                self._resolve([await self._access.answer_alone(self._requests[0])])
+                return
             is_confirmed = await self._access.confirm()
             while self._requests:
                 self._resolve(await self._access.first_answers(self._requests, is_confirmed=is_confirmed))

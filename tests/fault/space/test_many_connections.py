@@ -78,6 +78,7 @@ async def limited_node(directory, *machine):
         pytest.param(floods.port_requests(MIB, 200), 100, True, id="large values"),
         pytest.param(floods.port_requests(MIB, 200), 300, False, id="unread values"),
         pytest.param(floods.port_requests(1, 300) + floods.port_requests(MIB, 500), 20, False, id="small, then large"),
+        pytest.param(floods.port_requests(1, 1) + floods.port_requests(MIB, 1), 400, False, id="one large each"),
         pytest.param(floods.port_requests(MIB // 4, 1000, b"propose"), 100, False, id="unread results"),
     ],
 )

@@ -354,7 +354,8 @@ async def test_results_behind_an_unfinished_reply_are_bounded(monkeypatch):
         client.write("never", *["query 1000000"] * 100)
         await until(lambda: node._endpoints._client_service.refused_for_room)
 
-        assert charges(node)[2] < 2**24
+        # 4 MiB may be ready, three portions on their way there, and eight results may follow.
+        assert charges(node)[2] < 4 * 2**20 + (3 * 3 + 8) * 1_000_001
 
 
 async def test_a_client_that_stops_reading_is_disconnected(monkeypatch):
