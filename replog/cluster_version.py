@@ -12,7 +12,7 @@ from typing import Final
 from replog.errors import FormatUnknown
 
 VERSION_2: Final = 2
-"""In force until a log records another one: earlier releases did not record a version."""
+"""In force until a log records another one, which logs of formats 1 and 2 never do."""
 VERSION_3: Final = 3
 """Request limits are checked before a command is proposed, and not in `apply`."""
 VERSION_4: Final = 4

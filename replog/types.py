@@ -122,7 +122,7 @@ class PageOfEpoch(Page):
     epoch: int = 0
     """The membership's `history`."""
     history_id: str = ""
-    """Empty before cluster version 5, and from a node of a release before 0.13.0."""
+    """Empty until the history has a final id."""
 
     @classmethod
     def of(cls, page: Page, epoch: int, history_id: str = "") -> PageOfEpoch:

@@ -56,7 +56,7 @@ def _connected(request: Request) -> Iterator[EventLog]:
             yield EventLog(client)
         except WrongService as error:
             raise NegativeAnswer(f"{error} (`replog up events` starts one)") from None
-        except (CommandFailed, QueryFailed) as error:  # a node before 0.17 does not name its service
+        except (CommandFailed, QueryFailed) as error:  # a state machine of the user that passed the check
             raise NegativeAnswer(
                 f"the cluster does not host the event log; `replog up events` does ({error})"
             ) from None

@@ -17,7 +17,7 @@ from replog.sqlite.service.activity import Activity
 
 COLUMNS: Final = ("node", *Activity._fields)
 _NODE_SECONDS: Final = 3.0
-_TOO_OLD: Final = "--activity and --kill need cluster version 14; upgrade all nodes to 0.16.0 or newer"
+_NOT_LISTED: Final = "a node did not list its statements; check that the cluster hosts the SQL service"
 
 
 def list_all(connection: Connection, cluster_id: str, tls: Tls) -> list[tuple[Any, ...]]:
@@ -34,14 +34,14 @@ def list_all(connection: Connection, cluster_id: str, tls: Tls) -> list[tuple[An
                     request, "stale", timeout=channel._timeout if is_required else _NODE_SECONDS
                 )
         except QueryFailed:
-            raise NegativeAnswer(_TOO_OLD) from None
+            raise NegativeAnswer(_NOT_LISTED) from None
         except ReplogError as error:
             if is_required:
                 raise
             print_warning(f"the statements of {name} are not listed: {error}")
             return []
         if (reply := protocol.REPLIES.decode(response)).status is not protocol.Status.DONE:
-            raise NegativeAnswer(_TOO_OLD)
+            raise NegativeAnswer(_NOT_LISTED)
         return [(name, *row[: len(Activity._fields)]) for row in reply.rows]
 
     async def ask_all() -> list[tuple[Any, ...]]:

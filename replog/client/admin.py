@@ -48,7 +48,7 @@ Kind = pb.MemberChange.Kind
 
 
 class _NoEventLog(WrongService, OutcomeUnknown):
-    """The outcome is known. The second base class is what release 0.17 raised."""
+    """The outcome is known, but a handler for `OutcomeUnknown` catches it too."""
 
 
 class AdminClient:

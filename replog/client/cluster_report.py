@@ -368,7 +368,7 @@ def _notes(best: Status, witness: Status | None, rows: tuple[NodeRow, ...], by_n
     warned: dict[str, list[str]] = {}
     for node, status in by_node.items():
         for kind, text in status.get("warnings", {}).items():
-            if kind != "revocation_list_unreadable":  # earlier releases report it too, as above
+            if kind != "revocation_list_unreadable":  # it has its own note above
                 warned.setdefault(text, []).append(node)
     notes += [f"{', '.join(nodes)}: {text}" for text, nodes in warned.items()]
     notes += [

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 WAIT_SECONDS: Final = 5.0
 """A node that has no change for this long responds with an empty page."""
 _POLL_SECONDS_MIN, _POLL_SECONDS_MAX = 0.02, 0.5
-"""Polling backoff for nodes that respond immediately, as older releases do."""
+"""Polling backoff for a node that responds immediately, as one does at its limit of long polls."""
 LONG_POLLS_MAX: Final = 2_048
 """Half of a node's per-session limit. Further queries are answered immediately."""
 

@@ -184,7 +184,7 @@ class ObjectAccess(Requests):
     ) -> ReadWriteLock:
         """Return a lock for many readers or one writer: `async with lock.read:`, or `lock.write`.
 
-        The options are those of `lock`. Readers need cluster version 4.
+        The options are those of `lock`.
         """
         from replog.objects.recipes.lock import ReadWriteLock
 

@@ -82,7 +82,7 @@ class Pager:
         return *self._of_log(number, available), last
 
     def _beyond_gap(self, start: int, last: int, step: int) -> tuple[list[bytes], int]:
-        """As `_of_log`, for a client before 0.16, which takes an empty page for the end."""
+        """As `_of_log`, for a `Read`, whose sender takes an empty page for the end."""
         gaps = self._view.gaps
         number = gaps.get((start, step), start)
         for _ in range(_GAP_PAGES_MAX):

@@ -59,7 +59,7 @@ from replog.validation.arguments import (
 _R = TypeVar("_R", bound=Result)
 _PAUSE_SECONDS_MIN: Final = 0.01
 _PAUSE_SECONDS_MAX: Final = 0.2
-"""Backoff limit for a watch that has to poll, as it does against a node of an older release."""
+"""Backoff limit for a watch that has to poll, because its node responds immediately."""
 _AGE_SECONDS_MAX: Final = 2.0
 """A watch leaves a node whose state is older than this, because it may be partitioned."""
 _SERVICE: Final = ExpectedService(

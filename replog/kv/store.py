@@ -285,7 +285,7 @@ class KeyValueStore(BuiltInStateMachine, SpaceHooks, ReplayHooks):
                 self.adoption = adopt(self.versions, self.leases, self.adoption, command, self.revision, self.time)
                 self.revision = command.revision
             case Alarm(member, kind, is_on):
-                # Accept any kind: older releases do, and all nodes must reach the same state.
+                # Accept any kind, since a log may have any, and all nodes must agree.
                 self.alarms = self.alarms - {(member, kind)} | ({(member, kind)} if is_on else set())
                 if len(self.alarms) > ALARMS_MAX:
                     self.alarms -= {max(self.alarms)}

@@ -237,7 +237,7 @@ class ObjectMethod:
     def encode(self, *args: Any, **kwargs: Any) -> bytes:
         """Encode a plain call. Raises `TypeError` for arguments that a node would reject."""
         values = self._bind(args, kwargs)
-        if not self.is_native:  # no earlier release has such a method
+        if not self.is_native:  # msgspec alone cannot encode its arguments
             return self._encode_values(self.tag, values, self.codecs)
         try:
             payload = encode([self.tag, *values])

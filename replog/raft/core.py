@@ -162,7 +162,7 @@ class RaftCore:
             return
         match message:
             case AppendEntriesReply():
-                if message.rejected_prev_index == 0:  # releases before cluster version 14 have no pulses
+                if message.rejected_prev_index == 0:  # a pulse that was sent as a message
                     busy.on_peer_busy(s, message.source, message.term, s.node_id, committed_index=0)
                     s.ignore(message, "stale rejection" if s.role is _LEADER else "not leader")
                 elif s.role is _LEADER:

@@ -319,7 +319,7 @@ class Applier:
             version = decode_cluster_version(payload, f"log entry {index}")
             if version is not None:
                 if self.application.cluster_version < VERSION_6 <= version:
-                    self.sessions.restart_tally(index)  # until now each began at its own snapshot
+                    self.sessions.restart_tally(index)  # before this version, each began at its own snapshot
                 if version > self.application.cluster_version:
                     self.application.set_cluster_version(version, index)
                     if not self.sessions.code.version and (code_version := decode_code_version(payload)):

@@ -198,9 +198,8 @@ class StateReport(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The sender is wrong, and needs a snapshot at this index or a later one."""
     is_disputed: bool = False
     code: CodeReport | None = None
-    """Releases before cluster version 9 neither send nor read it."""
     is_witnessed: bool = False
-    """The sender's state is a copy that it took beside a majority. From cluster version 14 on."""
+    """The sender's state is a copy that it took beside a majority."""
 
 
 class AuditReport(PeerMessage, frozen=True, kw_only=True):

@@ -2,8 +2,7 @@
 
 Nodes name the kinds of their state machines when a client connects, so the right service costs no
 request. Any other machine may still implement the service or delegate to it. It is therefore sent
-one harmless query, and is accepted if it answers as the service would. A node of an earlier release
-names no kinds, and is not checked.
+one harmless query, and is accepted if it answers as the service would.
 """
 
 from __future__ import annotations

@@ -253,7 +253,7 @@ class UsesWallClock(ABC):
 
         Keep the offset in your state. `entry.time + offset_ms` is then a Unix time. Unlike cluster
         time, it may go back. Each leader logs its clock before its first command and after a drift
-        of 0.1 s, from cluster version 10 on.
+        of 0.1 s.
         """
 
 
@@ -452,8 +452,8 @@ class HasStateFiles(ABC):
     that, the same commands must give the same files on every node. To change a file's contents,
     write a new file with another name and path.
 
-    The node uses these methods from cluster version 14 on. It still calls `snapshot` and `restore`
-    for a copy that must stand alone, such as that of `Node.take_snapshot`.
+    The node still calls `snapshot` and `restore` for a copy that must stand alone, such as that of
+    `Node.take_snapshot`.
     """
 
     @abstractmethod

@@ -134,7 +134,7 @@ class _ChunkKind(_Kind):
 
 
 class _ReportKind(_Kind):
-    """It reuses the digest message of releases before cluster version 6, which has no report."""
+    """A report travels in `pb.StateDigest`, whose other fields are unused."""
 
     def write(self, message: replica.AuditReport) -> Any:
         return {"digest": bytes(8), "report": msgspec.msgpack.encode(message.report)}
@@ -231,7 +231,7 @@ _KINDS: Final = (
     _Kind("standby_accepted", replica.StandbyAccepted),
     _ClaimKind("claim", replica.ClaimMessage),
 )
-"""The other members of `pb.Message` come only from earlier releases, and are ignored."""
+"""The other members of `pb.Message` are unused, and are ignored."""
 _BY_CLASS: Final = {kind.cls: kind for kind in _KINDS}
 _BY_NAME: Final = {kind.name: kind for kind in _KINDS}
 

@@ -47,7 +47,7 @@ def decode_pulse(data: bytes) -> Pulse | None:
 
 
 def as_message(pulse: Pulse, source: NodeId, target: NodeId) -> Message | None:
-    """The message that has the effect of `pulse` on a release before cluster version 14, if any."""
+    """The message with the effect of `pulse`, if any, for a peer without an inbound connection."""
     if pulse.leader == source:
         return Heartbeat(source=source, target=target, term=pulse.term, committed_index=0)
     if pulse.leader == target:

@@ -26,7 +26,7 @@ _CONNECT_SECONDS_MAX: Final = 10.0
 """A leader that is silent for longer may be frozen, and have a successor."""
 _REDIRECTS_MAX: Final = 4
 _NOT_SERVED: Final = (streams.UNIMPLEMENTED, streams.PERMISSION_DENIED, streams.UNAUTHENTICATED)
-"""The leader runs an earlier release with a separate peer address, or has removed this node."""
+"""The leader does not serve this call at its peer address, or has removed this node."""
 
 
 class MemberClient(AdminClient):

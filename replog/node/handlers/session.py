@@ -321,7 +321,7 @@ class ServedStream:
         self._announces_to = first.id if hello.wants_leader or hello.wants_changes else None
 
     def announce(self) -> None:
-        """Repeat the welcome. Clients of earlier releases expect it only after a redirect."""
+        """Repeat the welcome. Without `wants_changes`, that is done only after a redirect."""
         if self._announces_to is None or self._replies.ended or self._replies.requests_open > SESSION_REQUESTS_MAX:
             return
         if self._wants_changes or (self._proposals.has_redirected and self._group.peers.leader_hint()[0] is not None):

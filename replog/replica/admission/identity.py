@@ -338,7 +338,7 @@ class Identity:
     def _record(self) -> HistoryRecord:
         fence = self.fence if self.fence is not None and not self.fence.epoch else None  # that has its own field
         if not (self.bound or fence or self.listed_by):
-            return NO_RECORD  # an earlier release may still have to open the directory
+            return NO_RECORD  # writing a record would raise the directory to cluster version 5
         committed = self.committed() if self.bound is not None else NO_STAMP
         return HistoryRecord(
             epoch=self.epoch,

@@ -22,9 +22,9 @@ class CodeIdentity:
     version: str = ""
     """Empty if the code is fixed or unknown."""
     version_before_14: str = ""
-    """The name that earlier releases compute, without indirect dependencies and `python -O`."""
+    """The name in logs before version 14, without indirect dependencies and `python -O`."""
     ignores_python: bool = False
-    """The results do not depend on Python, whose version earlier releases recorded all the same."""
+    """The results do not depend on Python, although an old log may record its version."""
     cluster_version_max: int = NEWEST_VERSION
     """The node's setting, which selects the name that a new cluster records."""
     parts: dict[str, int] = field(default_factory=dict)

@@ -452,8 +452,8 @@ class Sessions:
 
         A placeholder session with the unused id 0 carries `without_effect` as its missing numbers,
         and from cluster version 6 on the tally as its first result. From version 9 on, the
-        `CodeRecord` may follow. This keeps the format readable by older nodes, which simply let
-        that session expire.
+        `CodeRecord` may follow. The table thus has the same layout in the snapshots of all these
+        versions.
         """
         self._freezes += 1
         noted = Session(0, acknowledged=self.without_effect.complete_from, highest=index)

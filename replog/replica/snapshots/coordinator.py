@@ -295,7 +295,7 @@ class Snapshots:
 
     def _is_full_wanted(self) -> bool:
         application = self._application
-        # Earlier releases cannot open a directory with checkpoints.
+        # A directory can hold checkpoints only from cluster version 4 on.
         has_checkpoints = application.disk_machine is not None and application.cluster_version >= VERSION_4
         return not has_checkpoints or bool(self._waiters or self.supplier.waiting)
 

@@ -41,7 +41,7 @@ class SnapshotSchedule:
         self._is_replaying = False
         """The state machine has not finished a bulk replay and the work that it deferred."""
         self._scheduled_index = stored.index if stored.meta and stored.meta.cluster_version >= VERSION_4 else -1
-        """The index of the last snapshot that was due here. Earlier releases did not stagger."""
+        """The index of the last staggered snapshot that was due here, or -1."""
         self._ranked: object = None
         self._share = 1.0
         """A cache of `_first_interval` for the members in `_ranked`."""

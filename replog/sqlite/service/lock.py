@@ -63,7 +63,7 @@ class WriteLock:
         """Record a request, and return whether a later one of the opposite kind has arrived first.
 
         A request for the lock waits for a read barrier, so the unlock of a cancelled call can
-        overtake it. Drivers before 0.13.0 unlock with the serial 0.
+        overtake it. The serial 0 is not ordered.
         """
         if not serial or (writer := self._writers.get(connection)) is None:
             return False

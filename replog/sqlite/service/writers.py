@@ -70,7 +70,7 @@ class Writers:
     def _take_lock_to_record(self, activity_id: str, connection: bytes) -> bool:
         """Return whether a kill is logged as a write, so that no leader resumes its target."""
         if self._worker.cluster_version < VERSION_15:
-            return False  # earlier releases do not know these records
+            return False  # the rules of such a version have no record of kills
         if any(job.reader and job.origin.id == activity_id for job in self._jobs.by_query.values()):
             return False  # the target is a read, which has no transaction to resume
         # This fails if another transaction has the lock, since the write would make it conflict.
