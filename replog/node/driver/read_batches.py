@@ -123,19 +123,17 @@ class EmbeddedQueries:
         count: int,
     ) -> None:
         """Answer a confirmed batch within the time budget. The state only advances meanwhile."""
-        done = 0
         try:
-            while done < len(requests):
+            while requests:
                 await self._time.wait()
                 await self._pass_gate()
-                portion = requests[done : done + count]
-                answers = run_query(deadline - self._loop.time(), start, self._state_machine, portion)
+                answers = run_query(deadline - self._loop.time(), start, self._state_machine, requests[:count])
                 if self._results_at_once is not None:
                     self._time.spend_bytes(sum([len(each) for each in answers if type(each) is bytes]))
-                self._resolve(futures[done : done + len(answers)], answers)
-                done += len(answers)
+                self._resolve(futures[: len(answers)], answers)
+                del requests[: len(answers)], futures[: len(answers)], answers  # a future keeps its result
         except ReplogError as error:
-            fail(futures[done:], error)
+            fail(futures, error)
 
     def ask(self, request: bytes) -> asyncio.Future[bytes]:
         """A future for the result, which is computed once the leader has confirmed the read.
