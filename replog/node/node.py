@@ -319,7 +319,7 @@ class Node(EmbeddedAccess):
         if type(command) is not bytes:
             check_bytes("command", command)
         if timeout is not None:
-            return await within(timeout, self.propose(command))
+            return await within(timeout, Node.propose(self, command))  # a subclass has seen it already
         inbox = self._group.running().inbox
         if len(command) <= inbox.command_bytes_max:  # the last turn has made all checks
             return await inbox.add(command if type(command) is bytes else bytes(command))
