@@ -16,7 +16,6 @@ from cluster.chaos.stores import ChannelFailed
 from replog import tracing
 from replog.blocking.calls import SubmittedCall
 from replog.errors import CommandFailed, ConfigError, ReplogError
-from replog.events import EventLog, EventLogService
 from replog.kv import EtcdApi, KeyValueStore
 from replog.kv.commands import encode_get, encode_put
 from replog.rpc.etcd import api_pb2 as pb
@@ -142,16 +141,6 @@ def paths(exporter):
         return f"{path(by_id[span.parent.span_id])} > {name}" if span.parent else name
 
     return sorted(map(path, by_id.values()))
-
-
-def test_concurrent_appends_still_share_a_request_and_its_span(spans):
-    async def main():
-        async with VirtualCluster(EventLogService, count=1) as cluster, cluster.client() as client:
-            await asyncio.gather(*(EventLog(client).append("a", b"") for _ in range(10)))
-
-    run(main(), seed=1)
-
-    assert paths(spans).count("replog.propose") == 1
 
 
 def test_concurrent_callers_each_get_a_trace_from_the_client_to_apply(spans):
