@@ -47,10 +47,6 @@ _MESSAGE_BYTES_MAX: Final = 16 * MIB
 Kind = pb.MemberChange.Kind
 
 
-class _NoEventLog(WrongService, OutcomeUnknown):
-    """The outcome is known, but a handler for `OutcomeUnknown` catches it too."""
-
-
 class AdminClient:
     """A client for the status, membership, leadership, snapshots and backups of one node.
 
@@ -197,7 +193,7 @@ class AdminClient:
         except OutcomeUnknown:
             # The protocol has no code for this refusal, which precedes any change.
             if reply.failure.kind == "ConfigError" and reply.failure.message.startswith("the cluster's state machine"):
-                raise _NoEventLog(f"nothing was erased or deleted; {reply.failure.message}") from None
+                raise WrongService(f"nothing was erased or deleted; {reply.failure.message}") from None
             raise
         return reply.message
 

@@ -32,16 +32,14 @@ def _restore(cluster: Cluster, options: BackupOptions) -> None:
     first = cluster.reachable_nodes()[0]
     # The old data is set aside, so a trial that cannot finish must not refuse the restore.
     options = replace(options, arguments=tuple(word for word in options.arguments if word != "--force"))
-    # The image may be that of a release without some options, as when an upgrade is undone.
-    usage = cluster.offline(first, "backup", "restore", "--help", streams=Streams.CAPTURED).output
-    _rehearse(cluster, options, usage)
+    _rehearse(cluster, options)
     cluster.check_links()
     cluster.check_can_start(cluster.reachable_nodes())
     lock(cluster)
     reset(cluster, cluster.reachable_nodes())
-    unchecked = ["--no-check"] if "--no-check" in usage else []  # the rehearsal has decided
     founder = f"{first}={cluster.address(first)}"
-    restored = options.run(cluster, "restore", "--initial-members", founder, *unchecked, streams=Streams.CAPTURED)
+    # The rehearsal has made the check.
+    restored = options.run(cluster, "restore", "--initial-members", founder, "--no-check", streams=Streams.CAPTURED)
     cluster.show_without_advice(restored)
     _continue_from(cluster, first)
 
@@ -60,11 +58,8 @@ def _check_absent_nodes(cluster: Cluster) -> None:
         )
 
 
-def _rehearse(cluster: Cluster, options: BackupOptions, usage: str) -> None:
+def _rehearse(cluster: Cluster, options: BackupOptions) -> None:
     check = ["--check"] if options.checks else []
-    if check and "--check" not in usage:
-        cluster.warn("the replay is not checked, because the image's release of replog cannot do that")
-        check = []
     try:
         cluster.show_without_advice(options.run(cluster, "restore", "--dry-run", *check, streams=Streams.CAPTURED))
     except Failure:

@@ -178,8 +178,7 @@ class KeyValueClient:
             try:
                 return commands.decode_answer(await self.client.query(payload, timeout=timeout))
             except QueryFailed as error:
-                if error.kind != commands.InvalidCommand.__name__:  # older nodes accept it only as a command
-                    raise CommandFailed(error.kind, error.detail) from None
+                raise CommandFailed(error.kind, error.detail) from None
         return commands.decode_answer(await self.client.propose(payload, timeout=timeout))
 
     async def execute(self, command: Command, *, timeout: float | None = None) -> Answer:

@@ -15,7 +15,7 @@ class Envelope(_message.Message):
     def __init__(self, hello: _Optional[_Union[Hello, _Mapping]] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ...) -> None: ...
 
 class Hello(_message.Message):
-    __slots__ = ("version", "cluster_id", "fingerprint", "members_fingerprint", "source", "target", "incarnation", "epoch", "address", "joining", "promises", "oldest_version", "state_machine", "commands", "cluster_version_max", "roster", "claim")
+    __slots__ = ("version", "cluster_id", "fingerprint", "members_fingerprint", "source", "target", "incarnation", "epoch", "address", "joining", "oldest_version", "state_machine", "commands", "cluster_version_max", "claim")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     FINGERPRINT_FIELD_NUMBER: _ClassVar[int]
@@ -26,12 +26,10 @@ class Hello(_message.Message):
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     JOINING_FIELD_NUMBER: _ClassVar[int]
-    PROMISES_FIELD_NUMBER: _ClassVar[int]
     OLDEST_VERSION_FIELD_NUMBER: _ClassVar[int]
     STATE_MACHINE_FIELD_NUMBER: _ClassVar[int]
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_VERSION_MAX_FIELD_NUMBER: _ClassVar[int]
-    ROSTER_FIELD_NUMBER: _ClassVar[int]
     CLAIM_FIELD_NUMBER: _ClassVar[int]
     version: int
     cluster_id: str
@@ -43,36 +41,12 @@ class Hello(_message.Message):
     epoch: int
     address: str
     joining: bool
-    promises: Promises
     oldest_version: int
     state_machine: str
     commands: bytes
     cluster_version_max: int
-    roster: Roster
     claim: bytes
-    def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., fingerprint: _Optional[str] = ..., members_fingerprint: _Optional[str] = ..., source: _Optional[str] = ..., target: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., joining: bool = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., oldest_version: _Optional[int] = ..., state_machine: _Optional[str] = ..., commands: _Optional[bytes] = ..., cluster_version_max: _Optional[int] = ..., roster: _Optional[_Union[Roster, _Mapping]] = ..., claim: _Optional[bytes] = ...) -> None: ...
-
-class Promises(_message.Message):
-    __slots__ = ("run", "run_keys", "term", "last_index")
-    RUN_FIELD_NUMBER: _ClassVar[int]
-    RUN_KEYS_FIELD_NUMBER: _ClassVar[int]
-    TERM_FIELD_NUMBER: _ClassVar[int]
-    LAST_INDEX_FIELD_NUMBER: _ClassVar[int]
-    run: int
-    run_keys: _containers.RepeatedScalarFieldContainer[int]
-    term: int
-    last_index: int
-    def __init__(self, run: _Optional[int] = ..., run_keys: _Optional[_Iterable[int]] = ..., term: _Optional[int] = ..., last_index: _Optional[int] = ...) -> None: ...
-
-class Roster(_message.Message):
-    __slots__ = ("term", "index", "known")
-    TERM_FIELD_NUMBER: _ClassVar[int]
-    INDEX_FIELD_NUMBER: _ClassVar[int]
-    KNOWN_FIELD_NUMBER: _ClassVar[int]
-    term: int
-    index: int
-    known: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, term: _Optional[int] = ..., index: _Optional[int] = ..., known: _Optional[_Iterable[int]] = ...) -> None: ...
+    def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., fingerprint: _Optional[str] = ..., members_fingerprint: _Optional[str] = ..., source: _Optional[str] = ..., target: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., joining: bool = ..., oldest_version: _Optional[int] = ..., state_machine: _Optional[str] = ..., commands: _Optional[bytes] = ..., cluster_version_max: _Optional[int] = ..., claim: _Optional[bytes] = ...) -> None: ...
 
 class Notice(_message.Message):
     __slots__ = ("accepted", "refused", "pulse")
@@ -103,59 +77,39 @@ class Pulse(_message.Message):
     def __init__(self, term: _Optional[int] = ..., leader: _Optional[str] = ..., is_busy: bool = ..., is_receiving: bool = ..., hold_ms: _Optional[int] = ..., activity: _Optional[str] = ..., committed_index: _Optional[int] = ...) -> None: ...
 
 class Accepted(_message.Message):
-    __slots__ = ("version", "node", "incarnation", "epoch", "joining", "promises", "cluster_version_max", "roster", "claim")
+    __slots__ = ("version", "node", "incarnation", "epoch", "joining", "cluster_version_max", "claim")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     JOINING_FIELD_NUMBER: _ClassVar[int]
-    PROMISES_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_VERSION_MAX_FIELD_NUMBER: _ClassVar[int]
-    ROSTER_FIELD_NUMBER: _ClassVar[int]
     CLAIM_FIELD_NUMBER: _ClassVar[int]
     version: int
     node: str
     incarnation: int
     epoch: int
     joining: bool
-    promises: Promises
     cluster_version_max: int
-    roster: Roster
     claim: bytes
-    def __init__(self, version: _Optional[int] = ..., node: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., joining: bool = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., cluster_version_max: _Optional[int] = ..., roster: _Optional[_Union[Roster, _Mapping]] = ..., claim: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, version: _Optional[int] = ..., node: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., joining: bool = ..., cluster_version_max: _Optional[int] = ..., claim: _Optional[bytes] = ...) -> None: ...
 
 class Refused(_message.Message):
-    __slots__ = ("field", "found", "expected", "incarnation", "testimony", "claim")
+    __slots__ = ("field", "found", "expected", "incarnation", "claim")
     FIELD_FIELD_NUMBER: _ClassVar[int]
     FOUND_FIELD_NUMBER: _ClassVar[int]
     EXPECTED_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
-    TESTIMONY_FIELD_NUMBER: _ClassVar[int]
     CLAIM_FIELD_NUMBER: _ClassVar[int]
     field: str
     found: str
     expected: str
     incarnation: int
-    testimony: Testimony
     claim: bytes
-    def __init__(self, field: _Optional[str] = ..., found: _Optional[str] = ..., expected: _Optional[str] = ..., incarnation: _Optional[int] = ..., testimony: _Optional[_Union[Testimony, _Mapping]] = ..., claim: _Optional[bytes] = ...) -> None: ...
-
-class Testimony(_message.Message):
-    __slots__ = ("incarnation", "term", "next_index", "run", "members")
-    INCARNATION_FIELD_NUMBER: _ClassVar[int]
-    TERM_FIELD_NUMBER: _ClassVar[int]
-    NEXT_INDEX_FIELD_NUMBER: _ClassVar[int]
-    RUN_FIELD_NUMBER: _ClassVar[int]
-    MEMBERS_FIELD_NUMBER: _ClassVar[int]
-    incarnation: int
-    term: int
-    next_index: int
-    run: int
-    members: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, incarnation: _Optional[int] = ..., term: _Optional[int] = ..., next_index: _Optional[int] = ..., run: _Optional[int] = ..., members: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, field: _Optional[str] = ..., found: _Optional[str] = ..., expected: _Optional[str] = ..., incarnation: _Optional[int] = ..., claim: _Optional[bytes] = ...) -> None: ...
 
 class Message(_message.Message):
-    __slots__ = ("term", "append_entries", "append_entries_reply", "heartbeat", "heartbeat_reply", "pre_vote_request", "pre_vote_reply", "vote_request", "vote_reply", "timeout_now", "read_index_request", "read_index_reply", "snapshot_chunk", "snapshot_chunk_reply", "snapshot_request", "state_digest", "repair_request", "repair_reply", "leadership_request", "low_space", "outcome_query", "outcome_reply", "claim", "member_intent", "standby_accepted", "leader_priority", "file_request", "file_reply")
+    __slots__ = ("term", "append_entries", "append_entries_reply", "heartbeat", "heartbeat_reply", "pre_vote_request", "pre_vote_reply", "vote_request", "vote_reply", "timeout_now", "read_index_request", "read_index_reply", "snapshot_chunk", "snapshot_chunk_reply", "snapshot_request", "state_digest", "repair_request", "repair_reply", "leadership_request", "low_space", "claim", "member_intent", "standby_accepted", "leader_priority", "file_request", "file_reply")
     TERM_FIELD_NUMBER: _ClassVar[int]
     APPEND_ENTRIES_FIELD_NUMBER: _ClassVar[int]
     APPEND_ENTRIES_REPLY_FIELD_NUMBER: _ClassVar[int]
@@ -176,8 +130,6 @@ class Message(_message.Message):
     REPAIR_REPLY_FIELD_NUMBER: _ClassVar[int]
     LEADERSHIP_REQUEST_FIELD_NUMBER: _ClassVar[int]
     LOW_SPACE_FIELD_NUMBER: _ClassVar[int]
-    OUTCOME_QUERY_FIELD_NUMBER: _ClassVar[int]
-    OUTCOME_REPLY_FIELD_NUMBER: _ClassVar[int]
     CLAIM_FIELD_NUMBER: _ClassVar[int]
     MEMBER_INTENT_FIELD_NUMBER: _ClassVar[int]
     STANDBY_ACCEPTED_FIELD_NUMBER: _ClassVar[int]
@@ -204,15 +156,13 @@ class Message(_message.Message):
     repair_reply: RepairReply
     leadership_request: LeadershipRequest
     low_space: LowSpace
-    outcome_query: OutcomeQuery
-    outcome_reply: OutcomeReply
     claim: bytes
     member_intent: MemberIntent
     standby_accepted: StandbyAccepted
     leader_priority: LeaderPriority
     file_request: FileRequest
     file_reply: FileReply
-    def __init__(self, term: _Optional[int] = ..., append_entries: _Optional[_Union[AppendEntries, _Mapping]] = ..., append_entries_reply: _Optional[_Union[AppendEntriesReply, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., heartbeat_reply: _Optional[_Union[HeartbeatReply, _Mapping]] = ..., pre_vote_request: _Optional[_Union[Campaign, _Mapping]] = ..., pre_vote_reply: _Optional[_Union[Vote, _Mapping]] = ..., vote_request: _Optional[_Union[Campaign, _Mapping]] = ..., vote_reply: _Optional[_Union[Vote, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., read_index_request: _Optional[_Union[ReadIndexRequest, _Mapping]] = ..., read_index_reply: _Optional[_Union[ReadIndexReply, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_chunk_reply: _Optional[_Union[SnapshotChunkReply, _Mapping]] = ..., snapshot_request: _Optional[_Union[SnapshotRequest, _Mapping]] = ..., state_digest: _Optional[_Union[StateDigest, _Mapping]] = ..., repair_request: _Optional[_Union[RepairRequest, _Mapping]] = ..., repair_reply: _Optional[_Union[RepairReply, _Mapping]] = ..., leadership_request: _Optional[_Union[LeadershipRequest, _Mapping]] = ..., low_space: _Optional[_Union[LowSpace, _Mapping]] = ..., outcome_query: _Optional[_Union[OutcomeQuery, _Mapping]] = ..., outcome_reply: _Optional[_Union[OutcomeReply, _Mapping]] = ..., claim: _Optional[bytes] = ..., member_intent: _Optional[_Union[MemberIntent, _Mapping]] = ..., standby_accepted: _Optional[_Union[StandbyAccepted, _Mapping]] = ..., leader_priority: _Optional[_Union[LeaderPriority, _Mapping]] = ..., file_request: _Optional[_Union[FileRequest, _Mapping]] = ..., file_reply: _Optional[_Union[FileReply, _Mapping]] = ...) -> None: ...
+    def __init__(self, term: _Optional[int] = ..., append_entries: _Optional[_Union[AppendEntries, _Mapping]] = ..., append_entries_reply: _Optional[_Union[AppendEntriesReply, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., heartbeat_reply: _Optional[_Union[HeartbeatReply, _Mapping]] = ..., pre_vote_request: _Optional[_Union[Campaign, _Mapping]] = ..., pre_vote_reply: _Optional[_Union[Vote, _Mapping]] = ..., vote_request: _Optional[_Union[Campaign, _Mapping]] = ..., vote_reply: _Optional[_Union[Vote, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., read_index_request: _Optional[_Union[ReadIndexRequest, _Mapping]] = ..., read_index_reply: _Optional[_Union[ReadIndexReply, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_chunk_reply: _Optional[_Union[SnapshotChunkReply, _Mapping]] = ..., snapshot_request: _Optional[_Union[SnapshotRequest, _Mapping]] = ..., state_digest: _Optional[_Union[StateDigest, _Mapping]] = ..., repair_request: _Optional[_Union[RepairRequest, _Mapping]] = ..., repair_reply: _Optional[_Union[RepairReply, _Mapping]] = ..., leadership_request: _Optional[_Union[LeadershipRequest, _Mapping]] = ..., low_space: _Optional[_Union[LowSpace, _Mapping]] = ..., claim: _Optional[bytes] = ..., member_intent: _Optional[_Union[MemberIntent, _Mapping]] = ..., standby_accepted: _Optional[_Union[StandbyAccepted, _Mapping]] = ..., leader_priority: _Optional[_Union[LeaderPriority, _Mapping]] = ..., file_request: _Optional[_Union[FileRequest, _Mapping]] = ..., file_reply: _Optional[_Union[FileReply, _Mapping]] = ...) -> None: ...
 
 class AppendEntries(_message.Message):
     __slots__ = ("prev_index", "prev_term", "committed_index", "frames")
@@ -435,22 +385,6 @@ class LeadershipRequest(_message.Message):
     PRIORITY_FIELD_NUMBER: _ClassVar[int]
     priority: int
     def __init__(self, priority: _Optional[int] = ...) -> None: ...
-
-class OutcomeQuery(_message.Message):
-    __slots__ = ("indexes",)
-    INDEXES_FIELD_NUMBER: _ClassVar[int]
-    indexes: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, indexes: _Optional[_Iterable[int]] = ...) -> None: ...
-
-class OutcomeReply(_message.Message):
-    __slots__ = ("succeeded", "failed", "forgotten")
-    SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
-    FAILED_FIELD_NUMBER: _ClassVar[int]
-    FORGOTTEN_FIELD_NUMBER: _ClassVar[int]
-    succeeded: _containers.RepeatedScalarFieldContainer[int]
-    failed: _containers.RepeatedScalarFieldContainer[int]
-    forgotten: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, succeeded: _Optional[_Iterable[int]] = ..., failed: _Optional[_Iterable[int]] = ..., forgotten: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class EntryId(_message.Message):
     __slots__ = ("term", "index")

@@ -35,7 +35,7 @@ from replog.sqlite.statements import has_keyword
 KEY_PRAGMAS: Final = ("foreign_keys", "defer_foreign_keys")
 BOOLEANS: Final = dict.fromkeys(("1", "on", "yes", "true"), True) | dict.fromkeys(("0", "off", "no", "false"), False)
 ORPHANS_PRAGMA: Final = "replog_keeps_orphans"
-"""A client's test for cluster version 12. SQLite ignores it, and earlier versions refuse it."""
+"""A driver of 0.18.0 tests with it whether orphans are kept. SQLite ignores it."""
 REPLACES: Final = r"\bREPLACE\b(?!\s*\()"
 """The resolution of a conflict, which deletes rows without asking the authorizer."""
 MISMATCH: Final = "foreign key mismatch"

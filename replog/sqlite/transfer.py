@@ -19,9 +19,8 @@ from replog.filesystem import OS_FILE_SYSTEM
 from replog.sqlite import unsupported
 from replog.sqlite.dbapi.channel import in_parts, statement_of
 from replog.sqlite.dbapi.connection import Connection
-from replog.sqlite.dbapi.maintenance import replicates_statistics
-from replog.sqlite.dbapi.script import keeps_orphans, with_line_numbers
-from replog.sqlite.foreign_keys import MISMATCH, orphans_by_table
+from replog.sqlite.dbapi.script import with_line_numbers
+from replog.sqlite.foreign_keys import orphans_by_table
 from replog.sqlite.library.registry import add_library
 from replog.sqlite.library.zones import definition_with_rules, without_rules
 from replog.sqlite.planner import STATISTICS_TABLE
@@ -59,25 +58,9 @@ def import_file(connection: Connection, path: Path) -> int:
             for sql in plan.before + plan.after:
                 connection.execute(sql)
             present = {name for (name,) in connection.execute("SELECT lower(name) FROM sqlite_master")}
-            if plan.statistics and not replicates_statistics(connection._run):
-                plan.statistics = []
-                _log.warning("the file's statistics need cluster version 14; upgrade all nodes, and run ANALYZE")
-            if orphans and not keeps_orphans(connection):
-                raise sqlite3.IntegrityError(
-                    "the file has references to missing rows, which need cluster version 12; upgrade all"
-                    " nodes, or list the rows with `PRAGMA foreign_key_check` in sqlite3 and correct them in a copy"
-                )
         finally:
             connection.rollback()
-        try:
-            reply = connection._open().write(plan.statements(present), sequences=plan.sequences)
-        except sqlite3.OperationalError as error:
-            if not str(error).startswith(MISMATCH):
-                raise
-            raise sqlite3.OperationalError(
-                f"{error}; this needs cluster version 13, so upgrade all nodes, or give the parent's columns"
-                " a unique index in a copy of the file"
-            ) from None
+        reply = connection._open().write(plan.statements(present), sequences=plan.sequences)
         unsupported.report(source.execute(unsupported.SCHEMA_QUERY))
         if orphans:
             _log.warning("imported references to missing rows: %d; `PRAGMA foreign_key_check` lists them", orphans)

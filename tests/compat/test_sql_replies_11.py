@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from replog.cluster_version import VERSION_10, VERSION_11
+from replog.cluster_version import VERSION_11
 from replog.sqlite import SQLService, protocol
 from replog.sqlite.service import handover, jobs, lock
 
@@ -44,25 +44,21 @@ def test_a_renewal_names_its_client():
     assert protocol.QUERIES.decode(RENEWAL) == protocol.renewal(7, "process 1")
 
 
-@pytest.mark.parametrize(
-    ("version", "text"), [(VERSION_10, b"\xa0"), (VERSION_11, b"\xd9\x29process 1 has held the write lock for 0 s")]
-)
-def test_a_refusal_of_the_lock_names_its_holder(version, text, service):
-    service.set_cluster_version(version)
+def test_a_refusal_of_the_lock_names_its_holder(service):
+    service.set_cluster_version(VERSION_11)
     service._dispatcher.writers.handover.role = lambda: (1, True)
     service._run_background_step()
     greet(service)
     (granted,) = service._start_queries([b"\x01" + FIRST + RENEWAL])
     assert granted.result() == b"\x99\x02\xa0" + NO_RESULT
-    assert reply_to(service, SECOND, SHARE) == b"\x99\x01" + text + NO_RESULT
+    assert reply_to(service, SECOND, SHARE) == b"\x99\x01\xd9\x29process 1 has held the write lock for 0 s" + NO_RESULT
 
 
-@pytest.mark.parametrize(("version", "text"), [(VERSION_10, b"\xa0"), (VERSION_11, b"\xa8handover")])
-def test_a_new_leader_says_that_it_awaits_the_handover(version, text, service):
-    service.set_cluster_version(version)
+def test_a_new_leader_says_that_it_awaits_the_handover(service):
+    service.set_cluster_version(VERSION_11)
     greet(service)
     service._dispatcher.writers.handover.role = lambda: (2, True)
-    assert reply_to(service, SECOND, BEGIN_IMMEDIATE) == b"\x99\x04" + text + NO_RESULT
+    assert reply_to(service, SECOND, BEGIN_IMMEDIATE) == b"\x99\x04\xa8handover" + NO_RESULT
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from replog.cluster_version import VERSION_13, VERSION_14
+from replog.cluster_version import VERSION_14
 from replog.sqlite import SQLService, protocol
 from replog.sqlite.service.commands import HELLO_RESULT
 
@@ -31,18 +31,16 @@ def test_the_messages_keep_their_bytes(message, encoded):
     assert protocol.encode(message) == encoded
 
 
-@pytest.mark.parametrize(
-    ("version", "start"), [(VERSION_13, b"\x99\x02\xa0\x90"), (VERSION_14, b"\x99\0\xa0" + COLUMNS)]
-)
-def test_the_new_replies_wait_for_version_14_and_a_kill_is_always_a_hello(version, start, tmp_path):
+def test_the_activity_keeps_its_bytes_and_a_kill_is_a_hello(tmp_path):
     with closing(SQLService()) as service:
         service.open(str(tmp_path))
-        service.set_cluster_version(version)
+        service.set_cluster_version(VERSION_14)
         assert protocol.kill_command("0123456789ab") == KILL
         assert service.apply_batch(1, 1, 0, [KILL]) == [HELLO_RESULT]
-        assert service._dispatcher.respond(protocol.pack(bytes(16), protocol.ListActivity(7))).startswith(start)
+        reply = service._dispatcher.respond(protocol.pack(bytes(16), protocol.ListActivity(7)))
+        assert reply.startswith(b"\x99\0\xa0" + COLUMNS)
         job = service._dispatcher.reads.start(b"", protocol.Read(8, [], streams=True))
-        assert job.may_stream == (version == VERSION_14)
+        assert job.may_stream
 
 
 @pytest.mark.parametrize(

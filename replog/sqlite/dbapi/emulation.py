@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import sqlite3
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -61,8 +60,3 @@ def legacy_rename(sql: str, execute: Callable[[str, list[Any]], list[Any]], *, k
     rename = KEEPS_REFERENCES + sql if children else sql
     for each in (*drops, rename, *(definition for _, _, definition in dependents)):
         execute(each, [])
-    if children and not execute(_CHILDREN, [table]):
-        raise sqlite3.NotSupportedError(
-            f"before cluster version 13, renaming {table} would also change the foreign key of {children[0][0]};"
-            " to rebuild a table, fill a new one, drop the old one, and rename the new one"
-        )

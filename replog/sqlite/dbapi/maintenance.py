@@ -11,7 +11,6 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Final
 
-from replog.sqlite.failures import RefusedSQL
 from replog.sqlite.planner import STATISTICS_TABLE, analysis_in
 from replog.sqlite.protocol import Bindings, SQLReply
 from replog.sqlite.statements import lazy_tokens, name_in, written_table
@@ -34,15 +33,6 @@ def is_maintenance(sql: str) -> bool:
     return False
 
 
-def replicates_statistics(run: Run) -> bool:
-    """Test for cluster version 14 with a write that does nothing, and that earlier ones refuse."""
-    try:
-        run("PRAGMA optimize(0)", "definition", [])
-    except RefusedSQL:
-        return False
-    return True
-
-
 def maintain(sql: str, run: Run) -> SQLReply:
     analysis = analysis_in(sql)
     if analysis is None and written_table(sql) != STATISTICS_TABLE:
@@ -52,10 +42,7 @@ def maintain(sql: str, run: Run) -> SQLReply:
             return run(sql, "read", [])
         if analysis and not analysis.target and not run("PRAGMA optimize(3)", "read", []).rows:
             return SQLReply()  # usually no table is due, and the write lock is not needed
-        if replicates_statistics(run):
-            return run(sql, "definition", [])
-        cause = "they need cluster version 14, so upgrade all nodes"
+        return run(sql, "definition", [])
     except sqlite3.DatabaseError as error:
-        cause = str(error)
-    _log.warning("the statistics of the query planner were not updated: %s", cause)
+        _log.warning("the statistics of the query planner were not updated: %s", error)
     return SQLReply()

@@ -23,7 +23,6 @@ from typing import Any, Final, NamedTuple, Protocol
 from replog.sqlite.dbapi import dumps
 from replog.sqlite.dbapi.parsing import classify
 from replog.sqlite.dbapi.settings import ConnectionSettings
-from replog.sqlite.foreign_keys import ORPHANS_PRAGMA
 from replog.sqlite.statements import lazy_tokens, name_in, target_table, without_prefix
 from replog.sqlite.virtual_tables import Definition
 
@@ -41,15 +40,6 @@ class ScriptConnection(Protocol):
     def _running_script(self) -> AbstractContextManager[None]: ...
     def commit(self) -> None: ...
     def rollback(self) -> None: ...
-
-
-def keeps_orphans(connection: ScriptConnection) -> bool:
-    """Whether a commit with keys off may leave rows without a parent. Call it after a write."""
-    try:
-        connection.execute(f"PRAGMA {ORPHANS_PRAGMA}")
-    except sqlite3.ProgrammingError:
-        return False
-    return True
 
 
 class _Located(NamedTuple):
@@ -171,7 +161,7 @@ class Script:
         return is_lenient and self._connection.in_transaction and self._has_violations() and self._has_ahead(0)
 
     def _has_violations(self) -> bool:
-        if self._connection._settings.keys_off and keeps_orphans(self._connection):
+        if self._connection._settings.keys_off:
             return False
         count = self._count_orphans(self._orphans_before + 1)
         return count is None or count > self._orphans_before

@@ -9,7 +9,6 @@ from concurrent.futures import Future
 from functools import partial
 from typing import NamedTuple
 
-from replog.cluster_version import VERSION_14
 from replog.sqlite import protocol
 from replog.sqlite.protocol import SQLReply, Status, connection_of, encode
 from replog.sqlite.service.activity import Activity
@@ -157,8 +156,6 @@ class Dispatcher:
         ]
 
     def _list_activity(self) -> SQLReply:
-        if self._worker.cluster_version < VERSION_14:
-            return SQLReply(Status.STALE)
         return SQLReply(columns=Activity._fields, rows=[*self.activities()])
 
     def drain(self, idle_seconds: float) -> bool:

@@ -10,7 +10,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from replog.cluster_version import VERSION_14
 from replog.errors import QueryFailed
 from replog.sqlite import protocol
 from replog.sqlite.failures import temporary_directory
@@ -90,7 +89,7 @@ class ReadJobs:
         job, path = Job(None, changes=self._flushes.changes, origin=Origin(connection)), self._worker.file.path
         job.origin.note(query)
         job.limit = self._worker.read_limit
-        job.may_stream = query.streams and self._worker.cluster_version >= VERSION_14
+        job.may_stream = query.streams
         if query.snapshot:
             job.snapshot = self.snapshots.use(connection, query.snapshot)
             job.reader = SnapshotRead(path, query.steps, self._children, job.snapshot)

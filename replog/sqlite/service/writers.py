@@ -17,7 +17,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 
-from replog.cluster_version import VERSION_11, VERSION_14, VERSION_15
 from replog.sqlite import protocol
 from replog.sqlite.protocol import SQLReply, Status, connection_of, describe
 from replog.sqlite.service import kills
@@ -69,8 +68,6 @@ class Writers:
 
     def _take_lock_to_record(self, activity_id: str, connection: bytes) -> bool:
         """Return whether a kill is logged as a write, so that no leader resumes its target."""
-        if self._worker.cluster_version < VERSION_15:
-            return False  # the rules of such a version have no record of kills
         if any(job.reader and job.origin.id == activity_id for job in self._jobs.by_query.values()):
             return False  # the target is a read, which has no transaction to resume
         # This fails if another transaction has the lock, since the write would make it conflict.
@@ -119,8 +116,6 @@ class Writers:
 
     def _kill(self, activity_id: str) -> None:
         """End the transaction or the read with this id, if it runs on this node."""
-        if self._worker.cluster_version < VERSION_14:  # an older node would forward it for any writer
-            return
         if connection := self.lock.kill(activity_id):
             self.deferred.forget(connection)
             self._speculator.end(connection)
@@ -162,7 +157,7 @@ class Writers:
         if not self._may_queue(connection, query):
             # This new leader still waits for the transaction that had the previous leader's lock.
             self._held_for_handover.append(reply)
-            self._hold(reply, Status.RUNNING, protocol.AWAITS_HANDOVER)
+            self._jobs.hold(reply, Status.RUNNING, protocol.AWAITS_HANDOVER)
             return None
 
         is_new_in_queue = connection not in self.lock
@@ -180,15 +175,11 @@ class Writers:
             # one keeps its place in the queue while it logs one.
             return SQLReply(Status.UNKNOWN_WRITER)
         if not is_granted:
-            self._hold(reply, Status.LOCKED, self.lock.describe_holder())
+            self._jobs.hold(reply, Status.LOCKED, self.lock.describe_holder())
             return None
         if isinstance(query, protocol.Share):
             return dry_run or SQLReply()
         return self._speculator.start(connection, query)
-
-    def _hold(self, reply: Future[bytes], status: Status, cause: str) -> None:
-        """Keep the client waiting, and answer with `status` if nothing changes in time."""
-        self._jobs.hold(reply, status, cause if self._worker.cluster_version >= VERSION_11 else "")
 
     def _may_queue(self, connection: bytes, query: protocol.Speculate | protocol.Share) -> bool:
         if isinstance(query, protocol.Share):

@@ -11,13 +11,9 @@ from alembic.migration import MigrationContext
 from alembic.operations import Operations
 from sqlalchemy.ext.asyncio import create_async_engine
 
-from replog.cluster_version import VERSION_12
 from replog.errors import ConfigError
-from replog.sqlite import dbapi
 from replog.sqlite.hidden_keys import KEEPS_REFERENCES
-from tests.integration.sql.conftest import column, sql_node
-
-pytestmark = pytest.mark.usefixtures("old_versions")
+from tests.integration.sql.conftest import column
 
 FAMILY = """
     CREATE TABLE a (id INTEGER PRIMARY KEY, v); CREATE TABLE b (a REFERENCES a ON DELETE CASCADE);
@@ -222,16 +218,6 @@ def test_a_legacy_rename_leaves_the_keys_of_other_tables_alone(connect):
             each.executescript(script)
         assert column(db, schema) == column(local, schema)
     assert column(db, "SELECT count(*) FROM b") == [0]
-
-
-def test_an_older_cluster_refuses_that_rename(tmp_path):
-    with (
-        sql_node(tmp_path / "n1", cluster_version_max=VERSION_12) as node,
-        closing(dbapi.connect(node.bound_address, tls="", emulate="sqlite3")) as db,
-    ):
-        with pytest.raises(sqlite3.NotSupportedError, match="foreign key of b"):
-            db.executescript(FAMILY + RENAME_FIRST)
-        assert column(db, "SELECT id FROM a") == [1]
 
 
 def test_the_keys_follow_a_renamed_column_whose_name_is_quoted(connect):

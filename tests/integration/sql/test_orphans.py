@@ -6,14 +6,11 @@ from contextlib import closing
 import pytest
 import sqlalchemy as sa
 
-from replog.cluster_version import VERSION_11
 from replog.sqlite import dbapi
 from replog.sqlite.engine import Engine
 from replog.sqlite.protocol import UNCHECKED_DROP
 from replog.sqlite.transfer import export_file, import_file
 from tests.integration.sql.conftest import column, sql_node
-
-pytestmark = pytest.mark.usefixtures("old_versions")
 
 FAMILY = """
     CREATE TABLE a (id INTEGER PRIMARY KEY); CREATE TABLE b (a REFERENCES a ON DELETE CASCADE);
@@ -95,18 +92,3 @@ def test_an_orphan_does_not_make_the_import_of_a_tree_quadratic(tmp_path, monkey
         assert import_file(db, tmp_path / "file") == 4000
         assert column(db, "SELECT name FROM sqlite_master WHERE tbl_name = 'tree'") == ["tree"]
     assert 0 < sum(steps) < 4000 * 1000
-
-
-def test_an_older_cluster_still_refuses_orphans(tmp_path):
-    with closing(sqlite3.connect(tmp_path / "file")) as source:
-        source.executescript(ORPHANED)
-    with (
-        sql_node(tmp_path / "n1", cluster_version_max=VERSION_11) as node,
-        closing(dbapi.connect(node.bound_address, tls="", isolation_level=None)) as db,
-    ):
-        with pytest.raises(sqlite3.IntegrityError, match="need cluster version 12"):
-            import_file(db, tmp_path / "file")
-        with pytest.raises(sqlite3.IntegrityError):
-            db.executescript(ORPHANED)
-        db.executescript("BEGIN; INSERT INTO b VALUES (2); COMMIT; INSERT INTO a VALUES (2)")
-        assert column(db, "SELECT a FROM b") == [1, 2]

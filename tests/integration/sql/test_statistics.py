@@ -7,15 +7,12 @@ from contextlib import closing
 import pytest
 import sqlalchemy as sa
 
-from replog.cluster_version import VERSION_13
-from replog.sqlite import dbapi, planner
+from replog.sqlite import planner
 from replog.sqlite.service import read_jobs
 from replog.sqlite.transfer import import_file
-from tests.integration.sql.conftest import ENDLESS, column, sql_node
+from tests.integration.sql.conftest import ENDLESS, column
 from tests.integration.sql.test_scripts import shell_dump
 from tests.unit.sqlite.test_planner import BY_DAY, BY_STATUS, FIRST_FOUND, ORDERS
-
-pytestmark = pytest.mark.usefixtures("old_versions")
 
 
 @pytest.fixture
@@ -84,17 +81,6 @@ def test_optimize_takes_no_lock_while_no_table_is_due(auto, connect, caplog):
     auto.executescript(f"{ORDERS}; ANALYZE; BEGIN IMMEDIATE")
     assert connect().execute("PRAGMA optimize").fetchall() == []
     assert "not updated" not in caplog.text
-
-
-def test_upkeep_only_warns_before_version_14(analyzed, tmp_path, caplog):
-    with (
-        sql_node(tmp_path / "n1", cluster_version_max=VERSION_13) as node,
-        closing(dbapi.connect(node.bound_address, tls="", isolation_level=None)) as db,
-    ):
-        assert import_file(db, analyzed) == 500
-        db.executescript("PRAGMA optimize; ANALYZE sqlite_master")
-        assert column(db, "SELECT name FROM sqlite_master WHERE name = 'sqlite_stat1'") == []
-    assert caplog.text.count("need cluster version 14") == 3
 
 
 @pytest.mark.long
