@@ -143,7 +143,7 @@ async def the_leader_returns_after_the_others_have_continued(kind=as_object):
 
         assert not await cluster.deploy(same)
 
-        assert await cluster.total(leader) == 8
+        assert cluster.direct_total(leader) == 8
         assert all(node.status().disputed_since for node in cluster.nodes.values())
 
 

@@ -184,7 +184,11 @@ class Scene:
         for prefix in ("missed", "late"):
             assert await self.read_alone(prefix) is None, "a consumer continues after a gap"
         assert await self.read_alone("quiet") == ["quiet"], "a consumer that has missed nothing is stopped"
+        await self.check_digests()  # nodes that differ would soon stop serving
         await self.check_a_second_loss()
+        await self.check_digests()
+
+    async def check_digests(self):
         await asyncio.sleep(3)
         digests = {node._group.state_machine.state_digest() for node in self.cluster.nodes.values()}
         assert len(digests) == 1, "the digests differ"
