@@ -64,10 +64,10 @@ def data_home(tmp_path_factory: pytest.TempPathFactory) -> None:
 
 
 @pytest.fixture
-def old_versions() -> Generator[None]:
+def old_versions() -> Generator[set[str]]:
     """A node with a `cluster_version_max` below 16 acts as the release of that version."""
-    with allowing_old_versions():
-        yield
+    with allowing_old_versions() as names:
+        yield names
 
 
 @pytest.fixture

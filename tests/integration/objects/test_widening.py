@@ -128,7 +128,7 @@ async def test_ints_become_floats_at_one_index_unless_that_would_round_them(old,
 
 
 @virtual
-async def test_version_6_restores_floats_as_its_release_does_until_version_7_takes_effect():
+async def test_version_6_restores_floats_as_its_release_does_until_version_7_takes_effect(old_versions):
     async with Fleet(old := box(int, 0, int, add), count=2, cluster_version_max=VERSION_6) as fleet:
         await (await started(fleet)).call(old().put, 3)
         await fleet.advance(1)
@@ -136,6 +136,7 @@ async def test_version_6_restores_floats_as_its_release_does_until_version_7_tak
         await fleet.deploy(new := box(float, 0, int, add), "n2")
         assert fleet.nodes["n2"].state_machine.own_objects[0].value.hex() == (3.0).hex()
 
+        old_versions.add("n1")  # it keeps its peer, as 0.18.0 would, and so leads with the old class
         fleet._node_options["cluster_version_max"] = NEWEST_VERSION
         await fleet.deploy(old, "n1")
         await fleet.deploy(new, "n2")
