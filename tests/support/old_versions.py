@@ -6,6 +6,7 @@ raises the version. Its log then has the entries that the rules of old versions 
 """
 
 from contextlib import contextmanager
+from functools import wraps
 from unittest.mock import patch
 
 from replog import config
@@ -25,6 +26,7 @@ def allowing_old_versions():
             capabilities.oldest_served = VERSION_2
             capabilities.last_offer_of = capabilities.version_of
 
+    @wraps(begin_term)  # a mutant of the original is planted in its place
     def begin_term_as_earlier_release(admission, term):
         if admission.claims._capabilities.supported_version() < VERSION_5:  # these mint no history
             admission.identity._timeline.has_lost_id = True

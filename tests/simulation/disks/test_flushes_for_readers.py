@@ -150,7 +150,7 @@ def test_a_crash_after_a_flush_neither_loses_nor_repeats_a_write(seed):
     "mutant",
     [
         edit(Snapshots._flush_meanwhile, "self._applier.applied_index", "self._core.committed_index"),
-        edit(OpenTransaction.commit, "(record)", "(kept_wal_bytes and self._file._record or record)"),
+        edit(OpenTransaction.commit, "commit(record,", "commit(kept_wal_bytes and self._file._record or record,"),
     ],
     ids=["the record covers the waiting write", "the record of the last checkpoint stays"],
 )
