@@ -46,8 +46,13 @@ def limited(monkeypatch, count=3, **options):
 async def test_writes_are_refused_in_time_and_resume_after_each_deletion(monkeypatch, count, options):
     cluster, heaps = limited(monkeypatch, count, **options)
     async with cluster, cluster.client() as client:
+
+        async def write(number):
+            await asyncio.sleep(0.005)  # unpaced, a third of this small heap would fill between two measurements
+            await client.propose(b"k%d=%s" % (number, VALUE))
+
         for _ in range(3):
-            written = await fill(lambda number: client.propose(b"k%d=%s" % (number, VALUE)))
+            written = await fill(write)
             snapshot_bytes = 0 if options else 2 * written * len(VALUE)
             assert 0.7 * MIB < written * PAIR_BYTES + snapshot_bytes < MIB
             node = cluster.nodes[await cluster.leader()]
