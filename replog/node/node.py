@@ -37,7 +37,7 @@ from replog.node.host import Host
 from replog.node.joining.joiner import Joiner
 from replog.node.joining.service import JoinService
 from replog.node.machine_kind.held import hosted_kinds
-from replog.node.operations import first_query, query
+from replog.node.operations import query
 from replog.node.paths import with_absolute_paths
 from replog.node.service_context import NodeContext
 from replog.node.status import NodeStatus, describe, not_ready_reason
@@ -419,10 +419,10 @@ class Node(EmbeddedAccess):
             check_seconds("max_age", max_age)
         if consistency == "linearizable":
             if timeout is not None:
-                return await within(timeout, first_query(self._group, request, timeout), reads=True)
+                return await within(timeout, self._group.reads.first_query(request, timeout), reads=True)
             queries = self._group.reads.queries
             joined = queries.join(request) if queries is not None else None
-            return await (joined if joined is not None else first_query(self._group, request))
+            return await (joined if joined is not None else self._group.reads.first_query(request))
         return await query(self._group, request, consistency, max_age, timeout)
 
     async def long_poll(self, request: bytes, *, timeout: float | None = None) -> bytes:

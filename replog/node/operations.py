@@ -196,19 +196,6 @@ def _moves(changes: Sequence[MembershipChange], membership: Membership, node: No
     )
 
 
-async def first_query(group: Group, request: bytes, timeout: float | None = None, *, of_client: bool = False) -> bytes:
-    """Start a batch of linearizable queries. Others can join it until the owner's next turn."""
-    core = group.running().replica.core
-    if group.forwarded_reads.are_needed():
-        return await group.reads.query_anywhere(request, timeout)
-    if core.leader is None:
-        await group.until_leader_known()
-    group.writable().gate.admit(is_embedded=True)
-    queries = group.reads.client_queries if of_client else group.reads.queries
-    assert queries is not None
-    return await (queries.ask(request) if timeout is None else queries.ask_within(timeout, request))
-
-
 async def query(
     group: Group, request: bytes, consistency: Consistency, max_age: float | None, timeout: float | None
 ) -> bytes:

@@ -88,6 +88,18 @@ class Reads:
         finally:
             timer.cancel()
 
+    async def first_query(self, request: bytes, timeout: float | None = None, *, of_client: bool = False) -> bytes:
+        """Start a batch of linearizable queries. Others can join it until the owner's next turn."""
+        core = self._group.running().replica.core
+        if self._forwarded.are_needed():
+            return await self.query_anywhere(request, timeout)
+        if core.leader is None:
+            await self._group.until_leader_known()
+        self._group.writable().gate.admit(is_embedded=True)
+        queries = self.client_queries if of_client else self.queries
+        assert queries is not None
+        return await (queries.ask(request) if timeout is None else queries.ask_within(timeout, request))
+
     async def query_anywhere(self, request: bytes, timeout: float | None = None) -> bytes:
         """Run a linearizable query while this node's code may not be in force."""
         response = await self._forwarded.read_or_confirm(

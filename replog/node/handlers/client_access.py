@@ -14,7 +14,6 @@ from replog.errors import PermissionDenied, Unavailable
 from replog.net.slots import ConnectionSlot
 from replog.node.handlers.portions import Portions
 from replog.node.handlers.session import Shared
-from replog.node.operations import first_query
 from replog.node.service_context import FORWARDED_POLL_SECONDS, NodeCalls
 from replog.node.staleness import has_caught_up
 from replog.security.callers import Principal
@@ -143,7 +142,7 @@ class ClientAccess:
         await self._until_turn()
         if is_shared:
             joined = queries.join(request) if timeout is None and (queries := group.reads.client_queries) else None
-            response = await (joined or first_query(group, request, timeout, of_client=True))
+            response = await (joined or group.reads.first_query(request, timeout, of_client=True))
         elif is_confirmed and not group.forwarded_reads.are_needed():
             response = await group.reads.query_here(request, timeout)
         else:
