@@ -539,7 +539,7 @@ def former_names(name: str, instance: Replicated) -> list[str]:
 
     If the object is named after its class, the earlier names of the class count too.
     """
-    cls, binding = type(instance), instance._replog
+    cls, binding = instance.__class__, instance._replog  # the type of a stub declares nothing
     return [*(binding.former if binding is not None else ()), *(declared(cls).former if name == cls.__name__ else ())]
 
 

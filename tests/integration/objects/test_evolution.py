@@ -87,6 +87,18 @@ async def test_renames_and_a_migration_give_one_state_from_snapshots_and_from_lo
     assert "diverged" not in caplog.text
 
 
+@virtual
+async def test_the_changes_of_a_renamed_class_include_those_under_its_former_name():
+    async with Fleet(release_1) as fleet, fleet.client() as client:
+        await client.call(Store().put, "tea", 1.5)
+        await fleet.deploy(release_2)
+        await client.call((shop := Shop()).offer, "milk", price=2.0)
+
+        changes = client.changes(shop, since=0)
+
+        assert (await anext(changes)).arguments["product"] == "tea"
+
+
 @pytest.mark.long
 @virtual
 async def test_the_previous_class_runs_until_every_member_can_migrate(caplog):
