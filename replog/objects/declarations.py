@@ -115,7 +115,6 @@ def declared(target: object) -> Declaration:
     target = get_origin(target) or target
     if not isinstance(target, type):
         return getattr(target, _DECLARED, Declaration())
-    target = getattr(target, "__replog_class__", target)
     own, *bases = (vars(each).get(_DECLARED, Declaration()) for each in target.__mro__)
     return _merged([own, *(Declaration((), each.renamed, each.removed, each.base_version) for each in bases)])
 
