@@ -139,6 +139,7 @@ async def test_a_limit_is_that_of_the_configuration(tmp_path: Path) -> None:
         "REPLOG_DATA_DIR": str(tmp_path / "data"),
         "REPLOG_INITIAL_MEMBERS": f"{node_id}={address}",
         "REPLOG_QUOTA_BYTES": "1000",
+        "REPLOG_INSECURE": "true",
     }
     async with make_node(load(None, environment)) as node:
         await until(lambda: node.is_leader)

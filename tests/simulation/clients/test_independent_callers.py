@@ -237,7 +237,7 @@ def test_each_command_of_a_batch_succeeds_or_fails_by_itself(kind):
         ),
         (
             Edit(f"{_CLIENT}.attempts", "Attempts.on_failure", "len(call.futures) > 1", "False"),
-            lambda: deletions_among_refused_writes("follower"),
+            lambda: deletions_among_refused_writes("client"),
         ),
         (
             Edit("replog.node.own_commands", "OwnCommands._pass_to_inbox", "client._sessions.has_abandoned", "False"),
