@@ -211,7 +211,11 @@ class Replica:
         if agenda.after_writes:
             yield from self._run_after_writes(inputs)
         if state.applier.unapplied_entries:
-            yield from state.apply_some()
+            backlog, core = self._priorities.backlog, self.core
+            if backlog.is_long and not core.is_leader and backlog.waits_for_election(inputs, core):
+                state.applier.stall()
+            else:
+                yield from state.apply_some()
         if identity.has_notes:
             yield Persist(identity.take_notes())
         if claims.recipients:

@@ -53,7 +53,7 @@ class Priorities:
         period_ticks = max(1, context.cluster.election_timeout_ticks_min // _PERIODS_PER_TIMEOUT)
         self._lagging = Stragglers(context.core, period_ticks)
         self._applier = applier
-        self._backlog = Backlog(applier, context.cluster)
+        self.backlog = Backlog(applier, context.cluster)
         self._backlog_valid_ticks = _BACKLOG_VALID_TIMEOUTS * context.cluster.election_timeout_ticks_min
         self._inherited_ticks = 0
         """For how long this leader has had a long backlog of the entries of earlier terms."""
@@ -81,12 +81,12 @@ class Priorities:
         """This node has unapplied entries at a tick."""
         self._agenda.on_tick.add(self._tick)
 
-    def _tick(self, _inputs: Inputs) -> Iterator[Send]:
+    def _tick(self, inputs: Inputs) -> Iterator[Send]:
         self._ticks += 1
         self._lagging.tick()
-        self._backlog.tick()
+        self.backlog.tick(inputs.now_ticks)
         own = self._configured if self._configured and self._is_fit() else 0
-        if self._backlog.is_long:
+        if self.backlog.is_long:
             own = _BACKLOG_PRIORITY
         if own != self._announced or (own and not self._ticks % self._heartbeat_ticks):
             self._announced = own
@@ -101,20 +101,20 @@ class Priorities:
             node: priority for node, (priority, _) in self._of_peers.items() if priority < 0 or node not in lagging
         }
         self._core.set_priorities(prompt | {self._node_id: own})
-        self._leave_backlog_to_another()
+        self._leave_backlog_to_another(inputs.ticks)
         if self._configured or self._of_peers or self._applier.unapplied_entries:
             self._agenda.on_tick.add(self._tick)
 
-    def _leave_backlog_to_another(self) -> None:
+    def _leave_backlog_to_another(self, ticks: int) -> None:
         """Try once in a term. A backlog of this leader's own commands is no reason to hand over."""
         core = self._core
         is_inherited = (
-            self._backlog.is_long
+            self.backlog.is_long
             and core.is_leader
             and core.term_at(self._applier.applied_index) != core.term == core.term_at(core.committed_index)
         )
-        self._inherited_ticks = self._inherited_ticks + 1 if is_inherited else 0
-        if self._inherited_ticks == _HEARTBEATS_BEFORE_HANDOVER * self._heartbeat_ticks:
+        before, self._inherited_ticks = self._inherited_ticks, self._inherited_ticks + ticks if is_inherited else 0
+        if before < _HEARTBEATS_BEFORE_HANDOVER * self._heartbeat_ticks <= self._inherited_ticks:
             telling = [node for node in core.peers if self._capabilities.knows_version(node, VERSION_17)]
             if (target := core.successor(telling)) is not None and core.preference(target) >= 0:
                 with suppress(ReplogError):  # a transfer is in progress

@@ -38,9 +38,19 @@ class Paced(replog.StateMachine, replog.AppliesInSteps):
         self.count = int(source.read())
 
 
-async def outage(fault, slow=("n1",)):
+class Blocking(Paced):
+    """The command "slow" blocks the event loop of the `slow` nodes for 0.2 s."""
+
+    def command_steps(self, entry):
+        if self.is_slow and entry.payload == b"slow":
+            asyncio.get_running_loop().block(0.2)
+        return self.apply(entry)
+        yield
+
+
+async def outage(fault, slow=("n1",), kind=Paced):
     """Returns how long a write takes after the leader n2 has left, and how many terms that took."""
-    async with VirtualCluster(lambda: Paced(slow)) as cluster, cluster.client(timeout=60) as client:
+    async with VirtualCluster(lambda: kind(slow)) as cluster, cluster.client(timeout=60) as client:
         if (leader := await cluster.leader()) != "n2":
             await cluster.nodes[leader].transfer_leadership("n2")
         await asyncio.sleep(2)
@@ -75,6 +85,18 @@ def test_a_voter_without_a_backlog_takes_over(fault):
 
 
 @pytest.mark.parametrize("fault", ["silence", "crash"])
+def test_blocking_commands_do_not_delay_the_election(fault):
+    assert run(outage(fault, kind=Blocking), seed=1)[0] < 2.5
+
+
+@pytest.mark.long
+def test_commands_that_continue_through_an_election_are_found():
+    edit = Edit("replog.replica.peers.backlog", "Backlog.waits_for_election", "return is_silent", "return False")
+    with edited(edit):
+        assert run(outage("silence", kind=Blocking), seed=1)[0] > 4
+
+
+@pytest.mark.parametrize("fault", ["silence", "crash"])
 def test_if_all_have_a_backlog_one_of_them_stays_leader(fault):
     assert run(outage(fault, slow=("n1", "n3")), seed=1)[1] == 1
 
@@ -83,9 +105,12 @@ def test_if_all_have_a_backlog_one_of_them_stays_leader(fault):
 @pytest.mark.parametrize(
     ("edit", "fault"),
     [
-        (Edit(_PRIORITIES, "Priorities._tick", "if self._backlog.is_long:", "if False:"), "silence"),
+        (Edit(_PRIORITIES, "Priorities._tick", "if self.backlog.is_long:", "if False:"), "silence"),
         (Edit(_PRIORITIES, "Priorities.receive", "if has_backlog:", "if False:"), "handover"),
-        (Edit(_PRIORITIES, "Priorities._tick", "self._leave_backlog_to_another()", "pass"), "transfer to it"),
+        (
+            Edit(_PRIORITIES, "Priorities._tick", "self._leave_backlog_to_another(inputs.ticks)", "pass"),
+            "transfer to it",
+        ),
     ],
     ids=["the backlog is not announced", "it is not heard", "the winner keeps leading"],
 )
