@@ -40,7 +40,12 @@ _ONLY_FOR_REPLOG_ITSELF = (
     "replog.testing.mutants*",
     "replog.testing.stores*",
 )
+_ONLY_FOR_OLD_PEERS = (
+    *(f"field {name}.*" for name in ("Promises", "Roster", "Testimony", "OutcomeQuery", "OutcomeReply")),
+    *(f"field *.{name} number *" for name in ("promises", "roster", "testimony", "outcome_query", "outcome_reply")),
+)
 BREAKS: dict[str, str] = {
+    **dict.fromkeys(_ONLY_FOR_OLD_PEERS, "peers have one handshake; 0.18.0 reads none of these from a new node"),
     **dict.fromkeys(_ONLY_FOR_OLD_PROGRAMS, "each thing has one name"),
     **dict.fromkeys(_ONLY_FOR_REPLOG_ITSELF, "the wheel holds only what users use"),
     "*replog.service.HasServices*": "no forgotten mixin disables roles",
