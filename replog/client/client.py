@@ -32,6 +32,8 @@ from replog.client.requests import (
     BarrierCall,
     ConnectCall,
     Consistency,
+    HandedOnCall,
+    ProposeCall,
     QueryCall,
     ResendCall,
     Result,
@@ -270,16 +272,22 @@ class ReplogClient(ObjectAccess):
     ) -> list[Result]:
         """Propose commands again under the session `numbers` of their first attempt.
 
-        Nodes use this after losing leadership, and to forward a client's commands. It raises
-        `Unavailable` instead of sending once `is_withdrawn`, unless an attempt may still arrive.
+        Nodes use this after losing leadership. It raises `Unavailable` instead of sending once
+        `is_withdrawn`, unless an attempt may still arrive.
         """
         self._enter()
-        call = ResendCall(
-            NumberedBatch(self._sessions, numbers),
-            is_withdrawn,
-            timeout=self._timeout,
-            on_failure=self._attempts.on_failure,
-        )
+        batch = NumberedBatch(self._sessions, numbers)
+        call = ResendCall(batch, is_withdrawn, timeout=self._timeout, on_failure=self._attempts.on_failure)
+        return await self._replog_send_whole(call, commands)
+
+    async def _replog_hand_on(self, commands: Sequence[bytes], numbers: Numbers) -> list[Result]:
+        """Forward the commands of a node's client, which repeats them itself after a failure."""
+        self._enter()
+        batch = NumberedBatch(self._sessions, numbers)
+        call = HandedOnCall(batch, timeout=self._timeout, on_failure=self._attempts.on_failure)
+        return await self._replog_send_whole(call, commands)
+
+    async def _replog_send_whole(self, call: ProposeCall, commands: Sequence[bytes]) -> list[Result]:
         call.on_behalf_of = on_behalf_of.get()
         future = call.add_whole(list(commands))
         self._attempts.begin(call)

@@ -15,7 +15,7 @@ from replog.client.connection import REQUESTS_BYTES_TARGET
 from replog.client.futures import make_ahead, set_error, set_result, set_results
 from replog.client.sessions import NumberedBatch
 from replog.config import MIB
-from replog.errors import CommandFailed, ProposalTooLarge, QueryFailed, ReplogError, Unavailable
+from replog.errors import Busy, CommandFailed, ProposalTooLarge, QueryFailed, ReplogError, Unavailable
 from replog.rpc import client_pb2 as pb
 from replog.rpc.failures import error_of
 from replog.types import CommandError, Index
@@ -226,6 +226,16 @@ class ResendCall(ProposeCall):
         # A request that may still arrive somewhere needs its outcome, or could follow later ones.
         if not self.maybe_appended and self._is_withdrawn is not None and self._is_withdrawn():
             self.end(Unavailable("the caller has stopped waiting"))
+            return False
+        return super().fits(welcome)
+
+
+class HandedOnCall(ProposeCall):
+    """A client's commands, which a node forwards once. Only that client knows if it still waits."""
+
+    def fits(self, welcome: pb.Welcome) -> bool:
+        if (error := self.last_error) is not None:
+            self.end(error if isinstance(error, Busy) else Unavailable(f"forwarding to the leader failed: {error}"))
             return False
         return super().fits(welcome)
 

@@ -95,6 +95,17 @@ class Writes:
                 raise
             raise interrupted from error
 
+    async def hand_on(self, commands: Sequence[bytes], numbers: Numbers) -> list[Result]:
+        """Make one attempt for a client that cannot reach the leader. Its caller may give up."""
+        if not numbers.session:  # only this node could repeat them safely
+            return await self.propose_numbered(commands, numbers)
+        while True:
+            try:
+                return await self.propose_local(commands, numbers)
+            except NotLeader:
+                if (forwarder := await self.forwarder()) is not None:
+                    return await forwarder._replog_hand_on(commands, numbers)
+
     async def propose_again(self, commands: Sequence[bytes], interrupted: Interrupted, waiter: Waiter) -> list[Result]:
         """Retry a `propose_local` or `propose_for` whose `waiter` got `interrupted`."""
         results = await self.propose_numbered(commands, interrupted.numbers_of(waiter), interrupted)

@@ -83,6 +83,7 @@ class ServedNode:
         self.time = 0
         """The cluster's clock."""
         self.confirms_reads = True
+        self.results_at_once = 128
         self.answer: Callable[[Sequence[bytes]], list[bytes | CommandError]] = lambda commands: [
             b"did " + command for command in commands
         ]
@@ -115,7 +116,7 @@ class ServedNode:
         else:
             waiter.set_result(results)
 
-    async def propose_numbered(self, commands: Sequence[bytes], numbers: Numbers) -> list[bytes | CommandError]:
+    async def hand_on(self, commands: Sequence[bytes], numbers: Numbers) -> list[bytes | CommandError]:
         future: asyncio.Future[list[bytes | CommandError]] = asyncio.get_running_loop().create_future()
         self.propose_for(future, commands, numbers)
         return await future

@@ -134,7 +134,7 @@ class SessionProposals:
 
     async def _while_leader_is_reached(self, commands: list[bytes], numbers: Numbers) -> list[bytes | CommandError]:
         """A fixed timeout would make the client resend a command that is merely slow."""
-        proposing = self.tasks.start(self._group.writes.propose_numbered(commands, numbers))
+        proposing = self.tasks.start(self._group.writes.hand_on(commands, numbers))
         proposing.add_done_callback(ignore_error)
         try:
             while not (await asyncio.wait([proposing], timeout=FORWARD_SECONDS_MAX))[0]:

@@ -125,6 +125,33 @@ def test_a_former_leader_does_not_resend_an_abandoned_command(seed):
     run(callers_of_an_isolated_leader_give_up(), seed=seed)
 
 
+async def a_client_behind_a_follower_gives_up():
+    """The client reaches only a follower, whose links to its peers are down for a while."""
+    async with VirtualCluster(Journal) as cluster:
+        leader = await cluster.leader()
+        follower, other = (each for each in cluster.names if each != leader)
+        with cluster.machine("far"):
+            client = cluster.client(timeout=60)
+            cluster.network.part(["far"], [leader, other])
+            async with client:
+                await client.propose(b"warm-up 0")
+                cluster.network.part([follower], [leader, other])
+                with suppress(ReplogError):
+                    await client.propose(b"a 0", timeout=0.5)
+                for name in (leader, other):
+                    cluster.kill(name)  # the request is lost with its connection
+                cluster.heal()
+                await cluster.start(leader, other)
+                await asyncio.sleep(5)
+                await client.propose(b"a 1")
+
+                assert await applied(client) == [1], "an abandoned command was sent"
+
+
+def test_a_follower_does_not_resend_the_abandoned_command_of_a_client():
+    run(a_client_behind_a_follower_gives_up(), seed=1)
+
+
 async def timeouts_in_an_outage(*, in_one_call):
     async with VirtualCluster(Journal) as cluster:
         follower = await caller_of(cluster, None, "follower")
@@ -244,8 +271,12 @@ def test_each_command_of_a_batch_succeeds_or_fails_by_itself(kind):
             a_command_that_is_given_up_and_arrives_late,
         ),
         (
-            Edit(f"{_CLIENT}.requests", "ResendCall.fits", "self._is_withdrawn()", "False"),
+            Edit("replog.node.writes", "Writes.propose_numbered", "numbers, is_withdrawn)", "numbers)"),
             callers_of_an_isolated_leader_give_up,
+        ),
+        (
+            Edit("replog.node.writes", "Writes.hand_on", "not numbers.session", "True"),
+            a_client_behind_a_follower_gives_up,
         ),
     ],
     ids=[
@@ -255,6 +286,7 @@ def test_each_command_of_a_batch_succeeds_or_fails_by_itself(kind):
         "a batch fails whole",
         "a new leader forgets",
         "a former leader resends",
+        "a follower resends",
     ],
 )
 def test_the_scenarios_find_a_mutant(edit, scenario):
