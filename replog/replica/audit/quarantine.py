@@ -154,8 +154,9 @@ class Quarantine:
         if self._yielding.since and self._state_repair.diverged_since is None:
             return Unavailable(
                 f"the state of {self._node_id} differs from another node's at or before index {self._yielding.since},"
-                " and no majority decides, so only the node that has returned those results serves. Use that node, and"
-                " start it if it is down. To end the dispute, run `replog accept DATA_DIR` on the node that you choose"
+                " and no majority decides, so only the node that led then, and returned those results, serves. Use it,"
+                " or start it. If it cannot start, or to end the dispute, run `replog accept DATA_DIR` on the node that"
+                " you choose; results that its state does not reproduce then change"
             )
         return self.reason_not_to_store()
 
@@ -170,8 +171,8 @@ class Quarantine:
         wrong_since = self._state_repair.wrong_since
         if wrong_since is not None and not self._state_repair.is_for_rollout:
             return Unavailable(
-                f"the state of {self._node_id} diverged from the majority's at or before index {wrong_since}; "
-                "it is being repaired, use another node"
+                f"the state of {self._node_id} diverged from the majority's, or from its own record, at or before"
+                f" index {wrong_since}; it waits for a peer's state, so use another node"
             )
         return Unavailable(self.blocked) if self.blocked else None
 
