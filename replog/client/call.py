@@ -33,6 +33,7 @@ class Call:
     """A read changes nothing, so its outcome is never in doubt."""
     is_stale_read = False
     """Any node may answer the request (`replog.client.nearest`)."""
+    ends_message = False
     may_block_node = False
     """The request runs a query, which may be the one that keeps its node busy."""
     is_traced = True
@@ -126,6 +127,10 @@ class Call:
                 error = OutcomeUnknown(f"{self.what}: {error}; the request was sent, and its outcome is unknown")
         if not self.over:
             self._on_failure(self, error)
+
+    def go_alone(self) -> None:
+        """Let nothing later share this call's message, which a node reads only as a whole."""
+        self.open, self.ends_message = False, True
 
     # -- for the client ---------------------------------------------------------------------------
 

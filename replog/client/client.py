@@ -206,11 +206,20 @@ class ReplogClient(ObjectAccess):
         """Add the first command with this timeout to the latest batch, or else start a batch."""
         self._enter()
         seconds = self._timeout if timeout is None else timeout
-        client = self._renewals_client() if is_renewing.get() else self
-        return client._propose_behind_others(command, timeout, seconds)
+        if not is_renewing.get():
+            return self._propose_behind_others(command, timeout, seconds)
+        client = self._renewals_client()
+        future = client._propose_behind_others(command, timeout, seconds)
+        if client is self and self._latest_proposal is not None:
+            self._latest_proposal.go_alone()
+        return future
 
     def _renewals_client(self) -> ReplogClient:
-        """A client with its own session and connections, so that a full link delays no renewal."""
+        """A client with its own session and connections, so that a full link delays no renewal.
+
+        Connecting takes round trips that a short lease cannot spare. Meanwhile, this client sends
+        the renewals itself if little is ahead of them.
+        """
         if self._attempts.closed:
             return self  # which fails the command
         if self._for_renewals is None:
@@ -222,7 +231,19 @@ class ReplogClient(ObjectAccess):
             )
             other._enter()
             self._connections.lend_settings_to(other._connections)
-        return self._for_renewals
+        other = self._for_renewals
+        is_connected = self._connections.get(self._leader_tracker.current) is not None
+        if (
+            not is_connected
+            or not self._attempts.pipeline.is_light
+            or other._connections.get(other._leader_tracker.current)
+        ):
+            return other
+        if not other._attempts.has_calls:
+            call = ConnectCall(timeout=other._timeout, on_failure=other._attempts.on_failure)
+            call.add(b"").add_done_callback(ignore_error)
+            other._attempts.begin(call)
+        return self
 
     def _propose_behind_others(self, command: bytes, timeout: float | None, seconds: float) -> asyncio.Future[bytes]:
         latest = self._latest_proposal

@@ -289,6 +289,8 @@ class NodeConnection:
             if self._forwards_for is not None and request.HasField("propose"):
                 request.propose.history = self._forwards_for()
             size += call.size_bytes + REQUEST_OVERHEAD_BYTES
+            if call.ends_message:
+                break
         return requests.SerializeToString()
 
     # -- receiving --------------------------------------------------------------------------------

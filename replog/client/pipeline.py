@@ -15,7 +15,7 @@ import asyncio
 import math
 from collections.abc import Callable, Iterator, Sequence
 from contextvars import Context
-from itertools import groupby
+from itertools import accumulate, groupby
 from typing import TYPE_CHECKING, Any, Final
 
 from replog.client.call import OnFailure
@@ -40,6 +40,7 @@ _WINDOW_AFTER_FAILURE: Final = 8
 
 Otherwise each refusal under backpressure would send the whole backlog again.
 """
+_LIGHT_BYTES_MAX: Final = 1024
 _SWEEP_SECONDS: Final = 0.25
 """While no batch succeeds, the abandoned commands are dropped this often."""
 OPEN_PART: Final = 1 / 1000
@@ -201,6 +202,12 @@ class Pipeline:
         while call is not None:
             yield call
             call = call.following
+
+    @property
+    def is_light(self) -> bool:
+        """Whether the batches are small and have not failed, so that a new one would not wait."""
+        sizes = accumulate(call.size_bytes for call in self)
+        return self.last_error is None and all(size <= _LIGHT_BYTES_MAX for size in sizes)
 
     async def until_drained(self) -> None:
         """Wait until no batch is left."""

@@ -251,7 +251,7 @@ def test_each_command_of_a_batch_succeeds_or_fails_by_itself(kind):
     ("edit", "scenario"),
     [
         (
-            Edit(f"{_CLIENT}.client", "ReplogClient._propose_first", "if is_renewing.get() else", "if False else"),
+            Edit(f"{_CLIENT}.client", "ReplogClient._propose_first", "not is_renewing.get()", "True"),
             lambda: renewals_during_an_import(in_one_call=True),
         ),
         (
