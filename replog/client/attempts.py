@@ -96,6 +96,9 @@ class Attempts:
             self._attempt(call, preferred)
 
     def _attempt(self, call: Call, preferred: str = "") -> None:
+        if self.closed:  # a batch that was in a connection's queue returns to the pipeline
+            call.client_closed()
+            return
         connection = self._connections.get(preferred) if preferred else None
         if connection is None:
             target = self._read_target if call.is_stale_read else None
