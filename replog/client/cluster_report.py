@@ -124,16 +124,24 @@ class ClusterReport:
     notes: tuple[str, ...] = ()
     """Problems that need attention. Those that stop service come first."""
 
+    @property
+    def has_outdated_nodes(self) -> bool:
+        """Whether nodes run a release whose status cannot be read. They may well have a leader."""
+        return any(_RUNS_RELEASE in (row.why_silent or "") for row in self.nodes)
+
     def as_json(self) -> dict[str, Any]:
         return asdict(self)
+
+
+_RUNS_RELEASE: Final = "it runs replog"
 
 
 def _unless_outdated(status: Status) -> Status | str:
     """The status of a release before 0.18.0 lacks fields, so it counts as no answer."""
     release = status.get("replog_version", "0.1.0")
-    if tuple(map(int, release.split(".")[:2])) >= (0, 18):
+    if "node_id" not in status or tuple(map(int, release.split(".")[:2])) >= (0, 18):
         return status
-    return f"it runs replog {release}; use that release's command, or stop all nodes and upgrade them"
+    return f"{_RUNS_RELEASE} {release}; use that release's command, or stop all nodes and upgrade them"
 
 
 def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:

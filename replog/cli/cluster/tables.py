@@ -82,6 +82,8 @@ def _kind(row: NodeRow) -> str:
 
 
 def _headline(report: ClusterReport) -> Text:
+    if report.has_outdated_nodes and not report.leader:
+        return styled("the cluster's state is unknown, since nodes run an earlier release of replog", "red")
     if report.cluster_id is None:
         return styled("no node responds", "red")
     leads = styled(f"{report.leader} leads") if report.leader else styled("no leader", "red")

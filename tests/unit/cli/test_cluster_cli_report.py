@@ -12,7 +12,7 @@ import pytest
 from rich.console import Console
 
 from replog.cli.cluster import calls
-from replog.cli.cluster.tables import print_members, print_status
+from replog.cli.cluster.tables import _headline, print_members, print_status
 from replog.client.cluster_report import members, report_of
 from replog.node.metrics.definitions import METRICS
 from replog.node.status import HistoryConflict, HookFailures, NodeStatus
@@ -450,8 +450,9 @@ def test_a_certificate_that_ends_soon_is_named_and_one_that_does_not_is_not() ->
 
 @pytest.mark.parametrize("release", [{}, {"replog_version": "0.17.0"}])
 def test_a_release_before_0_18_is_named_with_the_way_to_upgrade(release: dict[str, str]) -> None:
-    notes = report_of({"10.0.0.1:7000": {"node_id": "n1", **release}}).notes
+    notes = (report := report_of({"10.0.0.1:7000": {"node_id": "n1", **release}})).notes
 
+    assert "state is unknown" in str(_headline(report))
     assert "use that release's command, or stop all nodes and upgrade them" in notes[0]
 
 
