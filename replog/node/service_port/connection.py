@@ -40,9 +40,11 @@ class _Reply:
     """A reply that `send` got as an awaitable."""
 
     work: asyncio.Future[Any]
-    is_done = False
-    data: bytes | None = None
-    """It stays None if the reply fails."""
+
+    def __init__(self) -> None:
+        self.is_final = False
+        self.data: bytes | None = None
+        """It stays None if the reply fails."""
 
 
 class ServedConnection(Connection):
@@ -196,7 +198,7 @@ class ServedConnection(Connection):
 
     def _finished(self, pending: _Reply, reply: object, reserved_bytes: int, work: asyncio.Future[Any]) -> None:
         self._shared.pipelines.add(self._client, -reserved_bytes)
-        pending.is_done = True
+        pending.is_final = True
         if work.cancelled():
             _discard(reply)
         elif (error := work.exception()) is not None:
@@ -255,7 +257,7 @@ class ServedConnection(Connection):
         while self._replies and not has_failed:
             if isinstance(first := self._replies[0], bytes):
                 parts.append(first)
-            elif not first.is_done:
+            elif not first.is_final:
                 break
             elif first.data is None:
                 has_failed = True
