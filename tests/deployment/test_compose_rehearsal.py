@@ -20,7 +20,6 @@ pytestmark = pytest.mark.long
 FAKE_DOCKER = """#!/bin/sh
 case "$*" in
     *" stop "*) touch stopped; exit 1 ;;
-    *"restore --help") exec replog backup restore --help ;;
     *"node1 backup"*) shift 6; exec replog "$@" ;;
 esac
 """

@@ -19,7 +19,6 @@ case "$*" in
     start*relay) exec "$PYTHON" -c "$RELAY" ;;
     *RestartCount*) [ ! -e crashes ] || grep -c RestartCount calls ;;
     *" node1 sh -c"*) [ ! -e crashes ] && echo '{"voters":["node1"]}' ;;
-    *"restore --help") [ -e old-image ] || echo " --check " ;;
     *pyrage*) for last; do :; done; "$PYTHON" -c "$last" ;;
     */dev/stdin) cat >> piped ;;
     *" certificates "*) sh -euc "${8#*;}" ;;
@@ -143,15 +142,7 @@ def test_the_rehearsal_of_a_restore_can_be_skipped(run):
 
     done, calls = run("restore /backups --no-check", " --check")
 
-    assert (done.returncode, "--no-check" in calls) == (0, False)
-
-
-def test_an_image_of_an_earlier_release_restores_without_the_rehearsal(run, tmp_path):
-    (tmp_path / "old-image").touch()
-
-    done, _ = run("restore /backups", " --check")
-
-    assert (done.returncode, "not checked" in done.stderr) == (0, True)
+    assert (done.returncode, calls.count(" --check")) == (0, 1)
 
 
 def test_a_backup_is_searched_with_a_key_on_the_host(run, tmp_path):

@@ -30,7 +30,7 @@ SECTIONS = {name: section for section, values in DEFAULTS.items() for name in va
 SERVICES = yaml.safe_load((ROOT / FILE).read_text())["services"]
 KEY = "age1" + "q" * 58
 CANDIDATES = (
-    *(True, False, "1.5 MiB", "48MiB", "1m30s", "30ms", 2_000_000, 60, 7, 3, 1, "1h30m"),
+    *(True, False, "1.5 MiB", "48MiB", "1m30s", "30ms", 2_000_000, 60, 7, 3, 1, 16, "1h30m"),
     *("sql", "disk", "debug", "json", "uvarint", "crc64", "thread", "http://127.0.0.1:4318", "s3://bucket/a?region=b"),
     *([KEY, KEY.replace("qq", "qp", 1)], ["a:7000", "b:7000"], {"n1": "a:7000"}, "a:7000", "text"),
 )

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from unittest.mock import patch
-
-import msgspec
 import pytest
 
 from replog import ReplogClient
 from replog.errors import CommandFailed, PermissionDenied, QueryFailed
 from replog.kv.client import KeyValueClient
-from replog.kv.commands import Changes, Compare, Delete, Field, Put, Range, Relation, Transaction, encode_command
+from replog.kv.commands import Compare, Delete, Field, Put, Range, Relation, Transaction, encode_command
 from replog.security.identity import ClientRole
 from tests.integration.etcd.etcd_caller import etcd_nodes
 from tests.support.certificates import Authority
@@ -39,16 +36,6 @@ async def test_a_reader_may_run_a_transaction_unless_a_branch_writes(tmp_path):
             with pytest.raises(QueryFailed, match="not a query"):
                 await client.query(encode_command(Transaction([], [write])))
         assert caller(0).api.store.revision == 2
-
-
-async def test_a_node_that_knows_no_such_query_gets_it_as_a_command():
-    async with (
-        etcd_nodes() as (cluster, _),
-        KeyValueClient(ReplogClient([cluster.nodes["n1"].bound_address], tls="")) as store,
-    ):
-        await store.put(b"k", b"v")
-        with patch("replog.kv.commands.encoding._queries", msgspec.msgpack.Decoder(Range | Changes)):
-            assert (await store.transaction(HAS_VALUE, [])).result.succeeded
 
 
 async def test_the_answer_may_be_as_large_as_that_of_a_command():

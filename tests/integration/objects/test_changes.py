@@ -363,15 +363,3 @@ async def test_a_page_of_the_wrong_shape_ends_the_reader_and_not_the_client() ->
         with pytest.raises(Unavailable, match="inconsistent page"):
             await take(client.changes(since=LogIndex(7)), 1)
         assert await client.propose(b"a") == b"did a"
-
-
-async def test_a_node_of_an_older_version_is_not_asked_for_what_it_does_not_know(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(session, "PROTOCOL_VERSION", 1)
-    async with served(ServedNode("n1")) as client:
-        with pytest.raises(Unavailable, match="upgrade it"):
-            await take(client.changes(since=0), 1)
-        with pytest.raises(Unavailable, match="upgrade it"):
-            await client.query_with_index(b"a")
-        assert await client.propose(b"a") == b"did a"

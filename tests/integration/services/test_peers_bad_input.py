@@ -10,10 +10,14 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from replog import history
+from replog.cluster_version import NEWEST_VERSION
 from replog.config import ClusterConfig, NodeConfig
 from replog.kv.store import KeyValueStore
 from replog.net.dial import ConnectFailed
 from replog.node.node import Node
+from replog.replica.admission.leaders import LeaderVerifier
+from replog.replica.claims import Claim
 from replog.rpc import raft_pb2 as rpb
 from replog.rpc.methods import PEER_PROTOCOL
 from replog.transport import inbound
@@ -132,9 +136,10 @@ async def test_connections_beyond_the_limit_are_refused_and_peers_still_get_thro
 
 
 async def test_a_message_that_no_correct_member_can_send_is_dropped_and_noted(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Two members say that they lead the same term."""
+    monkeypatch.setattr(LeaderVerifier, "admits", lambda *_: True)  # as if both had been verified as leaders
     caplog.set_level(logging.INFO, "replog.audit")
     cluster = ClusterConfig(
         cluster_id="test", initial_members={"a": "127.0.0.1:1", "b": "127.0.0.1:0", "c": "127.0.0.1:2"}
@@ -149,6 +154,8 @@ async def test_a_message_that_no_correct_member_can_send_is_dropped_and_noted(
                 source=source,
                 fingerprint=cluster.fingerprint(),
                 members_fingerprint=cluster.members_fingerprint(),
+                cluster_version_max=NEWEST_VERSION,
+                claim=history.encode(Claim(node=source, incarnation=1, version_max=NEWEST_VERSION)),
             )
             call = await stack.enter_async_context(frames_to(node.bound_address, PEER_PROTOCOL))
             await call.write(greeting)

@@ -6,12 +6,9 @@ from contextlib import closing
 
 import pytest
 
-from replog.cluster_version import VERSION_12
-from replog.sqlite import SQLService, dbapi
+from replog.sqlite import SQLService
 from replog.sqlite.transfer import export_file, import_file
-from tests.integration.sql.conftest import column, sql_node
-
-pytestmark = pytest.mark.usefixtures("old_versions")
+from tests.integration.sql.conftest import column
 
 SOUND = [
     "CREATE TABLE p (id INTEGER PRIMARY KEY, name, at DEFAULT (datetime('now')), zone DEFAULT ('utc'))",
@@ -102,18 +99,10 @@ def test_a_broken_key_fails_writes_only_while_keys_are_on(parent, connect):
     assert column(db, "SELECT n FROM c") == [1, 2, 3]
 
 
-def test_the_import_of_a_parent_key_that_is_not_unique_needs_version_13(connect, tmp_path):
+def test_an_import_may_have_a_parent_key_that_is_not_unique(connect, tmp_path):
     with closing(sqlite3.connect(tmp_path / "in.db")) as source:
         source.executescript("CREATE TABLE p (n); CREATE TABLE c (n REFERENCES p (n)); INSERT INTO c VALUES (7)")
     assert import_file(connect(isolation_level=None), tmp_path / "in.db") == 1
-    (tmp_path / "old").mkdir()
-    with (
-        sql_node(tmp_path / "old/n1", cluster_version_max=VERSION_12) as node,
-        closing(dbapi.connect(node.bound_address, tls="", isolation_level=None)) as db,
-    ):
-        with pytest.raises(sqlite3.OperationalError, match=r"foreign key mismatch.*version 13.*a unique index"):
-            import_file(db, tmp_path / "in.db")
-        assert column(db, "SELECT name FROM sqlite_master WHERE name = 'c'") == []
 
 
 def test_a_row_cannot_put_the_clock_into_an_index_but_a_read_may_use_it(auto, connect):
