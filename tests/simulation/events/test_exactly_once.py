@@ -213,10 +213,10 @@ def records_are_not_synced(monkeypatch):
 def the_last_commit_is_lost_with_its_holder(monkeypatch):
     claim = Holds.claim
 
-    def forgetful(self, command, time, **options):
+    def forgetful(self, command, time, rules):
         if (consumer := self._head.consumers.get(command.consumer)) and consumer.holder is None:
             consumer.progress = max(0, consumer.committed - 1)
-        return claim(self, command, time, **options)
+        return claim(self, command, time, rules)
 
     monkeypatch.setattr(Holds, "claim", forgetful)
 
