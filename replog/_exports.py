@@ -15,12 +15,10 @@ def public_names(package: ModuleType) -> list[str]:
     return [*vars(package).get("__all__", ()), *vars(package).get("_QUALIFIED_ONLY", ())]
 
 
-def lazy(
-    package: str, names: Mapping[str, Sequence[str]], remedies: Mapping[str, str] | None = None
-) -> tuple[Callable[[str], Any], Callable[[], list[str]]]:
+def lazy(package: str, names: Mapping[str, Sequence[str]]) -> tuple[Callable[[str], Any], Callable[[], list[str]]]:
     """The `__getattr__` and `__dir__` of `package`. `names`: its exports, by relative module name.
 
-    Submodules are imported on first use too. `remedies` says what replaces each removed name.
+    Submodules are imported on first use too.
     """
     homes = {name: module for module, exported in names.items() for name in exported}
     namespace = vars(sys.modules[package])
@@ -29,8 +27,6 @@ def lazy(
         if name in homes:
             found = namespace[name] = getattr(import_module(f"{package}.{homes[name]}"), name)
             return found
-        if remedies is not None and name in remedies:
-            raise ImportError(f"{package}.{name} was removed; {remedies[name]}")
         if name.isidentifier() and not name.startswith("_") and find_spec(f"{package}.{name}") is not None:
             return import_module(f"{package}.{name}")
         raise AttributeError(f"module {package!r} has no attribute {name!r}", name=name, obj=sys.modules[package])

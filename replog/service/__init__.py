@@ -31,10 +31,6 @@ else:  # clients use `check`, `leases` and `requests`, and need none of these
             "interface": ["Service", "ServiceContext"],
             "port": ["Connection", "HasPort"],
         },
-        {
-            "HasServices": "delete it from your class's bases, since every StateMachine has node_services",
-            "HasLifecycle": "delete it from your class's bases, since every Service has its methods",
-        },
     )
 
 __all__ = [

@@ -2,10 +2,7 @@
 
 import sys
 
-import pytest
-
 import replog
-import replog.service
 from replog.cli import kv
 from replog.kv.etcd import pages
 from replog.node import endpoints
@@ -62,9 +59,3 @@ def test_a_change_between_sync_and_async_is_noticed(monkeypatch):
     missing = surface.listed() - set(surface.exports())
 
     assert missing >= {"def replog.kv.EtcdApi.check_memory", "async def replog.ReplogClient.propose"}
-
-
-@pytest.mark.parametrize("name", ["HasServices", "HasLifecycle"])
-def test_a_removed_mixin_names_its_remedy(name):
-    with pytest.raises(ImportError, match="delete it from your class's bases"):
-        getattr(replog.service, name)
