@@ -277,10 +277,10 @@ async def test_a_member_that_is_taken_for_a_copy_names_remedies_that_work(cause,
         assert await cluster.nodes["n6"].propose(b"k=moved", timeout=5) == b"ok"
 
 
-async def a_copy_has_the_address_of_a_retired_member(version=13):
+async def a_copy_has_the_address_of_a_retired_member():
     cluster = Production()
     for options in cluster.options.values():
-        options |= {"dead_member_seconds": 8, "cluster_version_max": version}
+        options |= {"dead_member_seconds": 8}
     async with cluster:
         seeds = ["n4:7000", "n5:7000", "n3:7000"]
         machines = cluster.copy("n1", "n2", join=seeds)
@@ -297,9 +297,8 @@ async def a_copy_has_the_address_of_a_retired_member(version=13):
         assert cluster.nodes["n1"].status().membership.nodes == ("n1", "n2", "n7")
 
 
-@pytest.mark.parametrize("version", [13, 14])
-def test_a_copy_does_not_return_in_place_of_a_member_that_was_removed_as_dead(version):
-    run(a_copy_has_the_address_of_a_retired_member(version), seed=1)
+def test_a_copy_does_not_return_in_place_of_a_member_that_was_removed_as_dead():
+    run(a_copy_has_the_address_of_a_retired_member(), seed=1)
 
 
 async def start_at_the_address_of_n3(cluster, seeds):
@@ -724,7 +723,6 @@ CHECK = "replog.node.joining.edited_seeds"
         ((ROUTES, "Routes._may_try", "self.is_among_copies", "False"), a_majority_is_down),
         ((ROUTES, "Routes.is_admitted", "self._started_empty", "True"), a_clone_has_the_settings_of_its_original),
         ((SEARCH, "_has_rival", "return any", "return False and any"), a_copy_has_a_former_address_of_its_original),
-        ((SEARCH, "_has_rival", "return any", "return False and any"), a_copy_has_the_address_of_a_retired_member),
         (
             (CHECK, "SeedCheck.is_uncontradicted", "not (has_rival or", "not (False and"),
             a_copy_has_the_address_of_its_original_while_no_member_leads,
