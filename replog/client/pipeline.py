@@ -205,9 +205,10 @@ class Pipeline:
 
     @property
     def is_light(self) -> bool:
-        """Whether the batches are small and have not failed, so that a new one would not wait."""
+        """Whether a new batch would leave at once, and only behind a few bytes."""
         sizes = accumulate(call.size_bytes for call in self)
-        return self.last_error is None and all(size <= _LIGHT_BYTES_MAX for size in sizes)
+        is_small = all(size <= _LIGHT_BYTES_MAX for size in sizes)
+        return self.last_error is None and is_small and not any(call.is_part for call in self)
 
     async def until_drained(self) -> None:
         """Wait until no batch is left."""
