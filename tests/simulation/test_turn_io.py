@@ -50,12 +50,22 @@ def test_a_turn_only_reads_the_log(forbidden, profile):
     assert not forbidden
 
 
-def test_the_check_finds_reads_and_writes(forbidden):
-    with edited(
-        edit(effects.on_disk, "yield DiskWork(", "return work(); yield DiskWork("),
-        edit(
-            SnapshotStreams._fill, "return [Read", "sending.read(offsets, make_chunk, compresses=False); return [Read"
+@pytest.mark.parametrize(
+    ("mutant", "found"),
+    [
+        (edit(effects.on_disk, "yield DiskWork(", "return work(); yield DiskWork("), "write"),
+        (
+            edit(
+                SnapshotStreams._fill,
+                "return [Read",
+                "sending.read(offsets, make_chunk, compresses=False); return [Read",
+            ),
+            "read",
         ),
-    ):
+    ],
+    ids=["write", "read"],
+)
+def test_the_check_finds_reads_and_writes(forbidden, mutant, found):
+    with edited(mutant):
         simulate("snapshots")
-    assert forbidden == {"read", "write"}
+    assert found in forbidden
