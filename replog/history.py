@@ -60,7 +60,7 @@ class Stamp(NamedTuple):
     index: Number = 0  # type: ignore[assignment]  # shadows tuple.index
     term: Number = 0
     nonce: Number = 0
-    """That of the term's leader; 0 if it is unknown, as in logs before data format 5."""
+    """The nonce of the term's leader; 0 if it is unknown, as in logs before data format 5."""
 
 
 NO_STAMP: Final = Stamp()

@@ -79,7 +79,7 @@ class Claim:
     """The highest index that it holds or may have acknowledged."""
     may_have_lost_entries: bool = False
     samples: Annotated[tuple[Sample, ...], Meta(max_length=4)] = ()
-    """Of entries that the receiver probably has."""
+    """Samples of log entries that the receiver probably has."""
 
     recorded_at: EntryId = EntryId(0, 0)  # noqa: RUF009 - immutable
     """Its last committed entry, if the membership there records its incarnation."""

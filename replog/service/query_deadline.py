@@ -109,7 +109,7 @@ def _call_interruptible(function: Callable[..., _T], args: tuple[Any, ...], kwar
     try:
         return function(*args, **kwargs)
     finally:
-        # An interrupt that is under way must arrive here, and not in the code that follows.
+        # A pending interrupt must arrive here, and not in the code that follows.
         if (run := running.get(threading.get_ident())) is not None and run.is_targeted:
             with _interrupting:
                 _receive_interrupt()

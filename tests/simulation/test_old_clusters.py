@@ -197,7 +197,7 @@ async def a_leader_of_0_18_waits_for_a_member():
 
 
 async def the_leader_crashes_before_the_raise_commits(version=VERSION_15):
-    """The three tails differ. Those that survive keep their rules, whoever raises the version."""
+    """The three tails differ. Surviving entries keep their rules, whoever raises the version."""
     cluster, (longest, middle, shortest) = await old_cluster(version)
     cluster.kill(shortest)
     await write(cluster, longest, "acknowledged")
@@ -265,7 +265,7 @@ async def a_founder_lacks_the_newest_version():
     await cluster.stop("n3")
     await asyncio.sleep(3)
 
-    assert await write(cluster, "n1") == VERSION_16, "the founder is shut out"
+    assert await write(cluster, "n1") == VERSION_16, "the founder is excluded"
     await cluster.start("n3")
     await whole(cluster)
     await cluster.stop()
@@ -311,7 +311,7 @@ async def a_member_is_absent_during_an_upgrade():
     await start(cluster, NEWEST_VERSION, *upgraded)
     await asyncio.sleep(5)
 
-    assert await write(cluster, upgraded[0]) == VERSION_16, "the member is shut out"
+    assert await write(cluster, upgraded[0]) == VERSION_16, "the member is excluded"
     await start(cluster, VERSION_16, absent)
     await whole(cluster)
     await cluster.stop()
@@ -356,7 +356,7 @@ MUTANTS = [
     (
         a_founder_lacks_the_newest_version,
         edit(Capabilities.disconnected, "self._versions.pop", "self._last_offers.clear(); self._versions.pop"),
-        "shut out",
+        "excluded",
     ),
     (
         a_backup_is_restored_without_a_member,
@@ -364,7 +364,7 @@ MUTANTS = [
         "earlier",
     ),
     (a_cluster_is_recovered, NEVER_HOLDS, "earlier"),
-    (a_member_is_absent_during_an_upgrade, edit(ServedVersion._is_cluster_new, IS_NEW, "return True"), "shut out"),
+    (a_member_is_absent_during_an_upgrade, edit(ServedVersion._is_cluster_new, IS_NEW, "return True"), "excluded"),
 ]
 SCENARIOS = list(dict.fromkeys(scenario for scenario, _, _ in MUTANTS))
 

@@ -44,7 +44,7 @@ class _Reply:
     def __init__(self) -> None:
         self.is_final = False
         self.data: bytes | None = None
-        """It stays None if the reply fails."""
+        """The bytes to send. This field stays None if the reply fails."""
 
 
 class ServedConnection(Connection):
