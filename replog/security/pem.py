@@ -30,7 +30,8 @@ from replog.text.escaping import quote
 Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey | ed25519.Ed25519PrivateKey
 """The key types that all TLS implementations support."""
 _KEYS: Final = re.compile(rb"-----BEGIN [A-Z ]*PRIVATE KEY-----[^-]*-----END [A-Z ]*PRIVATE KEY-----")
-_BLOCK: Final = re.compile(r"(?ms)^-----BEGIN ([A-Z0-9 ]+)-----[ \t]*\n(?:(?!-----).)*+-----END \1-----")
+# A possessive group with a lookahead would match too much here before Python 3.11.5.
+_BLOCK: Final = re.compile(r"(?ms)^-----BEGIN ([A-Z0-9 ]+)-----[ \t]*\n(?>.*?-----)END \1-----")
 _FILE_BYTES_MAX: Final = 1 << 20
 _ADVICE: Final[Mapping[type[OSError], str]] = {
     FileNotFoundError: "; check the path, or copy the whole certificate directory again",
