@@ -28,7 +28,7 @@ def earlier_image(built, tmp_path_factory):
 @pytest.fixture
 def project(earlier_image, tmp_path_factory):
     project = Compose(tmp_path_factory.mktemp("guide"), {})
-    images.extract_earlier(project.directory, FILE)
+    images.extract_earlier(project.directory, FILE, "cluster/compose*")
     project.override(NODES, image=earlier_image)
     try:
         project("up", "--detach", "--no-build")
@@ -59,7 +59,7 @@ def new_project(built, tmp_path_factory):
 
 
 def copy_this_release(project):
-    (project.directory / "cluster").mkdir()
+    (project.directory / "cluster").mkdir(exist_ok=True)
     for path in (ROOT / FILE, *ROOT.glob("cluster/compose*")):
         shutil.copy(path, project.directory / path.relative_to(ROOT))
     (project.directory / "replog").symlink_to(ROOT / "replog")
