@@ -57,6 +57,8 @@ encode: Final = msgspec.msgpack.Encoder().encode
 EXACT: Final = "!"
 """The suffix of an exact call's tag."""
 HOW_TO_FIT: Final = "replog converts no value, so correct the value or its annotation"
+RESULT_ERRORS: Final = (TypeError, ValueError, OverflowError)
+"""What encoding a result raises if it does not fit its annotation."""
 _TAG_FIELD: Final = "$tag"
 """Never encoded. With msgspec's default, no parameter could be called `type`."""
 _POSITION: Final = re.compile(r" - at `\$\[(\d+)\]([^`]*)`")
@@ -416,15 +418,15 @@ def _field(parameter: inspect.Parameter) -> Any:
     return parameter.name, Any, default
 
 
-def is_of_result(error: BaseException) -> bool:
-    """Whether `error` came from encoding the result rather than from the command's own code.
+class UnfitResult(Exception):
+    """A method has returned `value`, which cannot be encoded. The cause is the codec's error."""
 
-    Valid only in the frame that called both, where the traceback starts.
-    """
-    below = error.__traceback__.tb_next if error.__traceback__ is not None else None
-    encoders = (encode_in_order, encode_numbers, ValueCodec.encode, ConvertedResults.encode)
-    is_encoder = below is None or any(below.tb_frame.f_code is each.__code__ for each in encoders)
-    return is_encoder and isinstance(error, TypeError | ValueError | OverflowError)
+    def __init__(self, value: Any) -> None:
+        self.value = value
+
+    def as_error(self, method: ObjectMethod, remedy: str = f". {HOW_TO_FIT}") -> TypeError:
+        assert self.__cause__ is not None
+        return TypeError(f"the result of {method.name} cannot be encoded: {describe(self.__cause__)}{remedy}")
 
 
 def plain(value: Any) -> Any:

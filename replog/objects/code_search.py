@@ -14,7 +14,6 @@ from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, Modul
 from typing import Any, Final
 
 from replog.objects.encoding import records
-from replog.objects.replicated import Replicated
 from replog.text.source import nested_code
 
 _STORES: Final = frozenset({"STORE_ATTR", "STORE_SUBSCR", "STORE_SLICE", "DELETE_ATTR", "DELETE_SUBSCR"})
@@ -26,26 +25,6 @@ _WRITERS: Final = frozenset(
     | {"heapify", "heapreplace", "heappushpop", "insort", "insort_left", "insort_right", "delattr", "__setitem__"}
 )
 _FUNCTION_HOLDERS: Final = (FunctionType, property, staticmethod, classmethod)
-_FORMATTING: Final = ("__repr__", "__str__", "__format__")
-_COPY_HOOKS: Final = frozenset(
-    {"__copy__", "__deepcopy__", "__getstate__", "__setstate__", "__reduce__", "__reduce_ex__", "__getnewargs__"}
-)
-_NOT_IMPLICIT: Final = frozenset(
-    {"__new__", "__init__", "__post_init__", "__attrs_post_init__", "__init_subclass__", "__call__", "__setstate__"}
-    | {
-        "__getattr__",
-        "__setattr__",
-        "__delattr__",
-        "__getitem__",
-        "__setitem__",
-        "__delitem__",
-        "__enter__",
-        "__exit__",
-    }
-    | {"__iadd__", "__isub__", "__imul__", "__ior__", "__iand__", "__ixor__", "__copy__", "__deepcopy__"}
-    | {"__getstate__", "__reduce__", "__reduce_ex__", "__get_pydantic_core_schema__"}
-)
-"""A dry run intercepts these special methods, or never calls them."""
 _LIBRARIES: Final = ("replog", "pydantic", "msgspec", "attr")
 _SOURCES: Final = frozenset(
     {"time", "time_ns", "monotonic", "perf_counter", "now", "utcnow", "today", "uuid1", "uuid4", "uuid7", "urandom"}
@@ -119,49 +98,6 @@ def is_application(module: str) -> bool:
     return package not in _LIBRARIES and package not in sys.stdlib_module_names
 
 
-class SpecialMethods:
-    """Judges the methods that operators, formatting and libraries call, unseen by a dry run.
-
-    Such a method is trusted only if no code that it names can change anything. That code includes
-    the members of all record classes, and the functions of its own package.
-    """
-
-    def __init__(self, classes: Collection[type], defaultdicts: frozenset[str], *, has_nested: bool) -> None:
-        """`classes` are those of an object, of its state and of its arguments.
-
-        `defaultdicts` names the attributes to which a subscript may add a key. With `has_nested`,
-        any subscript may.
-        """
-        self._defaultdicts, self._has_nested = defaultdicts, has_nested
-        self._record_members = [_own_members(cls) for cls in classes if not issubclass(cls, Replicated)]
-        self._writers: dict[type, str] = {}
-        self.writer = next(filter(None, map(self.writer_in, classes)), "")
-        """The name of a special method, such as `__len__`, that may change the state; or empty."""
-        self.has_plain_copies = not any(map(_has_copy_hook, classes))
-        """Whether copying a part of the state runs no application code."""
-        self.has_plain_dumps = not any(self._may_write(it, cls) for cls in classes for it in _serializers(cls))
-        """Whether pydantic's serializers leave the state as it is."""
-
-    def writer_in(self, cls: type) -> str:
-        if cls not in self._writers:
-            members = _own_members(cls)
-            names = (name for name in members.keys() - _NOT_IMPLICIT if name.startswith("__") and name.endswith("__"))
-            found = (name for name in names if self._may_write(members[name], cls, is_formatting=name in _FORMATTING))
-            self._writers[cls] = next((f"{cls.__name__}.{name}" for name in found), "")
-        return self._writers[cls]
-
-    def _may_write(self, member: object, cls: type, *, is_formatting: bool = False) -> bool:
-        codes = list(_reachable_code(member, [_own_members(cls), *self._record_members]))
-        if any(map(_formatting_writes if is_formatting else _writes, codes)):
-            return True
-        names = {name for code in codes for name in code.co_names}
-        # A helper class can hold a `defaultdict` under any name.
-        is_helper = bool(self._defaultdicts) and not (records.is_record(cls) or issubclass(cls, Replicated))
-        meets_defaultdict = self._has_nested or is_helper or not names.isdisjoint(self._defaultdicts)
-        steps = (each for code in codes for each in dis.get_instructions(code))
-        return meets_defaultdict and any(each.opname == "BINARY_SUBSCR" or each.argrepr == "[]" for each in steps)
-
-
 def may_assign(method: object, cls: type, name: str) -> bool:
     """Whether a method of `cls`, or application code that it names, could set the field `name`."""
     signs = (name, "setattr", "__setattr__", "force_setattr", "__dict__", "vars")
@@ -205,19 +141,6 @@ def _start_of(step: dis.Instruction) -> tuple[int | None, int] | None:
     return None if where is None or where.col_offset is None else (where.lineno, where.col_offset)
 
 
-def _has_copy_hook(cls: type) -> bool:
-    """Dataclasses and attrs generate some of these methods for a class with slots."""
-    hooks = (it for name, each in _own_members(cls).items() if name in _COPY_HOOKS for it in _functions(each))
-    return any(is_application(each.__globals__.get("__name__", "")) for each in hooks)
-
-
-def _serializers(cls: Any) -> Iterator[object]:
-    if records.is_model(cls):
-        found = cls.__pydantic_decorators__
-        names = (*found.computed_fields, *found.field_serializers, *found.model_serializers)
-        yield from map(_own_members(cls).get, names)
-
-
 def _reachable_code(member: object, scopes: list[dict[str, Any]]) -> Iterator[CodeType]:
     """The application's code in `member`, and in what it names in `scopes` or in its package."""
     return (code for each in _reachable_functions([member], scopes) for code in nested_code(each.__code__))
@@ -241,24 +164,6 @@ def _reachable_functions(members: list[object], scopes: list[dict[str, Any]]) ->
         values = (each for each in _named_values(function, {}) if issubclass(type(each), _FUNCTION_HOLDERS))
         named = (it for value in values for it in _functions(value))
         pending += (it for it in named if (it.__module__ or "").partition(".")[0] == module.partition(".")[0])
-
-
-def _writes(code: CodeType) -> bool:
-    steps = {each.opname for each in dis.get_instructions(code)}
-    return not (_WRITERS.isdisjoint(code.co_names) and _STORES.isdisjoint(steps))
-
-
-def _formatting_writes(code: CodeType) -> bool:
-    """Formatting often collects its parts in a local list or dict, which does not count."""
-    steps = list(dis.get_instructions(code))
-    kinds = {each.opname for each in steps}
-    own = {*code.co_varnames[code.co_argcount + code.co_kwonlyargcount :], *code.co_cellvars}
-    for before, step in pairwise(steps):
-        is_local = before.opname.startswith(("LOAD_FAST", "LOAD_DEREF")) and before.argval in own
-        if step.opname in ("LOAD_ATTR", "LOAD_METHOD", "LOAD_GLOBAL") and step.argval in _WRITERS and not is_local:
-            return True
-    has_dict = not kinds.isdisjoint({"BUILD_MAP", "BUILD_CONST_KEY_MAP"})
-    return "STORE_ATTR" in kinds or not (has_dict or _STORES.isdisjoint(kinds))
 
 
 def _own_members(cls: type) -> dict[str, Any]:

@@ -22,6 +22,7 @@ from zlib import crc32
 
 import msgspec
 
+from replog.objects.capture import Capture
 from replog.objects.encoding import tags
 from replog.objects.encoding.conversion import within
 from replog.objects.encoding.mistyped import AttributeCodec, has_mistyped_object
@@ -243,6 +244,10 @@ class _DigestPlan(NamedTuple):
     is_partial: bool
 
 
+_Part = tuple[str, msgspec.Raw, Layout]
+"""An attribute's name in the digest, its encoding and its layout."""
+
+
 def _plan(record: RecordedState, generation: Generation, defaulting: frozenset[str], is_partial: bool) -> _DigestPlan:
     state = generation.schema.state
     lost = [each.path for each in differences(record.state, state, "") if each.kind == "removed"]
@@ -265,10 +270,10 @@ def _held_attributes(lineage: ObjectLineage, versions: Versions) -> list[str]:
     return [name for name in names if current_name(active.schema.state, name) in active.shapes]
 
 
-def _one_by_one(generation: Generation, stored: Shape) -> Attributes:
+def _one_by_one(generation: Generation, values: Mapping[str, Any], stored: Shape) -> Attributes:
     """Those attributes of an invalid state that can be encoded."""
     hosted, found = generation.hosted, dict[str, msgspec.Raw]()
-    for name, value in vars(hosted.instance).items():
+    for name, value in values.items():
         with suppress(Exception):
             found |= generation.downgraded({name: encode_leniently(hosted.state.codecs[name], value)}, stored)
     return found
@@ -294,11 +299,16 @@ class Digests:
         self._code = code
         self._plans: dict[str, _DigestPlan] = {}
 
-    def steps(self, versions: Versions, encoded: Mapping[Generation, Attributes]) -> Generator[None, None, Digest]:
-        """The first step captures the state. It encodes the objects that are not in `encoded`."""
+    def steps(self, versions: Versions, captures: Mapping[Generation, Capture]) -> Generator[None, None, Digest]:
+        """The first step captures the objects that are not in `captures`."""
         lineages = self._code.lineages.values()
-        captured = [each for it in lineages for each in self._capture(it, versions, encoded.get(it.active))]
-        expected = sum(len(_held_attributes(lineage, versions)) for lineage in self._code.lineages.values())
+        pending = [self._capture(each, versions, captures.get(each.active)) for each in lineages]
+        for steps in pending:
+            next(steps, None)
+        expected = sum(len(_held_attributes(lineage, versions)) for lineage in lineages)
+        captured: list[_Part] = []
+        for steps in pending:
+            captured += (yield from steps) or ()
         found, strict = Parts(), Parts()
         while captured:
             name, raw, layout = captured.pop(0)
@@ -313,25 +323,33 @@ class Digests:
         return Digest(found, has_gaps=len(found) < expected, strict_parts=strict)
 
     def _capture(
-        self, lineage: ObjectLineage, versions: Versions, encoded: Attributes | None
-    ) -> Iterator[tuple[str, msgspec.Raw, Layout]]:
+        self, lineage: ObjectLineage, versions: Versions, capture: Capture | None
+    ) -> Generator[None, None, list[_Part] | None]:
+        """The first step captures the object, and the others encode it."""
         stored, active = versions.stored(lineage.names), lineage.active
         if stored is None or stored.state is None:
-            return  # its values are provisional, or members may know no schemas
+            return None  # its values are provisional, or members may know no schemas
         record = versions.recorded[stored.name]
         is_partial = not versions.rules.has_complete_digest
         basis = active, frozenset(active.hosted.state.with_defaultdicts()), is_partial
         plan = self._plans.get(stored.name)
         if plan is None or plan.record is not record or plan[2:] != basis:
             plan = self._plans[stored.name] = _plan(record, *basis)
+        attributes: Attributes | None = None
         try:
-            attributes = active.downgraded(encoded or active.hosted.state.encode(active.hosted.instance), stored.state)
+            capture = capture or Capture(active.hosted)
         except Exception:  # noqa: BLE001 - encoding may call the application; a snapshot reports it
-            attributes = {} if is_partial else _one_by_one(active, stored.state)
+            attributes = {} if is_partial else _one_by_one(active, vars(active.hosted.instance), stored.state)
+        yield
+        if capture is not None:
+            try:
+                attributes = active.downgraded((yield from capture.encode()), stored.state)
+            except Exception:  # noqa: BLE001 - as above
+                attributes = {} if is_partial else _one_by_one(active, capture.values, stored.state)
+        state, found = active.hosted.state, list[_Part]()
         for name, (part, layout) in plan.layouts.items():
-            if name in attributes:
+            if attributes and name in attributes:
                 # A corrected annotation may encode the value differently, without a divergence.
-                state = active.hosted.state
                 is_apart = state.mistyped and state.stores_mistyped() and has_mistyped_object(attributes[name])
-                suffix = " (mistyped)" if is_apart else ""
-                yield f"{stored.name}.{part}{suffix}", attributes[name], layout
+                found.append((f"{stored.name}.{part}{' (mistyped)' if is_apart else ''}", attributes[name], layout))
+        return found

@@ -10,8 +10,8 @@ from collections.abc import Collection
 
 from replog.errors import WrongClass
 from replog.objects.code_search import changed_globals
+from replog.objects.copying import IMMUTABLE
 from replog.objects.hosted import Hosted
-from replog.objects.rollback.copying import IMMUTABLE
 
 
 def check_global_aliases(objects: Collection[Hosted]) -> None:

@@ -1,8 +1,6 @@
 """The state machine that hosts replicated objects.
 
-Its state consists of all objects and the admitted commands (`replog.objects.evolution.versions`). A
-snapshot encodes it synchronously, which takes about 50 ms for a million small items. For larger
-states, write a `StateMachine`.
+Its state consists of all objects and the admitted commands (`replog.objects.evolution.versions`).
 
 `replog.objects.execution` runs the methods of the objects. `replog.objects.evolution` decides how
 their schema changes.
@@ -11,7 +9,7 @@ their schema changes.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from threading import get_ident
 from typing import Any, BinaryIO, Final
 
@@ -19,10 +17,9 @@ import msgspec
 
 from replog.cluster_version import VERSION_2
 from replog.errors import IncompatibleSchema, QueryFailed, ReplogError, UnknownCall
-from replog.objects.calls import HOW_TO_FIT, ObjectMethod, encode, is_of_result, tag_of
+from replog.objects.calls import ObjectMethod, UnfitResult, encode, tag_of
 from replog.objects.constructors import check_constructor
 from replog.objects.digest import Digests
-from replog.objects.encoding.values import describe
 from replog.objects.evolution.announcements import Announcements, advertisement
 from replog.objects.evolution.compatibility import Code, decode_call
 from replog.objects.evolution.lineage import ObjectLineage
@@ -45,7 +42,7 @@ from replog.objects.execution.queries import described_versions, foreign_query, 
 from replog.objects.execution.timers import Timers
 from replog.objects.global_aliases import check_global_aliases
 from replog.objects.host import ObjectHost
-from replog.objects.hosted import SLOW_SECONDS, Hosted
+from replog.objects.hosted import Hosted
 from replog.objects.moments import LoggedClock, current
 from replog.objects.object_list import Objects as Objects
 from replog.objects.object_list import named_objects
@@ -75,10 +72,6 @@ from replog.types import Entry, Index, NodeId, Term, Time
 
 logger = named_logger("replog")
 
-_STEPS_BYTES_MAX: Final = 256 * 1024
-_STEPS_SECONDS_MAX: Final = 0.05
-_STEP_BYTES: Final = 64
-"""The minimum size charged per step. Shadow copies catch up after `_STEPS_BYTES_MAX` of steps."""
 _BUILT_IN: Final = (LOCKS_NAME, BARRIERS_NAME)
 _CLOCK_WITHOUT_CLUSTER: Final = LoggedClock(1_735_689_600_000, b"")
 _as_tuple: Final = msgspec.structs.astuple
@@ -113,14 +106,13 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         for name, instance in everything.items():
             check_constructor(name, instance)
         link(everything.values())
-        self.__host = host = ObjectHost(
-            self, lambda: self.__commands.checked, lambda it: self.__commands.renew_runners(it)
-        )
+        self.__host = host = ObjectHost(self)
         self.code = Code([ObjectLineage(name, instance, host) for name, instance in everything.items()], removed)
         self.own_objects = [instance for name, instance in everything.items() if name not in _BUILT_IN]
         """The application's objects, without the built-in ones."""
         self.hosted: dict[str, Hosted] = {}
         """The objects that hold the state. Before a migration, one may be of a previous class."""
+        host.old_rules.set_shadowed(self._all_hosted())
         self._host_active()
         check_global_aliases([each.newest.hosted for each in self.code.lineages.values()])
         self.__newest_methods = self.__methods
@@ -131,13 +123,12 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         self.__switches = SchemaSwitches(self.code)
         self.__rehearsed: tuple[SchemaSwitch, Index, int] | None = None
         self.__rehearsal = Rehearsal({}, {})
-        self.__position = Position(self.__target_of)
+        self.__position = Position(self.__target_of, host.old_rules.note_moment)
         self.__foreign = ForeignCommands(self.code, self.__position)
-        self.__commands: Commands = Commands(self, host, self.__methods, self.__foreign)
+        self.__commands = Commands(self, host, self.__methods, self.__foreign)
         self.__timers = Timers(self.code, host, self.__position)
         self.__suspension = Suspension(self.code)
         self.__digests = Digests(self.code)
-        self._steps_bytes = 0
         self._admit()
         if announced:
             self.__position.clock = _CLOCK_WITHOUT_CLUSTER
@@ -158,6 +149,9 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         self.own_hosted = [each for name, each in hosted.items() if name not in _BUILT_IN]
         self._replog_route()
         self.__methods = MethodTable(hosted.values(), lambda: self.cluster_version)
+
+    def _all_hosted(self) -> list[Hosted]:
+        return [each.hosted for lineage in self.code.lineages.values() for each in lineage.generations]
 
     def _replog_route(self) -> None:
         self.__host.set_objects(self.code.lineages[each.name] for each in self.own_hosted)
@@ -180,47 +174,31 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         """Raises only `ApplicationOutdated` and `LocalFailure`; other errors become results."""
         results: list[bytes | CommandError] = []
         self.__position.begin_batch(first_index, time, payloads, results)
-        began = self._step_clock()
-        self.thread, outer, current.source = get_ident(), current.source, self.__position.draws
+        outer, current.source = current.source, self.__position.draws
         try:
-            self.__commands.apply(payloads, results, began)
+            with self._applying():
+                self.__commands.apply(payloads, results)
         except IncompatibleSchema:
             self._replog_results_before_refusal = results
             raise
         finally:
-            self.thread, current.source = 0, outer
-            self.__host.release()
-        seconds = self._step_clock() - began
-        if seconds >= SLOW_SECONDS:
-            for each in self.own_hosted:
-                each.skip_replay(seconds)
-        # Slow commands count as large ones, or replaying them all at once would block the node.
-        as_bytes = int(seconds / _STEPS_SECONDS_MAX * _STEPS_BYTES_MAX)
-        self._applied(max(as_bytes, sum(map(len, payloads)) + _STEP_BYTES * len(payloads)))
+            current.source = outer
+        self.changed()
         return results
+
+    @contextmanager
+    def _applying(self) -> Iterator[None]:
+        executor, self.thread = self.__host.executor, get_ident()
+        executor.begin()
+        try:
+            yield
+        finally:
+            self.thread = 0
+            executor.end()
 
     def __target_of(self, payload: bytes) -> Hosted | None:
         lineage = self.code.by_any_name.get(object_of(tag_of(payload) or ""))
         return lineage.active.hosted if lineage is not None else None
-
-    def _applied(self, steps_bytes: int) -> None:
-        self._steps_bytes += steps_bytes
-        if self._steps_bytes > _STEPS_BYTES_MAX:
-            self._steps_bytes = 0
-            try:
-                for each in self.hosted.values():
-                    self.__host.focus(each)  # or each replay would guard all objects anew
-                    each.catch_up()
-            finally:
-                self.__host.release()
-        for each in self.own_hosted:
-            if each.shadow is not None and each.shadow.is_urgent:
-                try:
-                    self.__host.focus(each)
-                    each.shadow.catch_up()
-                finally:
-                    self.__host.release()
-        self.changed()
 
     def frees_space(self, command: bytes) -> bool:
         """See `StateMachine.frees_space`."""
@@ -260,14 +238,15 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
             for each in self.hosted.values():
                 each.normalize_numbers()
         self.cluster_version, self._replog_rules = version, rules
-        if rules.separates_shared_values and not before.separates_shared_values:
-            self.__host.begin_separating_values(self.own_hosted)
+        if self.__host.select_executor(self._all_hosted()):
+            self._replog_route()
+        if rules.separates_shared_values and not (before.separates_shared_values or rules.runs_transactions):
+            self.__host.old_rules.begin_separating_values()
         # No release that lacked `routes_calls` had references.
         has_references = any(each._replog_references for each in self.own_objects)
         self.__host.router.is_enabled = has_references or rules.routes_calls
-        for lineage in self.code.lineages.values():
-            for generation in lineage.generations:
-                generation.hosted.state.set_cluster_version(version)
+        for each in self._all_hosted():
+            each.state.set_cluster_version(version)
         self._admit()
 
     def _replog_discard(self, paths: Sequence[str]) -> None:
@@ -360,13 +339,13 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
                 if after.rules.keeps_ints and (old != new or not before.rules.keeps_ints):
                     each.restore_ints(new)
             self._admit()
+        finally:
+            self.thread = 0
+        with self._applying():
             for each, _, _, install in prepared:
                 if install is not None and time and each.active.hosted.advances:
                     with suppress(Exception):  # it is rolled back, and the next `advance` reports it
                         self.__timers.advance_one(each.active.hosted, time, "first advance")
-        finally:
-            self.thread = 0
-            self.__host.release()
         self.announced()
         self.changed()
 
@@ -394,8 +373,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
     def _replog_code_changed(self) -> None:
         """The refused commands may have been fixed, so their checks begin again."""
         self.__switches.retry_failed()
-        if self.__commands.restart_checks():
-            self._admit()
+        self.__host.old_rules.restart_checks()
 
     # -- time -------------------------------------------------------------------------------------
 
@@ -404,13 +382,9 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
 
         The exception is re-raised at the end.
         """
-        self.thread = get_ident()
-        try:
+        with self._applying():
             failure = self.__timers.advance(time)
-        finally:
-            self.thread = 0
-            self.__host.release()
-        self._applied(_STEP_BYTES)
+        self.changed()
         if failure is not None:
             raise failure
 
@@ -425,15 +399,19 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
 
     def after_recovery(self, floor: int) -> None:
         """Skip the fencing tokens and job numbers of lost entries, and void all holds."""
-        for each in self.hosted.values():
-            each.catch_up()
-            for instance in (each.instance, each.shadow and each.shadow.instance):
-                if isinstance(instance, Locks):
-                    instance.last_token = beyond_loss(instance.last_token, floor)
-                elif isinstance(instance, Queue):
-                    instance.last_number = beyond_loss(instance.last_number, floor)
-                if isinstance(instance, Locks | Queue) and self._replog_rules.voids_holds_after_recovery:
-                    instance._replog_void_holds()
+
+        def recover(instance: Locks | Queue[Any]) -> None:
+            if isinstance(instance, Locks):
+                instance.last_token = beyond_loss(instance.last_token, floor)
+            else:
+                instance.last_number = beyond_loss(instance.last_number, floor)
+            if self._replog_rules.voids_holds_after_recovery:
+                instance._replog_void_holds()
+
+        with self._applying():
+            for each in self.hosted.values():
+                if isinstance(each.instance, Locks | Queue):
+                    self.__host.executor.change(each, recover)
 
     def wakes_at(self) -> Time | None:
         return self.__timers.wakes_at()
@@ -446,16 +424,16 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         call = self._query_call(request)
         hosted, method = self.__methods.by_call[type(call)]
         try:
-            result = hosted.query(method, _as_tuple(call))
-            return method.result_encoder(type(call), self.cluster_version)(result)
+            return hosted.query(method, _as_tuple(call), method.result_encoder(type(call), self.cluster_version))
         except Exception as error:
-            if type(call) is method.arguments or isinstance(error, ReplogError):
-                raise
             raised = error
-            if is_of_result(error):
-                if self._replog_rules.stores_mistyped and (data := method.encode_mistyped_result(result)):
-                    return data
-                raised = TypeError(f"the result of {method.name} cannot be encoded: {describe(error)}. {HOW_TO_FIT}")
+            if isinstance(error, UnfitResult):
+                if type(call) is not method.arguments and self._replog_rules.stores_mistyped:
+                    if data := method.encode_mistyped_result(error.value):
+                        return data
+                raised = error.as_error(method)
+            if type(call) is method.arguments or isinstance(error, ReplogError):
+                raise raised from raised.__cause__
             raise QueryFailed(
                 type(raised).__name__, with_details(raised, method.scope, self.cluster_version)
             ) from raised
@@ -479,14 +457,14 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
     def snapshot(self) -> SnapshotWriter:
         """Raises `TypeError`, which names the attribute that cannot be encoded."""
         assert not self.__suspension.holds_view, "a view lacks part of the state"
-        return Writer(self.code, self.versions, self.__commands.checked, self.__position.clock)
+        return Writer(self.code, self.versions, self.__host.old_rules.checked, self.__position.clock)
 
     def _replog_digest(self, sweep: int) -> Generator[None, None, Digest]:  # noqa: ARG002 - it covers the whole state
         return self.__digests.steps(self.versions, {})
 
     def _replog_snapshot_digest(self, sweep: int, snapshot: object) -> Generator[None, None, Digest]:
         if isinstance(snapshot, Writer):  # a subclass may have wrapped it
-            return self.__digests.steps(self.versions, snapshot.encoded)
+            return self.__digests.steps(self.versions, snapshot.captures)
         return self._replog_digest(sweep)
 
     def _replog_whole_digest(self) -> Generator[None, None, Digest]:
@@ -507,7 +485,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         for install in prepare_restore(self.code, found):
             install()
         self.versions, self.__position.clock = found.versions, found.clock
-        self.__commands.restore_checks({self.code.command_name(name): count for name, count in found.checked.items()})
+        self.__host.old_rules.checked = {self.code.command_name(name): count for name, count in found.checked.items()}
         self.__suspension.end_view()
         self._admit()
 

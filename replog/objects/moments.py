@@ -29,6 +29,9 @@ NEEDS_CLOCK: Final = (
     " been running together on replog 0.12 or later"
 )
 REPLACEMENTS: Final = "Use replog.now(), replog.uuid4() and replog.random() in place of datetime, time, uuid and random"
+ADVICE: Final = (
+    f"{REPLACEMENTS}. Pass what comes from outside the object as an argument, and sort what comes out of a set"
+)
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _HELD_MS_MAX: Final = 5_000
 """Time stands still after a smaller step back. A larger one corrects a clock that was wrong."""

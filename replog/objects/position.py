@@ -9,19 +9,22 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence, Sized
 
 from replog.objects.hosted import Hosted
-from replog.objects.moments import Draws, LoggedClock, NoClock
+from replog.objects.moments import Draws, LoggedClock, Moment, NoClock
 from replog.types import Index, Time
 
 
 class Position:
-    def __init__(self, target_of: Callable[[bytes], Hosted | None]) -> None:
-        """`target_of` returns the object that an encoded call is for."""
+    def __init__(self, target_of: Callable[[bytes], Hosted | None], on_draw: Callable[[Hosted, Moment], None]) -> None:
+        """`target_of` returns the object that an encoded call is for.
+
+        `on_draw` is told when a step of an object first asks for its values.
+        """
         self.clock: LoggedClock | None = None
         self.is_converting = False
         """The arguments of an older caller are being completed. That must not use up the command's
         own values, or nodes with the old and the new signature would give it different ones.
         """
-        self._target_of = target_of
+        self._target_of, self._on_draw = target_of, on_draw
         self._time: Time = 0
         self._batch: tuple[Index, Sequence[bytes], Sized] = 0, (), ()
         self._timer: tuple[str, Hosted] | None = None
@@ -46,6 +49,6 @@ class Position:
         if self._drawn is None or self._drawn[0] != position:
             self._drawn = position, Draws(moment := self.clock.moment(self._time, position))
             hosted = self._timer[1] if self._timer is not None else self._target_of(payloads[len(results)])
-            if hosted is not None and hosted.shadow is not None:
-                hosted.shadow.steps.append(moment)
+            if hosted is not None:
+                self._on_draw(hosted, moment)
         return self._drawn[1]

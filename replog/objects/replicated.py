@@ -35,6 +35,9 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, Protocol, Self,
 from replog.errors import WrongClass
 from replog.objects.rules import Rules
 
+if TYPE_CHECKING:
+    from replog.objects.transactions.workspace import Workspace
+
 _F = TypeVar("_F", bound=Callable[..., Any])
 MARK: Final = "__replog__"
 """The attribute of a method that holds its `Exported`."""
@@ -51,6 +54,8 @@ class _Step(local):
     """Whether this thread applies a step of the application's class, from cluster version 15 on."""
     refuses_unhosted = False
     """Whether the running step may not call a command of an object that the node does not host."""
+    workspace: Workspace | None = None
+    """That of the call which this thread is running, from cluster version 17 on."""
 
 
 step: Final = _Step()
@@ -77,20 +82,10 @@ class Applying(Protocol):
     _replog_rules: Rules
 
 
-class _Watch(Protocol):
-    """What a command needs of `replog.objects.rollback.partial_changes.PartialChanges`."""
-
-    calls_left: dict[str, int]
-
-    def begin(self, command: str) -> list[Any]: ...
-
-    def note_failure(self, command: str, before: list[Any] | None) -> None: ...
-
-
 class Binding:
     """The name of an object, and its methods."""
 
-    __slots__ = ("_by", "former", "has_caller", "methods", "name", "on_notify", "watch")
+    __slots__ = ("_by", "former", "has_caller", "methods", "name", "on_notify")
 
     def __init__(self, name: str, methods: Mapping[Any, Any], by: Applying | None) -> None:
         """`by` applies the object's commands; None for a stub."""
@@ -103,8 +98,6 @@ class Binding:
         """Set by the node; see `replog.objects.recipes.wakeups`."""
         self.has_caller = False
         """Whether a method of the instance has been passed to a client or a node."""
-        self.watch: _Watch | None = None
-        """Watches the calls that other commands make to a hosted object."""
         self._by = by
 
     @property
@@ -201,15 +194,13 @@ def command(*, since: int = 1, undo: bool = True, frees_space: bool = False) -> 
 def command(function: Any = None, /, *, since: int = 1, undo: bool = True, frees_space: bool = False) -> Any:
     """Mark a method that changes the state. It runs on every node, in the same order.
 
-    The method must be deterministic: no clocks, randomness, set iteration order or external input.
+    The method must be deterministic: no clocks, randomness or external input.
     If it raises, its changes are rolled back and the caller receives the exception.
 
     `since` is the application version that introduced the command. Calls fail with `UpgradePending`
     until every member of the cluster runs that version.
 
-    Raising before the first change is cheap in a state of any size. `undo=False` disables rollback,
-    and saves the object's shadow copy if all commands have it. Use it only if the method changes
-    nothing before it raises.
+    `undo=False` matters only for logs of 0.18.0 and earlier, in which it has disabled the rollback.
 
     `frees_space=True` marks a command that shrinks the state. It is accepted even while the disks
     are nearly full, when other commands fail with `DiskFull`.
@@ -237,14 +228,9 @@ def command(function: Any = None, /, *, since: int = 1, undo: bool = True, frees
                 )
             if step.is_running and self._replog_received is not None:
                 args, kwargs = self._replog_received((args, kwargs))
-            watch, name = binding.watch if binding is not None else None, function.__name__
-            before = watch.begin(name) if watch is not None and name in watch.calls_left else None
-            try:
-                return function(self, *args, **kwargs)
-            except Exception:
-                if watch is not None:
-                    watch.note_failure(name, before)
-                raise
+            if (workspace := step.workspace) is not None and (is_here or self._replog_is_value):
+                return workspace.run_inner(function, self, args, kwargs)
+            return function(self, *args, **kwargs)
 
         setattr(run, MARK, Exported("command", function, since, undo, frees_space))
         return run
@@ -274,6 +260,11 @@ def since_version_4(function: _F, /) -> _F:
 def set_state(instance: Replicated, attributes: dict[str, Any]) -> None:
     """Replace an object's state atomically, because other threads may be reading it."""
     instance.__dict__ = attributes  # type: ignore[misc]  # each subclass has a `__dict__`
+
+
+def plain_class(cls: Any) -> Any:
+    """Return the application's class, also for that of a handle."""
+    return vars(cls).get("_replog_plain", cls)
 
 
 def with_state(instance: Replicated, attributes: dict[str, Any]) -> Replicated:

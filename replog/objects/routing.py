@@ -22,7 +22,7 @@ from inspect import getattr_static, isfunction
 from types import MethodType
 from typing import Any, Final, TypeVar
 
-from replog.objects.replicated import Replicated
+from replog.objects.replicated import Replicated, plain_class
 
 _R = TypeVar("_R")
 CopyOf = Callable[[Replicated], Replicated]
@@ -208,7 +208,7 @@ class Guard:
 def _guarded(cls: Any) -> type:
     def get(instance: Any, name: str) -> Any:
         if name == "__class__":
-            return cls
+            return plain_class(cls)
         if (target := destination(instance)) is instance:
             return _collected(instance, cls.__getattribute__(instance, name))
         value = getattr(target, name)
@@ -225,7 +225,7 @@ def _guarded(cls: Any) -> type:
 
     if Guard not in cls._replog_known:
         body = {"__slots__": (), "__module__": cls.__module__, "__qualname__": cls.__qualname__}
-        body |= {"__getattribute__": get, "__setattr__": put, "__delattr__": delete}
+        body |= {"_replog_plain": plain_class(cls), "__getattribute__": get, "__setattr__": put, "__delattr__": delete}
         methods = {name: getattr_static(cls, name, None) for name in _CONTAINER_METHODS}
         body |= {name: _collecting(each) for name, each in methods.items() if isfunction(each)}
         cls._replog_known[Guard] = type.__new__(type(cls), cls.__name__, (Guard, cls), body)

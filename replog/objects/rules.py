@@ -49,6 +49,8 @@ class Rules:
         """A pydantic `ValidationError` reaches the caller with its details."""
 
         # Checks and rollbacks
+        self.runs_transactions: Final = version >= VERSION_17
+        """Each call is a transaction. The other rules of this group are those of `old_rules`."""
         self.undoes_from_shadow: Final = version >= VERSION_4
         """A failed command is undone from a shadow copy that has caught up."""
         self.checks_only_small_states: Final = version >= VERSION_5

@@ -14,6 +14,7 @@ import msgspec
 
 from replog.errors import FormatUnknown, IncompatibleSchema, SnapshotCorrupt
 from replog.objects.calls import encode
+from replog.objects.capture import Capture
 from replog.objects.encoding.canonical import round_trips
 from replog.objects.encoding.conversion import always, never
 from replog.objects.encoding.scalars import REGISTERED
@@ -22,11 +23,10 @@ from replog.objects.encoding.shapes import field_shapes
 from replog.objects.encoding.tags import untagged
 from replog.objects.evolution import remedies
 from replog.objects.evolution.compatibility import Code
-from replog.objects.evolution.lineage import Generation
 from replog.objects.evolution.versions import Versions
-from replog.objects.joint import report_missed_sharing
 from replog.objects.moments import LoggedClock
 from replog.objects.state import Attributes
+from replog.statemachine.digests import finish
 
 FORMAT: Final = 3
 _WITHOUT_SCHEMA: Final = 2
@@ -143,16 +143,8 @@ class Writer:
         self._versions = versions.copy()
         self._checked = dict(checked)
         self._clock = clock
-        self._states = []
-        for lineage in code.lineages.values():
-            codec, instance = lineage.active.hosted.state, lineage.active.hosted.instance
-            self._states.append((lineage.names, lineage.active, codec.survey(instance), codec.encode(instance)))
-        report_missed_sharing((each.active.hosted for each in code.lineages.values()), checked)
-
-    @property
-    def encoded(self) -> dict[Generation, Attributes]:
-        """The captured attributes of each object."""
-        return {generation: attributes for _, generation, _, attributes in self._states}
+        self.captures = {each.active: Capture(each.active.hosted, is_surveyed=True) for each in code.lineages.values()}
+        self._names = [each.names for each in code.lineages.values()]
 
     def write(self, sink: BinaryIO) -> None:
         """Raises `SnapshotCorrupt` or `TypeError` if the snapshot would restore a different state.
@@ -161,8 +153,9 @@ class Writer:
         """
         versions, keeps = self._versions, never if self._versions.rules.keeps_ints else None
         objects: dict[str, Attributes] = {}
-        for names, generation, survey, attributes in self._states:
-            generation.hosted.state.check_snapshot(survey, attributes)
+        for names, (generation, capture) in zip(self._names, self.captures.items(), strict=True):
+            attributes = finish(capture.encode())
+            generation.hosted.state.check_snapshot(capture.survey, attributes)
             stored = versions.stored(names)
             if stored is not None:
                 objects[stored.name] = generation.downgraded(attributes, stored.state, keeps)

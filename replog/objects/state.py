@@ -14,7 +14,7 @@ from __future__ import annotations
 import gc
 import sys
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Final, get_args
@@ -28,11 +28,13 @@ from replog.objects.encoding.annotations import attribute_types, check_constants
 from replog.objects.encoding.canonical import comparable, round_trips, round_trips_tagged
 from replog.objects.encoding.converters import Items, Map, Mismatch
 from replog.objects.encoding.mistyped import AttributeCodec, KnownClasses, StoredValue, has_mistyped
+from replog.objects.encoding.slicing import Storing, store_in_slices
 from replog.objects.encoding.survey import Survey, difference, survey
 from replog.objects.encoding.tags import is_extension, slices
 from replog.objects.encoding.values import ValueCodec, describe
 from replog.objects.replicated import Replicated
 from replog.objects.rules import Rules, rules_of
+from replog.statemachine.digests import finish
 from replog.text.loggers import named_logger
 
 Attributes = Mapping[str, msgspec.Raw]
@@ -81,7 +83,7 @@ class StateCodec:
             name: value.default_factory for name, value in vars(instance).items() if type(value) is defaultdict
         }
         self._initial: dict[str, msgspec.Raw] = {}
-        self._instance, self._isolate = instance, isolate
+        self.instance, self._isolate = instance, isolate
         self.mistyped: tuple[str, ...] = ()
         """The attributes that held a mistyped value when the object was last encoded."""
         self._logged: set[str] = set()
@@ -92,6 +94,8 @@ class StateCodec:
             self.check_restored(self.survey(instance), self._initial)
         except (TypeError, SnapshotCorrupt) as error:
             raise WrongClass(f"{error}; this is the initial state") from error
+        self.required = self._initial.keys()
+        """The attributes that `__init__` sets."""
         self._version = version
 
     @property
@@ -120,13 +124,22 @@ class StateCodec:
 
         `strictly` also refuses mistyped values, for callers that can still reject their cause.
         """
+        reports = instance is self.instance and not strictly
+        return finish(self._encode(vars(instance), reports, lambda codec, value: self._whole(codec, value, strictly)))
+
+    def encode_in_steps(self, attributes: Mapping[str, Any]) -> Generator[None, None, dict[str, msgspec.Raw]]:
+        """Like `encode`, for a captured state. No step encodes much of a large collection."""
+        return self._encode(attributes, True, store_in_slices)
+
+    def _encode(
+        self, attributes: Mapping[str, Any], reports: bool, store: Callable[[AttributeCodec, Any], Storing]
+    ) -> Generator[None, None, dict[str, msgspec.Raw]]:
         encoded, mismatches = {}, dict[str, str]()
-        reports = instance is self._instance and not strictly
-        for name, value in sorted(vars(instance).items()):
+        for name, value in sorted(attributes.items()):
             if name not in self.codecs:
-                raise TypeError(self._unknown(name))
+                raise TypeError(self.unknown_attribute(name))
             try:
-                data, mismatch = self._stored(self.codecs[name], value, strictly=strictly)
+                data, mismatch = yield from store(self.codecs[name], value)
             except (TypeError, ValueError, OverflowError, RecursionError) as error:
                 reason = describe(error, name) if isinstance(error, Mismatch) else error
                 if reports:
@@ -139,7 +152,8 @@ class StateCodec:
             self._report(mismatches)
         return encoded
 
-    def _stored(self, codec: AttributeCodec, value: Any, *, strictly: bool) -> StoredValue:
+    def _whole(self, codec: AttributeCodec, value: Any, strictly: bool) -> Storing:
+        yield from ()
         if codec.is_native and not self._may_tag():
             return StoredValue(encode(value))
         return StoredValue(codec.encode(value)) if strictly else codec.store(value)
@@ -292,11 +306,11 @@ class StateCodec:
         """Raise `TypeError` if a command has set a new attribute, or deleted one."""
         now = vars(instance).keys()
         for name in now - self.codecs.keys():
-            raise TypeError(self._unknown(name))
+            raise TypeError(self.unknown_attribute(name))
         for name in self._initial.keys() - now:
             raise TypeError(f"{self._class}.{name} was deleted by a command; set it to None instead")
 
-    def _unknown(self, name: str) -> str:
+    def unknown_attribute(self, name: str) -> str:
         return (
             f"{self._class}.{name} was set by a command, and not by __init__; set it there, or annotate it in the"
             " class body"

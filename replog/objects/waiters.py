@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from replog.errors import NodeStopped
 from replog.net.scheduling import BackgroundBudget
+from replog.objects.hosted import Hosted
 from replog.objects.recipes.queue import Queue
 from replog.objects.recipes.wakeups import WaitKey, key_of
 from replog.objects.served import ServedObjects
@@ -39,7 +40,7 @@ class ObjectWaiters:
         """The waiters other than idle workers, by key. Those under None depend on any change."""
         self._notified: dict[WaitKey | None, None] = {}
         self._workers = {
-            name: IdleWorkers(partial(_ready_jobs, each.instance))
+            name: IdleWorkers(partial(_ready_jobs, each))
             for name, each in machine.hosted.items()
             if isinstance(each.instance, Queue)
         }
@@ -60,7 +61,7 @@ class ObjectWaiters:
         machine.changed = self._poll
 
     async def wait_for(self, seconds: float, request: bytes) -> object:
-        """Wait until a local query returns a true value, and return it; None after `seconds`.
+        """Wait until a local query returns a true value, and return True; None after `seconds`.
 
         The query is re-evaluated after each batch of commands, unless the gate is closed.
         """
@@ -70,9 +71,9 @@ class ObjectWaiters:
 
         def query() -> object:
             if self.machine.hosted[hosted.name] is hosted:
-                return hosted.query(method, arguments)
+                return hosted.query(method, arguments, bool)
             migrated, new_method, new_arguments = self.machine.read_query(request)
-            return migrated.query(new_method, new_arguments)
+            return migrated.query(new_method, new_arguments, bool)
 
         self._waiting[future] = query
         is_worker = method.run is Queue._has_job_for_worker
@@ -199,5 +200,6 @@ def _may_read(gate: StateGate) -> bool:
     return refusal is None
 
 
-def _ready_jobs(queue: Queue[Any], count: int) -> list[tuple[int, int]]:
+def _ready_jobs(hosted: Hosted, count: int) -> list[tuple[int, int]]:
+    queue: Any = hosted.instance
     return [(number, queue.jobs[number].attempt) for _, number in queue.ready[:count]]

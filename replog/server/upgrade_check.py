@@ -154,7 +154,7 @@ def trial_machine(objects: StateMachine | Objects, *, keeps_objects: bool = True
     else:
         machine = TrialMachine(list(map(copied, objects)) if isinstance(objects, list | tuple) else copied(objects))
     for lineage in map(machine.code.lineages.__getitem__, map(name_in_cluster, machine.own_objects)):
-        lineage.stand_ins.append(originals[id(lineage.newest.hosted.instance)])  # global variables still hold it
+        lineage.stand_ins.append(originals[id(lineage.newest.hosted.handle)])  # global variables still hold it
     machine._replog_route()
     return machine
 

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 import replog
-from replog.objects.rollback.undo import ShadowCopy
+from replog.objects.old_rules.shadow import ShadowCopy
 from replog.testing.shell import VirtualCluster, run
 
 

@@ -108,6 +108,8 @@ class Converter(ABC):
     """Every value of these types `fits`."""
     may_fit = True
     """False if no value `fits`."""
+    is_labelled = False
+    """It is a union that encodes a value together with the name of its member."""
 
     def fits(self, values: list[Any]) -> bool:
         """Whether msgspec encodes all `values` correctly, so that `encode` can be skipped.
@@ -156,6 +158,22 @@ class Converter(ABC):
     def with_parts(self, replace: Replace) -> Self:  # noqa: ARG002 - a single value has no parts
         """Return an equal converter that uses `replace(part)` for its items, keys and fields."""
         return self
+
+    def member_for(self, cls: type) -> Converter | None:  # noqa: ARG002 - as above
+        """Return the converter whose `part` checks each part of a `cls` alone, if there is one."""
+        return None
+
+    def part(self, key: Any) -> Converter | None:  # noqa: ARG002 - as above
+        """Return the converter of the field, position or dict item `key`; None if it has none."""
+        return None
+
+    @property
+    def keys(self) -> Converter | None:
+        """The converter of a dict's keys."""
+        return None
+
+    def check_resized(self, container: Any) -> None:  # noqa: B027 - most types have no length
+        """Raise `Mismatch` if a container that has gained or lost items no longer fits."""
 
     def _with(self, **attributes: Any) -> Self:
         made = copy(self)
@@ -426,6 +444,15 @@ class Items(Converter):
     def with_parts(self, replace: Replace) -> Self:
         return self._with(_item=replace(self._item))
 
+    def member_for(self, cls: type) -> Converter | None:
+        return self if cls in self._encodable else None
+
+    def part(self, key: Any) -> Converter:  # noqa: ARG002 - all items are alike
+        return self._item
+
+    def check_resized(self, container: Any) -> None:
+        _check_length(self.info, len(container))
+
 
 def _regrouped(cls: Any, items: Iterable[Any], trees: list[Any]) -> list[Any]:
     """Divide `items` among containers that have the lengths of `trees`."""
@@ -488,6 +515,12 @@ class FixedTuple(Converter):
 
     def with_parts(self, replace: Replace) -> Self:
         return self._with(_items=list(map(replace, self._items)))
+
+    def member_for(self, cls: type) -> Converter | None:
+        return self if cls is tuple else None
+
+    def part(self, key: Any) -> Converter | None:
+        return self._items[key] if key < len(self._items) else None
 
     def _paired(self, values: Sequence[Any]) -> Iterable[tuple[Converter, Any]]:
         if len(values) != len(self._items):
@@ -581,6 +614,19 @@ class Map(Converter):
 
     def with_parts(self, replace: Replace) -> Self:
         return self._with(_key=replace(self._key), _value=replace(self._value))
+
+    def member_for(self, cls: type) -> Converter | None:
+        return self if cls in MAPPINGS or cls in self.classes else None
+
+    def part(self, key: Any) -> Converter:  # noqa: ARG002 - all values are alike
+        return self._value
+
+    @property
+    def keys(self) -> Converter:
+        return self._key
+
+    def check_resized(self, container: Any) -> None:
+        _check_length(self.info, len(container))
 
 
 class Record(Converter):
@@ -731,17 +777,32 @@ class Record(Converter):
         fields = [(field, replace(converter)) for field, converter in self._fields]
         return self._with(_fields=fields, _by_name={each[0].name: each for each in fields})
 
+    def member_for(self, cls: type) -> Converter | None:
+        return self if cls in self.classes else None
+
+    def part(self, key: Any) -> Converter | None:
+        return self._by_name[key][1] if key in self._by_name else None
+
+    def check_resized(self, container: Any) -> None:
+        """Only a `TypedDict` can gain or lose fields."""
+        self._check_names(container.keys())
+
+    def _check_names(self, names: Collection[str]) -> None:
+        if missing := self._required.difference(names):
+            raise Mismatch(f"Object missing required field `{min(missing)}`")
+        for name in names:
+            if name not in self._by_name:
+                raise Mismatch(f"{name!r:.80} is not a field of {self.name} and would be lost; declare it")
+
     @cached_property
     def _names(self) -> dict[str, str]:
         return {field.encoded_name: field.name for field, _ in self._fields}
 
     def _convert(self, values: Mapping[str, Any], direction: str) -> dict[str, Any]:
-        if not self._required <= values.keys():
-            raise Mismatch(f"Object missing required field `{min(self._required - values.keys())}`")
+        if not self._required <= values.keys() <= self._by_name.keys():
+            self._check_names(values)
         converted = {}
         for name, value in values.items():
-            if name not in self._by_name:
-                raise Mismatch(f"{name!r:.80} is not a field of {self.name} and would be lost; declare it")
             try:
                 converted[name] = getattr(self._by_name[name][1], direction)(value)
             except Mismatch as error:
@@ -806,7 +867,7 @@ class Alternatives(Converter):
         self._options = options
         self.name = " | ".join("None" if each.name == "NoneType" else each.name for each in members)
         self.classes = tuple(cls for each in members for cls in each.classes)
-        self._as_declared = members
+        self._as_declared, self.is_labelled = members, is_labelled
         self._members = sorted(members, key=lambda each: float in each.classes)  # a float would read an int
         self._labels: dict[Converter, str] = {}
         if is_labelled:
@@ -909,6 +970,10 @@ class Alternatives(Converter):
             own |= {member: (float, int) for member in self._members if float in member.classes}
         return all(member.meets_constraints([it for it in values if type(it) in own[member]]) for member in own)
 
+    def member_for(self, cls: type) -> Converter | None:
+        found = [member for each in self._members if (member := each.member_for(cls)) is not None]
+        return found[0] if len(found) == 1 else None
+
     def with_parts(self, replace: Replace) -> Self:
         """The members are no parts: each must still refuse the values of the others."""
         return type(self)(
@@ -937,6 +1002,9 @@ class Recursion(Converter):
 
     def with_parts(self, replace: Replace) -> Self:
         return self._with(target=replace(self.target))
+
+    def member_for(self, cls: type) -> Converter | None:
+        return self.target.member_for(cls)
 
 
 class Anything(Converter):
@@ -995,3 +1063,6 @@ class Anything(Converter):
 
     def with_parts(self, replace: Replace) -> Self:
         return self._with(_items=self._items.with_parts(replace), _map=self._map.with_parts(replace))
+
+    def member_for(self, cls: type) -> Converter | None:
+        return self._map.member_for(cls) or self._items.member_for(cls)

@@ -30,7 +30,7 @@ _UNORDERED: Final = (set, frozenset)
 """Their order changes on restore, so they are inspected in full rather than sampled."""
 _SEQUENCES: Final = (list, tuple, deque, *_UNORDERED)
 _ZONED: Final = (datetime.datetime, datetime.time)
-_DEPTH_MAX: Final = 250
+DEPTH_MAX: Final = 250
 """Python can decode about three times this depth."""
 _BATCH: Final = 1_000
 """Values inspected per batch, which fits into the CPU cache."""
@@ -78,8 +78,8 @@ def survey(name: str, attributes: Mapping[str, object], values_max: int | None =
             if issubclass(kind, _ZONED):
                 zones = list(map(attrgetter("tzinfo"), same))
                 types.update(map(getattr, zones, repeat("key"), zones))
-            if depth == _DEPTH_MAX:
-                raise TypeError(f"{path[:80]}...: values are nested more than {_DEPTH_MAX} deep")
+            if depth == DEPTH_MAX:
+                raise TypeError(f"{path[:80]}...: values are nested more than {DEPTH_MAX} deep")
             for part, inside in parts(kind, same):
                 if seen[path + part] < _PLAIN_ENOUGH or not found[path + part] <= PLAIN or kind in _UNORDERED:
                     todo.append((path + part, depth + 1, kind, inside))

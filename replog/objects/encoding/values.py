@@ -94,11 +94,11 @@ class ValueCodec:
         finally:
             self.options.stores_defaults = False
 
-    def encode_sorted(self, value: Any) -> bytes:
-        """Like `encode`, but equal sets have equal encodings. It is slow: it compiles the type."""
+    def sorting_sets(self) -> ValueCodec:
+        """Return a codec under which equal sets have equal encodings. It compiles the type again."""
         codec = ValueCodec(self._where, self.hint, self.options.role)
-        codec.options.sorts_sets = True
-        return codec.encode(value)
+        codec.options.sorts_sets, codec.options.takes_extensions = True, self.options.takes_extensions
+        return codec
 
     def _encode(self, value: Any) -> bytes:
         try:

@@ -25,7 +25,7 @@ from replog.objects.evolution.versions import (
     targets_of,
 )
 from replog.objects.moments import Moment, at
-from replog.objects.rollback.muting import muted_logging
+from replog.objects.muting import muted_logging
 from replog.objects.rules import rules_of
 from replog.text.loggers import named_logger
 from replog.types import NodeId

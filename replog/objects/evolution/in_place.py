@@ -17,13 +17,13 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from replog.objects.code_search import may_assign
+from replog.objects.copying import IMMUTABLE
 from replog.objects.encoding import records
 from replog.objects.encoding.conversion import within
 from replog.objects.encoding.converters import MAPPINGS
 from replog.objects.encoding.loading import setters
 from replog.objects.encoding.schema import counterpart, current_name, differences, members
 from replog.objects.encoding.shapes import Shape
-from replog.objects.rollback.copying import IMMUTABLE
 
 _EMPTY_CONTAINERS: Final = (list, dict, set)
 

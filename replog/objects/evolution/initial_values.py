@@ -37,7 +37,7 @@ class InitialValue:
         is_recorded = len(self._encoded) <= _VALUE_BYTES_MAX and not codec.model.has_sets
         with suppress(TypeError, ValueError):
             # `has_sets` does not see a set behind a `Meta` with a description.
-            self.record = self._digest(value) + (codec.encode_sorted(value) if is_recorded else b"")
+            self.record = self._digest(value) + (codec.sorting_sets().encode(value) if is_recorded else b"")
 
     def new_value(self) -> Any:
         """Return a new copy of the value."""

@@ -30,7 +30,9 @@ from replog.objects import moments
 from replog.objects.binding import check_object, name_in_cluster
 from replog.objects.calls import ObjectMethod, encode
 from replog.objects.code_search import names_used
+from replog.objects.copying import Copier
 from replog.objects.declarations import declared, migrations_of
+from replog.objects.default_keys import default_lengths, drop_defaults
 from replog.objects.encoding import tags
 from replog.objects.encoding.conversion import (
     Convert,
@@ -55,9 +57,7 @@ from replog.objects.evolution.versions import Stored, Versions
 from replog.objects.hosted import Host, Hosted
 from replog.objects.moments import Moment
 from replog.objects.references import create_previous, link_previous
-from replog.objects.replicated import Replicated, live_view, set_state, with_state
-from replog.objects.rollback.copying import Copier
-from replog.objects.rollback.imprint import Imprint
+from replog.objects.replicated import Replicated, set_state, with_state
 from replog.objects.state import Attributes, first_change
 from replog.system.interrupts import reraise_if_interrupt
 from replog.text.escaping import readable
@@ -205,9 +205,7 @@ class Generation:
     def resets(self, stored: Shape) -> dict[str, list[Reset]]:
         """Return the changes for each attribute that can leave the shape `stored` in place."""
         hosted, found = self.hosted, {}
-        if hosted.shadow is not None:
-            hosted.shadow.catch_up()
-        states = [vars(each.instance) for each in (hosted, hosted.shadow) if each is not None]
+        states = hosted.states()
         for name, _, shape in stored[2:]:
             if (now := current_name(self.schema.state, name)) in states[0]:
                 classes = hosted.state.codecs[now].model.classes
@@ -256,7 +254,7 @@ class ObjectLineage:
 
     def instances(self) -> list[Replicated]:
         """Return the instances by which application code may refer to the object."""
-        return [self.active.hosted.instance, self.newest.hosted.instance, *self.stand_ins]
+        return [self.active.hosted.handle, self.newest.hosted.handle, *self.stand_ins]
 
     def at(self, version: int) -> Generation | None:
         """Return the generation that holds the state at `version`, or None if there is none.
@@ -429,9 +427,7 @@ class ObjectLineage:
         """
         generation, keeps = self.active, if_rounded if keeps_ints else None
         with _reporting(f"encoding the state of {self.names[0]}"):
-            values = {
-                name: each for name, each in vars(live_view(generation.hosted.instance)).items() if name not in kept
-            }
+            values = {name: each for name, each in vars(generation.hosted.view()).items() if name not in kept}
             attributes: Attributes = generation.hosted.state.encode(generation.instance_with(values))
             if stored.state is not None:
                 attributes = generation.upgraded(generation.downgraded(attributes, stored.state, keeps), stored.state)
@@ -477,20 +473,20 @@ class ObjectLineage:
 
         It sees the others as they were before all migrations.
         """
-        reached: dict[int, tuple[Replicated, Replicated, dict[str, Any], Imprint]] = {}
+        reached: dict[int, tuple[Replicated, Replicated, dict[str, Any], list[tuple[Any, int]]]] = {}
 
         def copy_of(other: Replicated) -> Replicated:
-            if other is self.active.hosted.instance:
+            if other is self.active.hosted.handle:
                 return instance
             if id(other) not in reached:
                 on_read()
                 copy = self._host.recorded_copy(other)
-                reached[id(other)] = other, copy, Copier().attributes(copy), Imprint(vars(copy), 0, vars(copy))
+                reached[id(other)] = other, copy, Copier().attributes(copy), default_lengths(vars(copy).values())
             return reached[id(other)][1]
 
         self._host.router.repeat(copy_of, function, instance, *old)
-        for other, copy, before, imprint in reached.values():
-            imprint.drop_defaults()
+        for other, copy, before, lengths in reached.values():
+            drop_defaults(lengths)
             if (name := first_change(before, vars(copy))) is not None:
                 raise TypeError(
                     f"it changes {name_in_cluster(other)}.{name}, but a migration may only read other objects. Make"

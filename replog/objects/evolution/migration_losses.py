@@ -22,8 +22,8 @@ from replog.objects.evolution.compatibility import Code
 from replog.objects.evolution.lineage import Generation
 from replog.objects.evolution.versions import Versions
 from replog.objects.moments import Moment, at
+from replog.objects.muting import muted_logging
 from replog.objects.replicated import set_state
-from replog.objects.rollback.muting import muted_logging
 
 
 def lost_attributes(code: Code, versions: Versions) -> list[str]:

@@ -142,7 +142,7 @@ class Mistakes:
             for name, lineage in self._lineages.items()
             if (stored := versions.stored(lineage.names)) is not None
         }
-        names = {id(lineage.newest.hosted.instance): name for name, lineage in self._lineages.items()}
+        names = {id(lineage.newest.hosted.handle): name for name, lineage in self._lineages.items()}
         for name, lineage in self._lineages.items():
             for migration in pending.get(name, _migrations(lineage).values()):
                 for attribute, other in lineage.newest.hosted.instance._replog_references.items():

@@ -22,7 +22,7 @@ from replog.objects.evolution.import_defaults import is_computed_at_import
 from replog.objects.evolution.lineage import ObjectLineage
 from replog.objects.evolution.versions import Stored, Versions, name_of, object_of
 from replog.objects.moments import REPLACEMENTS, Moment, at
-from replog.objects.rollback.muting import muted_logging
+from replog.objects.muting import muted_logging
 from replog.system.shifted_clocks import DISTANT_SECONDS, shifted_clocks
 
 

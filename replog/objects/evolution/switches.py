@@ -22,7 +22,7 @@ from replog.objects.evolution.lineage import Generation, ObjectLineage
 from replog.objects.evolution.migration_records import MigrationRecord
 from replog.objects.evolution.versions import SchemaSwitch, Stored, Tag, Versions, agreed_objects, object_of
 from replog.objects.moments import Moment, at
-from replog.objects.rollback.muting import muted_logging
+from replog.objects.muting import muted_logging
 from replog.objects.rules import rules_of
 
 

@@ -55,18 +55,8 @@ class Timers:
         """Advance one object, and roll it back if it raises. `kind` seeds its random values."""
         self._position.begin_timer(kind, time, hosted)
         outer, current.source = current.source, self._position.draws
-        self._host.focus(hosted)
         try:
-            hosted.instance.advance(time)
-            if len(vars(hosted.instance)) != hosted.attributes_count:
-                hosted.check_attributes()
-            if self._host.touched:
-                self._host.commit(hosted, None, time, 0.0)
-            else:
-                hosted.note_advance(time)
-        except BaseException as error:
-            self._host.undo(hosted, None, time, 0.0, error)
-            raise
+            self._host.executor.advance(hosted, time)
         finally:
             current.source = outer
 

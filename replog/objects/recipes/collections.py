@@ -198,7 +198,7 @@ class Set(Replicated, Generic[_T]):
         # back of the cache, so it gets none.
         oldest = self._oldest()
         if not oldest:
-            oldest.update(dict.fromkeys(reversed([*islice(self.data, _OLDEST_MAX if type(self) is Set else 1)])))
+            oldest.update(dict.fromkeys(reversed([*islice(self.data, _OLDEST_MAX if self.__class__ is Set else 1)])))
         item, _ = oldest.popitem()
         del self.data[item]
         return item
@@ -211,9 +211,9 @@ class Set(Replicated, Generic[_T]):
 
     def _oldest(self) -> dict[_T, None]:
         """A cache of the first items of `data`, the oldest one last."""
-        if self._replog_cache is None or self._replog_cache[0] is not self.data:
-            self._replog_cache = self.data, {}
-        oldest: dict[_T, None] = self._replog_cache[1]
+        if self._replog_cache is None:  # a rollback and a restore drop it
+            self._replog_cache = {}
+        oldest: dict[_T, None] = self._replog_cache
         return oldest
 
     @query

@@ -14,12 +14,12 @@ from typing import Final, Generic, TypeVar
 import msgspec
 
 from replog.errors import LeaseLost, NodeStopped, ReplogError, UnknownCall
+from replog.objects.copying import Copier
 from replog.objects.interface import ObjectCalls
 from replog.objects.recipes.expiries import Expiries
 from replog.objects.recipes.locks import TTL_MS_MAX, check_ttl
 from replog.objects.recipes.retry import RESPONSE_SECONDS, call_with_retries
 from replog.objects.replicated import Replicated, command, query, renews, since_version_4
-from replog.objects.rollback.copying import Copier
 from replog.service.leases.blocks import Blocks
 from replog.service.leases.keeper import Lease, LeaseKeeper
 from replog.service.leases.tasks import LEAVE_SECONDS, detached, in_background
@@ -372,7 +372,7 @@ class Working(Generic[_T]):
 
     async def _wait(self, seconds: float) -> bool:
         """Whether a job has arrived within `seconds`."""
-        if type(self._queue).has_job is Queue.has_job:
+        if self._queue.__class__.has_job is Queue.has_job:
             with suppress(UnknownCall):  # an older node
                 return await self._access.wait_for(seconds, self._queue._has_job_for_worker)
         return await self._access.wait_for(seconds, self._queue.has_job)

@@ -50,7 +50,7 @@ class CheckedObjects(ObjectMachine):
     def query(self, request: bytes) -> bytes:
         """Equal states give equal responses here, also where these have sets in them."""
         hosted, method, arguments = self.read_query(request)
-        return comparable(hosted.query(method, arguments))
+        return hosted.query(method, arguments, comparable)
 
 
 def name_of(make: Made) -> str:

@@ -13,8 +13,8 @@ import pydantic
 import pytest
 
 from replog.objects.encoding.survey import check_disjoint, survey
-from replog.objects.rollback.comparison import are_same
-from replog.objects.rollback.saving import save
+from replog.objects.old_rules.comparison import are_same
+from replog.objects.old_rules.saving import save
 from tests.unit.objects.value_samples import exact
 
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)

@@ -16,7 +16,7 @@ import pytest
 import replog
 from replog.objects import Dict
 from replog.objects.hosted import CHECKED_CALLS
-from replog.objects.rollback.copying import Copier
+from replog.objects.copying import Copier
 from tests.unit.objects.samples import apply, snapshot
 from tests.unit.objects.test_several_objects import hosting
 

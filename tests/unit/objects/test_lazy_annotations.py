@@ -7,7 +7,7 @@ import sys
 from dataclasses import dataclass
 
 import replog
-from replog.objects.rollback.undo import ShadowCopy
+from replog.objects.old_rules.shadow import ShadowCopy
 from tests.unit.objects.samples import apply
 from tests.unit.objects.test_rejections import hosted
 

@@ -34,8 +34,8 @@ from hypothesis import strategies as st
 import replog
 from replog.cluster_version import NEWEST_VERSION
 from replog.objects.rollback.dry_run import DryRun
-from replog.objects.rollback.muting import muted_logging
-from replog.objects.rollback.undo import ShadowCopy
+from replog.objects.muting import muted_logging
+from replog.objects.old_rules.shadow import ShadowCopy
 from tests.unit.objects.samples import alone, apply
 from tests.unit.objects.value_samples import exact
 

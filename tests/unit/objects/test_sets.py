@@ -11,7 +11,7 @@ import pytest
 import replog
 from replog.objects.encoding.values import ValueCodec
 from replog.objects.evolution.initial_values import InitialValue
-from replog.objects.rollback.copying import Copier
+from replog.objects.copying import Copier
 from replog.statemachine import CommandError
 from replog.testing import check_state_machine, encode_call
 from tests.unit.objects.samples import alone, apply, encoded, snapshot

@@ -16,7 +16,7 @@ import replog
 from replog.cluster_version import NEWEST_VERSION
 from replog.errors import WrongClass
 from replog.objects import Dict, Queue, Set
-from replog.objects.rollback.undo import ShadowCopy
+from replog.objects.old_rules.shadow import ShadowCopy
 from replog.statemachine import CommandError
 from tests.unit.objects.samples import alone, apply, encoded, snapshot
 

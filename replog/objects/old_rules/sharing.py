@@ -22,10 +22,10 @@ from uuid import UUID
 
 import msgspec
 
+from replog.objects.copying import Copier, DeepCopier
 from replog.objects.encoding import records
 from replog.objects.encoding.survey import can_change, parts, reference_counts
 from replog.objects.replicated import Replicated
-from replog.objects.rollback.copying import Copier, DeepCopier
 
 State = dict[str, Any]
 Path = tuple[Any, ...]

@@ -8,23 +8,23 @@ any shadow copy can be replayed or renewed by itself, and untouched objects cost
 from __future__ import annotations
 
 import traceback
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
 import msgspec
 
 from replog.objects.calls import ObjectMethod
+from replog.objects.copying import Copier
 from replog.objects.encoding.survey import check_disjoint, has_more_values
-from replog.objects.hosted import ADVICE, CHECKED_CALLS, REPEATED_CALLS, SLOW_SECONDS, Host, Hosted
-from replog.objects.moments import current, source_of
+from replog.objects.moments import ADVICE, current, source_of
+from replog.objects.muting import muted_logging
+from replog.objects.old_rules.failures import close_generators
+from replog.objects.old_rules.shadow import ScratchCopies, SetReorderer
+from replog.objects.old_rules.shadowed import CHECKED_CALLS, REPEATED_CALLS, SLOW_SECONDS, Host, Shadowed
+from replog.objects.old_rules.sharing import Crossings, Place, copy_at, separate_all
 from replog.objects.replicated import live_view
-from replog.objects.rollback.copying import Copier
-from replog.objects.rollback.dry_run import close_generators
-from replog.objects.rollback.muting import muted_logging
-from replog.objects.rollback.undo import ScratchCopies, SetReorderer
 from replog.objects.routing import CopyOf
-from replog.objects.sharing import Crossings, Place, copy_at, separate_all
 from replog.objects.state import SMALL, TINY
 from replog.system.interrupts import reraise_if_interrupt
 from replog.text.loggers import named_logger
@@ -43,7 +43,7 @@ class JointStep:
     def __init__(
         self,
         host: Host,
-        members: Sequence[Hosted],
+        members: Sequence[Shadowed],
         method: ObjectMethod | None,
         step: bytes | int,
         seconds: float,
@@ -102,11 +102,6 @@ class JointStep:
             self._copied += (copied := separate_all(states))
             if copied and not is_known:
                 checked[name + SHARES] = _ALWAYS
-                logger.warning(
-                    "%s stores one value in two objects by way of a large container, so each such call now searches"
-                    " their whole states. Pass the value itself to a method of the other object, or store a copy",
-                    name,
-                )
 
     def _separate_shadows(self) -> None:
         states = [vars(each.instance) for each in self._shadows]
@@ -129,7 +124,7 @@ class JointStep:
                     shadow.may_differ = True
         elif self._shadows:
             for each in members:
-                self._host.renew_shadow(each)
+                each.renew_shadow()
 
     def undo(self, error: BaseException, call: msgspec.Struct | None, checked: dict[str, int]) -> None:
         """Give every object the state from before the step, unless the step has opted out."""
@@ -145,7 +140,7 @@ class JointStep:
             if method is None or isinstance(self._step, int):
                 self._roll_back()
             else:
-                owner.undo_call(method, self._step, error, self._members, self._roll_back)
+                owner.undo_call(self._step, error, self._members, self._roll_back)
         except Exception:  # the node would apply the whole batch again after an error
             logger.exception("a failed command of %s could not be rolled back", owner.name)
 
@@ -208,12 +203,3 @@ class JointStep:
 
 def _not_repeatable(name: str, found: str) -> TypeError:
     return TypeError(f"{name} does not do the same on every node: run again, {found}. {ADVICE}")
-
-
-def report_missed_sharing(objects: Iterable[Hosted], checked: Mapping[str, int]) -> None:
-    """Log a value in two objects, if a step is no longer searched although it could share one."""
-    if any(name.endswith(SHARES) and count != _ALWAYS for name, count in checked.items()):
-        try:
-            check_disjoint({each.name: vars(each.instance) for each in objects})
-        except TypeError as error:
-            logger.warning("%s. Until then, changing that value makes restarted nodes differ from the others", error)

@@ -19,12 +19,12 @@ from uuid import UUID
 
 import msgspec
 
+from replog.objects.copying import IMMUTABLE
 from replog.objects.encoding import records
 from replog.objects.encoding.canonical import comparable
 from replog.objects.encoding.converters import MAPPINGS
 from replog.objects.encoding.scalars import CLOCK_TYPES
 from replog.objects.encoding.survey import UNSHARED, reference_counts
-from replog.objects.rollback.copying import IMMUTABLE
 
 _EQUAL_IS_SAME: Final = frozenset({str, int, bool, bytes, type(None), date, timedelta})
 """Unlike 0.0 and -0.0, or one instant in two time zones, equal values of these are the same."""

@@ -13,8 +13,8 @@ from itertools import takewhile
 from operator import eq
 from typing import Any
 
+from replog.objects.copying import Copier
 from replog.objects.encoding import records
-from replog.objects.rollback.copying import Copier
 
 Merge = Callable[[Any, Any, Any], Any]
 

@@ -12,9 +12,9 @@ from itertools import chain, compress, islice, repeat
 from operator import is_, is_not
 from typing import Any, Final, NamedTuple
 
+from replog.objects.copying import Copier, DeepCopier
 from replog.objects.encoding.converters import MAPPINGS
-from replog.objects.rollback.comparison import are_same, looks_flat, unchanged_attributes
-from replog.objects.rollback.copying import Copier, DeepCopier
+from replog.objects.old_rules.comparison import are_same, looks_flat, unchanged_attributes
 
 _ITEMS_PER_PART: Final = 250
 _SPLITS_MAX: Final = 200

@@ -2,18 +2,18 @@
 
 The shadow copy lags behind the object and replays its successful commands in batches. A command
 that raises is never replayed, so the copy holds the previous state. Most such commands have changed
-nothing, which `replog.objects.rollback.dry_run` shows. Otherwise each attribute is copied back,
-unless a comparison shows that it is unchanged (`replog.objects.rollback.comparison`).
+nothing, which `failures` shows. Otherwise each attribute is copied back,
+unless a comparison shows that it is unchanged (`replog.objects.old_rules.comparison`).
 
 A nondeterministic command makes the copy drift. From cluster version 16 on, a rollback therefore
 repeats the failed command on the copy, and trusts only the attributes that then equal the object's
-(`replog.objects.rollback.saving`). The sets of both are made by the same operations, so they have
+(`replog.objects.old_rules.saving`). The sets of both are made by the same operations, so they have
 the same order, and a command that relies on that order causes no drift.
 
 The cost is a second run of each command, memory for a second state, and a pass over the state for
 each failure after a change. `@command(undo=False)` opts out for commands that raise before they
 change anything. If all commands of an object opt out, it has no shadow copy until a command of
-another object uses it (`replog.objects.joint`).
+another object uses it (`replog.objects.old_rules.joint`).
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ from itertools import islice
 from typing import Any, Final, NoReturn
 
 from replog.objects.calls import encode
+from replog.objects.copying import IMMUTABLE, Copier, DeepCopier
 from replog.objects.encoding.converters import MAPPINGS
 from replog.objects.moments import Moment, at, current, source_of
+from replog.objects.muting import muted_logging
+from replog.objects.old_rules.comparison import unchanged_attributes
+from replog.objects.old_rules.merging import without_change, without_own_change
+from replog.objects.old_rules.saving import SavedState
 from replog.objects.replicated import Applying, Replicated, set_state, with_state
-from replog.objects.rollback.comparison import unchanged_attributes
-from replog.objects.rollback.copying import IMMUTABLE, Copier, DeepCopier
-from replog.objects.rollback.merging import without_change, without_own_change
-from replog.objects.rollback.muting import muted_logging
-from replog.objects.rollback.saving import SavedState
 from replog.objects.routing import CopyOf
 from replog.system.interrupts import reraise_if_interrupt
 from replog.text.loggers import named_logger
@@ -95,6 +95,7 @@ class ShadowCopy:
         self.steps.clear()
         self.may_differ, self.is_proven = False, True
         set_state(self.instance, attributes)
+        self.instance._replog_cache = None
 
     def _copy_of_original(self) -> dict[str, Any]:
         """A copy of a set has another order than the set, so the original gets such a copy too."""
@@ -237,6 +238,7 @@ class ShadowCopy:
     def undo_all(self) -> None:
         """Give the original a copy of the whole state."""
         set_state(self.original, _copy_state(self.instance))
+        self.original._replog_cache = None
         self.may_differ = False
 
     def undo_before_version_4(self) -> None:

@@ -1,1 +1,0 @@
-"""Undoes what a failed command, or a query, has changed."""

@@ -1,0 +1,213 @@
+"""`Transactions`: runs the calls of a node's objects from cluster version 17 on."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Sequence
+from threading import RLock
+from typing import Any, TypeVar
+
+import msgspec
+
+from replog.errors import WrongClass
+from replog.objects.calls import RESULT_ERRORS, UnfitResult
+from replog.objects.encoding.converters import Mismatch
+from replog.objects.hosted import Hosted, Runner
+from replog.objects.replicated import Replicated, exported, set_state, step, with_state
+from replog.objects.transactions.handles import forwarding_class, handle_class, set_class
+from replog.objects.transactions.heaps import wrap_heapq
+from replog.objects.transactions.values import plain_copy
+from replog.objects.transactions.workspace import NO_EFFECT, Effect, ReadHasChanged, Workspace
+from replog.types import Time
+
+_R = TypeVar("_R")
+_as_tuple = msgspec.structs.astuple
+
+
+class Transactions:
+    """The `Executor` under which each call is a transaction.
+
+    The locks and barriers run directly on their stored states. No code of the application reaches
+    them, and their commands change nothing before they raise.
+    """
+
+    def __init__(self) -> None:
+        self.effect: Effect = NO_EFFECT
+        """That of the last command or `advance` that has succeeded."""
+        self._workspace = Workspace(self, lambda hosted: vars(hosted.instance))
+        self._lock = RLock()
+        """Held while the workspace or a stored state is in use, since any thread may use a handle."""
+        self._outer: list[tuple[Any, bool, bool]] = []
+        self._classes: dict[Hosted, type] = {}
+        self._converted: list[Replicated] = []
+
+    # -- the objects ------------------------------------------------------------------------------
+
+    def take_over(self, objects: Iterable[Hosted]) -> None:
+        """Move each state out of the program's instance. The copy ends all aliases."""
+        for hosted in objects:
+            if not hosted.is_internal:
+                wrap_heapq(each.__globals__ for each in (it.run for it in hosted.methods.values()))
+                state = {name: _separated(value) for name, value in vars(hosted.instance).items()}
+                hosted.hold_in(with_state(hosted.handle, state))
+                set_state(hosted.handle, {})
+
+    def hand_back(self, objects: Iterable[Hosted]) -> None:
+        """The inverse of `take_over`, before a snapshot of an earlier version is restored."""
+        self.direct([])
+        for hosted in objects:
+            set_state(hosted.handle, vars(hosted.instance))
+            hosted.hold_in(hosted.handle)
+
+    def direct(self, routes: Iterable[tuple[Replicated, Hosted]]) -> None:
+        """Let each instance stand for the object that holds its state now."""
+        with self._lock:
+            wanted = {id(each): (each, hosted) for each, hosted in routes}
+            for each in self._converted:
+                if id(each) not in wanted:
+                    set_class(each, each.__class__)
+            for each, hosted in wanted.values():
+                if each is hosted.handle:
+                    set_class(each, self._classes.get(hosted) or self._new_class(hosted))
+                else:
+                    set_class(each, forwarding_class(each.__class__, hosted.handle, self))
+            self._converted = [each for each, _ in wanted.values()]
+
+    def _new_class(self, hosted: Hosted) -> type:
+        made = self._classes[hosted] = handle_class(hosted, self)
+        binding = hosted.handle._replog
+        assert binding is not None
+        wrappers = (each for each in vars(made).values() if exported(each))
+        binding.methods = {**binding.methods, **{each: hosted.methods[each.__wrapped__] for each in wrappers}}
+        return made
+
+    def install(
+        self,
+        hosted: Hosted,
+        attributes: dict[str, Any],
+        kept: Collection[str],
+        decode_again: Callable[[], dict[str, Any] | None],  # noqa: ARG002 - the working copy is made on demand
+    ) -> None:
+        with self._lock:
+            before = vars(hosted.instance)
+            set_state(hosted.instance, attributes | {name: before[name] for name in before if name in kept})
+            hosted.handle._replog_cache = None
+            self._workspace.forget(hosted)
+
+    def states(self, hosted: Hosted) -> list[dict[str, Any]]:
+        return [vars(hosted.instance)]
+
+    def capture(self, hosted: Hosted) -> dict[str, Any] | None:
+        if hosted.is_internal:
+            return None
+        with self._lock:
+            self._workspace.epoch += 1
+            return vars(hosted.instance)
+
+    # -- commands ---------------------------------------------------------------------------------
+
+    def begin(self) -> None:
+        self._lock.acquire()
+        self._outer.append((step.workspace, step.is_running, step.refuses_unhosted))
+        step.workspace, step.is_running, step.refuses_unhosted = self._workspace, True, True
+
+    def end(self) -> None:
+        step.workspace, step.is_running, step.refuses_unhosted = self._outer.pop()
+        self._lock.release()
+
+    def run_command(self, runner: Runner, call: msgspec.Struct, payload: bytes) -> bytes:  # noqa: ARG002 - none runs again
+        hosted, method, encode_result = runner
+        if hosted.is_internal:
+            step.workspace = None
+            try:
+                self.effect = NO_EFFECT
+                return encode_result(method.run(hosted.instance, *_as_tuple(call)))
+            finally:
+                step.workspace = self._workspace
+        result = self._workspace.run(method.run, (hosted.handle, *_as_tuple(call)), encode_result)
+        self.effect = self._workspace.commit()
+        return result
+
+    def advance(self, hosted: Hosted, time: Time) -> None:
+        self.change(hosted, lambda instance: instance.advance(time))
+
+    def change(self, hosted: Hosted, function: Callable[[Any], object]) -> None:
+        if hosted.is_internal:
+            step.workspace = None
+            try:
+                self.effect = NO_EFFECT
+                function(hosted.instance)
+            finally:
+                step.workspace = self._workspace
+        else:
+            self._workspace.run(function, [hosted.handle], bool)
+            self.effect = self._workspace.commit()
+
+    # -- reads ------------------------------------------------------------------------------------
+
+    def read(
+        self,
+        hosted: Hosted,
+        name: str,
+        function: Callable[..., Any],
+        arguments: Sequence[Any],
+        finish: Callable[[Any], _R],
+    ) -> _R:
+        if hosted.is_internal:
+            result = function(hosted.instance, *arguments)
+            try:
+                return finish(result)
+            except RESULT_ERRORS as error:
+                raise UnfitResult(result) from error
+        try:
+            with self._lock:
+                return _read(self._workspace, function, (hosted.handle, *arguments), finish)
+        except ReadHasChanged as change:
+            raise WrongClass(
+                f"{name} is read-only, and must not change the state, but has changed {change}; do that in a"
+                " @replog.command. The change was undone"
+            ) from None
+
+    def wakes_at(self, hosted: Hosted) -> object:
+        return self.read(hosted, f"{hosted.name}.wakes_at", type(hosted.instance).wakes_at, (), plain_copy)
+
+    def copy_of(self, hosted: Hosted, name: str | None) -> Any:
+        """See `Outside`."""
+        with self._lock:
+            state = vars(hosted.instance)
+            return plain_copy(state if name is None else state[name])
+
+    def call(self, name: str, function: Callable[[], Any], *, may_block: bool) -> Any:
+        """See `Outside`. A method that `may_block`, as on the node itself, must not hold the lock."""
+        try:
+            if may_block or self._workspace.used:
+                return _read(Workspace(self, self._captured), function, (), _separated)
+            with self._lock:
+                return _read(self._workspace, function, (), _separated)
+        except ReadHasChanged as change:
+            raise RuntimeError(
+                f"{name} would change {change} only on this node, so the change was undone. Mark the method as a"
+                " @replog.command, and use `node.call`"
+            ) from None
+
+    def _captured(self, hosted: Hosted) -> dict[str, Any]:
+        found = self.capture(hosted)
+        assert found is not None
+        return found
+
+
+def _read(
+    workspace: Workspace, function: Callable[..., Any], arguments: Sequence[Any], finish: Callable[[Any], _R]
+) -> _R:
+    outer, step.workspace = step.workspace, workspace
+    try:
+        return workspace.read(function, arguments, finish)
+    finally:
+        step.workspace = outer
+
+
+def _separated(value: Any) -> Any:
+    """A copy of `value`, unless it contains itself. No snapshot could hold such a value."""
+    try:
+        return plain_copy(value)
+    except (Mismatch, RecursionError):
+        return value

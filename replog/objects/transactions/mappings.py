@@ -1,0 +1,398 @@
+"""The working copies of `dict`, `defaultdict`, `OrderedDict` and `Counter`."""
+
+from __future__ import annotations
+
+from collections import Counter, OrderedDict, defaultdict
+from collections.abc import ItemsView, Iterable, Iterator, ValuesView
+from functools import partial
+from itertools import chain, islice, repeat
+from operator import itemgetter
+from sys import getrefcount
+from typing import TYPE_CHECKING, Any, Final, Self
+
+from replog.objects.copying import IMMUTABLE
+from replog.objects.encoding.converters import Mismatch
+from replog.objects.transactions.annotations import Annotation
+from replog.objects.transactions.commit import Commit
+from replog.objects.transactions.tracking import (
+    ABSENT,
+    SINGLE_ITEMS,
+    UNSHARED,
+    Context,
+    Tracked,
+    doubtful,
+    is_clean,
+    renewed,
+    working_copies,
+    working_copy,
+)
+from replog.objects.transactions.values import are_immutable, empty_like, have_same_options, plain_copy
+
+_SLOTS: Final = ("_context", "_epoch", "_is_copied", "_is_flat", "_is_scanned", "_removed", "_stored", "_touched")
+_get: Final = dict.get
+_item: Final = dict.__getitem__
+
+if TYPE_CHECKING:
+    _Base = dict[Any, Any]
+else:
+    _Base = object  # the plain classes have layouts of their own
+
+
+class TrackedMapping(Tracked, _Base):
+    """Records the keys whose values it hands out, sets or removes.
+
+    Invariant: its keys are those of `_stored` without `_removed`, in their order, and then the
+    keys that were added or moved to the end.
+    """
+
+    if not TYPE_CHECKING:
+        __slots__ = ()
+    _base: Any = dict
+    """The class whose methods keep the order of the keys."""
+    _touched: set[Any] | None
+    _removed: set[Any] | None
+    _is_scanned: bool
+    """All values count as touched."""
+    _is_flat: bool
+    """All stored values are immutable."""
+    _is_copied: bool
+    """None of its values is a mutable stored one."""
+
+    @classmethod
+    def _of(cls, stored: Any, context: Context) -> Any:
+        if not are_immutable(stored, as_keys=True):
+            return plain_copy(stored)
+        made = cls._base.__new__(cls)
+        cls._base.update(made, stored)
+        if isinstance(stored, defaultdict):
+            made.default_factory = stored.default_factory
+        made._context, made._stored, made._epoch, made._touched, made._removed = context, stored, 0, None, None
+        made._is_flat = made._is_copied = are_immutable(stored.values())
+        made._is_scanned = False
+        return made
+
+    # -- reading ----------------------------------------------------------------------------------
+
+    def __getitem__(self, key: Any) -> Any:
+        value = _item(self, key)
+        if type(value) in IMMUTABLE or (self._is_flat and self._context.savepoint is None):
+            return value
+        return self._hand_out(key, value) if key in self else value
+
+    def get(self, key: Any, default: Any = None, /) -> Any:
+        value = _get(self, key, ABSENT)
+        if value is ABSENT:
+            return default
+        if type(value) in IMMUTABLE or (self._is_flat and self._context.savepoint is None):
+            return value
+        return self._hand_out(key, value)
+
+    def _hand_out(self, key: Any, value: Any) -> Any:
+        if value is self._stored.get(key):
+            if self._is_copied or (copy := working_copy(value, self._context)) is value:
+                return value
+            dict.__setitem__(self, key, value := copy)  # an `OrderedDict` has the key already
+        if self._touched is None:
+            self._touched = {key}
+        else:
+            self._touched.add(key)
+        if self._context.savepoint is not None:
+            self._context.savepoint.keep([value])
+        return value
+
+    def _scan(self) -> None:
+        if not self._is_copied:
+            copies = working_copies(dict.values(self), map(self._stored.get, dict.keys(self)), self._context)
+            dict.update(self, zip(list(dict.keys(self)), copies, strict=True))
+            self._is_copied = True
+        self._is_scanned = not self._is_flat
+        if self._context.savepoint is not None:
+            self._context.savepoint.keep(dict.values(self))
+
+    def __iter__(self) -> Iterator[Any]:
+        """With this override, `dict(x)` and `{**x}` get the values from `__getitem__`."""
+        keys: Iterator[Any] = self._base.__iter__(self)
+        return keys
+
+    def values(self) -> Any:
+        return self._base.values(self) if self._is_flat and self._context.savepoint is None else _Values(self)
+
+    def items(self) -> Any:
+        return self._base.items(self) if self._is_flat and self._context.savepoint is None else _Items(self)
+
+    def _loop(self, order: Any, *, with_keys: bool) -> Iterator[Iterable[Any]]:
+        """Yield the parts of a loop in the `order` of `iter` or `reversed`."""
+        pairs = order(self._base.items(self))
+        single = ((key, self[key]) for key, _ in islice(pairs, SINGLE_ITEMS))
+        yield single if with_keys else map(itemgetter(1), single)
+        if len(self) > SINGLE_ITEMS:
+            self._scan()
+            yield pairs if with_keys else islice(order(self._base.values(self)), SINGLE_ITEMS, None)
+
+    def copy(self) -> Any:
+        self._scan()
+        made = empty_like(self)
+        self._base.update(made, self._base.items(self))
+        return made
+
+    __copy__ = copy
+
+    def __reduce_ex__(self, protocol: Any) -> Any:
+        return self.copy().__reduce_ex__(protocol)
+
+    def __or__(self, other: Any) -> Any:
+        return self.copy().__or__(other)
+
+    def __ror__(self, other: Any) -> Any:
+        return self.copy().__ror__(other)
+
+    # -- changing ---------------------------------------------------------------------------------
+
+    def __setitem__(self, key: Any, value: Any) -> None:
+        if self._context.savepoint is not None:
+            self._context.savepoint.on_rollback(partial(self._put_back, key, _get(self, key, ABSENT)))
+        self._base.__setitem__(self, key, value)
+        if self._touched is None:
+            self._touched = {key}
+        else:
+            self._touched.add(key)
+
+    def __delitem__(self, key: Any) -> None:
+        if key in self:
+            self._before_moving([key])
+        self._base.__delitem__(self, key)
+
+    def _before_moving(self, keys: Iterable[Any]) -> None:
+        """Record that `keys` leave their places in the order."""
+        if self._context.savepoint is not None:
+            self._context.savepoint.keep_once(self, self._image)
+        if self._removed is None:
+            self._removed = set()
+        self._removed.update(keys)
+
+    def _put_back(self, key: Any, value: Any) -> None:
+        self._is_copied = self._is_flat
+        if value is not ABSENT:
+            self._base.__setitem__(self, key, value)
+        elif key in self:
+            self._base.__delitem__(self, key)
+
+    def _image(self) -> Any:
+        return partial(self._restore, dict(self._base.items(self)), self._removed and self._removed.copy())
+
+    def _restore(self, items: dict[Any, Any], removed: set[Any] | None) -> None:
+        self._refill(items.items())
+        self._removed, self._is_copied = removed, self._is_flat
+
+    def _refill(self, items: Iterable[tuple[Any, Any]]) -> None:
+        self._base.clear(self)
+        dict.update(self, items)
+
+    def pop(self, key: Any, default: Any = ABSENT) -> Any:
+        if key not in self:
+            if default is ABSENT:
+                raise KeyError(key)
+            return default
+        value = self[key]
+        del self[key]
+        return value
+
+    def popitem(self) -> tuple[Any, Any]:
+        if not self:
+            raise KeyError("popitem(): dictionary is empty")
+        return (key := next(reversed(self._base.keys(self)))), self.pop(key)
+
+    def setdefault(self, key: Any, default: Any = None) -> Any:
+        if key not in self:
+            self[key] = default
+        return self[key]
+
+    def update(self, /, *args: Any, **kwargs: Any) -> None:
+        for key, value in dict(*args, **kwargs).items():
+            self[key] = value
+
+    def __ior__(self, other: Any) -> Self:  # type: ignore[misc,override]  # as that of `dict`
+        self.update(other)
+        return self
+
+    def clear(self) -> None:
+        self._before_moving(self._stored)
+        self._base.clear(self)
+
+    # -- the end of a call ------------------------------------------------------------------------
+
+    def _is_clean(self) -> bool:
+        stored, touched = self._stored, self._touched
+        if self._is_scanned:
+            self._is_scanned = False
+            is_aligned = self._removed is None and self._base is dict and len(self) == len(stored)
+            twins = stored.values() if is_aligned else list(map(stored.get, dict.keys(self), repeat(ABSENT)))
+            touched = self._touched = set(doubtful(dict.keys(self), dict.values(self), twins))
+        elif touched:
+            for key in [*touched]:
+                if getrefcount(_get(self, key)) == UNSHARED and is_clean(_get(self, key), stored.get(key, ABSENT)):
+                    touched.remove(key)
+        if touched or self._removed is not None:
+            return False
+        self._touched = None
+        return self._is_intact()
+
+    def _settle(self, commit: Commit, annotation: Annotation, depth: int) -> Any:
+        if self._is_scanned:
+            self._is_clean()
+        stored, removed, added = self._stored, [], []
+        if self._removed is not None or len(self) != len(stored):
+            removed = [key for key in self._removed or () if key in stored]
+            added = [*islice(reversed(self._base.keys(self)), len(self) - len(stored) + len(removed))][::-1]
+            if not IMMUTABLE.issuperset(map(type, added)) and not are_immutable(added, as_keys=True):
+                return commit.replace(self, annotation, depth - 1)
+            self._settle_keys(commit, annotation, removed, added)
+        changed = {}
+        for key in self._touched or ():
+            if (value := _get(self, key, ABSENT)) is not ABSENT:
+                before = stored.get(key, ABSENT)
+                try:
+                    if (value := commit.settle(key, value, before, annotation.part(key), depth)) is not before:
+                        changed[key] = value
+                except Mismatch as error:
+                    raise error.within(f"[{key!r:.40}]") from error.__cause__
+        if not (changed or removed):
+            return stored
+        target = stored if self._epoch == commit.context.epoch else stored.copy()
+        commit.writes.append((self._write, (target, removed, added, changed)))
+        return target
+
+    def _settle_keys(self, commit: Commit, annotation: Annotation, removed: list[Any], added: list[Any]) -> None:
+        annotation.check_resized(self)
+        for key in removed:
+            commit.note(key, None)
+        keys = annotation.keys
+        for at, key in enumerate(added):
+            commit.add_key(at, key, keys)
+
+    def _write(self, target: Any, removed: list[Any], added: list[Any], changed: dict[Any, Any]) -> None:
+        moved = {key: target.pop(key) for key in removed} if removed else {}
+        for key in added:
+            target[key] = moved.get(key)
+            if key not in moved and not self._is_copied:  # a value that is only stored needs no working copy
+                dict.__setitem__(self, key, changed[key])
+        for key, value in changed.items():
+            target[key] = value
+            if type(value) not in IMMUTABLE:
+                self._is_flat = self._is_flat and are_immutable([value])
+        self._stored, self._epoch, self._removed = target, self._context.epoch, None
+
+    def _renew(self) -> None:
+        if self._is_scanned:
+            self._is_clean()
+        stored, context = self._stored, self._context
+        if self._removed is not None:  # the call has failed
+            lost = [key for key in self._removed if key in stored]
+            self._refill(zip(stored, list(map(_get, repeat(self), stored, stored.values())), strict=True))
+            for key in lost:
+                dict.__setitem__(self, key, working_copy(stored[key], context))
+            self._removed = None
+        for key in self._touched or ():
+            value = stored.get(key, ABSENT)
+            if value is ABSENT:
+                if key in self:
+                    self._base.__delitem__(self, key)
+            elif type(value) in IMMUTABLE or (_get(self, key) is value and not self._is_copied):
+                dict.__setitem__(self, key, value)
+            elif getrefcount(_get(self, key)) <= UNSHARED:
+                dict.__setitem__(self, key, renewed(_get(self, key), value, context))
+            else:
+                dict.__setitem__(self, key, working_copy(value, context) if self._is_copied else value)
+        self._touched = None
+
+    def _adopt(self, plain: Any) -> None:
+        if not self._is_flat:
+            dict.update(self, zip(self._stored, plain.values(), strict=True))
+            plain.clear()
+            self._is_copied = self._is_scanned = True
+
+
+class _Values(ValuesView[Any]):
+    __slots__ = ()
+    _mapping: TrackedMapping
+
+    def __iter__(self) -> Iterator[Any]:
+        return chain.from_iterable(self._mapping._loop(iter, with_keys=False))
+
+    def __reversed__(self) -> Iterator[Any]:
+        return chain.from_iterable(self._mapping._loop(reversed, with_keys=False))
+
+    def __repr__(self) -> str:
+        return repr(dict.values(self._mapping))
+
+
+class _Items(ItemsView[Any, Any]):
+    __slots__ = ()
+    _mapping: TrackedMapping
+
+    def __iter__(self) -> Iterator[Any]:
+        return chain.from_iterable(self._mapping._loop(iter, with_keys=True))
+
+    def __reversed__(self) -> Iterator[Any]:
+        return chain.from_iterable(self._mapping._loop(reversed, with_keys=True))
+
+    def __contains__(self, item: object) -> bool:
+        return item in dict.items(self._mapping)
+
+    def __repr__(self) -> str:
+        return repr(dict.items(self._mapping))
+
+
+class _Dict(TrackedMapping, dict[Any, Any], plain=dict):
+    __slots__ = _SLOTS
+
+
+class _Counter(Counter[Any], _Dict, plain=Counter):  # type: ignore[misc]  # its methods come first, and call the others
+    copy = __copy__ = TrackedMapping.copy
+
+
+class _DefaultDict(TrackedMapping, defaultdict[Any, Any], plain=defaultdict):  # type: ignore[misc]  # see `_Base`
+    __slots__ = _SLOTS
+
+    def __missing__(self, key: Any) -> Any:
+        """A query may read a missing key, which adds nothing."""
+        if self._context.is_reading and self.default_factory is not None:
+            return self.default_factory()
+        return super().__missing__(key)
+
+    def _is_intact(self) -> bool:
+        return have_same_options(self, self._stored)
+
+
+class _OrderedDict(TrackedMapping, OrderedDict[Any, Any], plain=OrderedDict):  # type: ignore[misc]  # see `_Base`
+    __slots__ = _SLOTS
+    _base = OrderedDict
+
+    @classmethod
+    def _of(cls, stored: Any, context: Context) -> Any:
+        """`OrderedDict.update` would call the `__setitem__` above."""
+        if not are_immutable(stored, as_keys=True):
+            return plain_copy(stored)
+        made = super()._of(OrderedDict(), context)
+        made._refill(stored.items())
+        made._stored, made._is_flat = stored, are_immutable(stored.values())
+        made._is_copied = made._is_flat
+        return made
+
+    def _refill(self, items: Iterable[tuple[Any, Any]]) -> None:
+        OrderedDict.clear(self)
+        for key, value in items:
+            OrderedDict.__setitem__(self, key, value)
+
+    def __repr__(self) -> str:
+        return repr(OrderedDict(OrderedDict.items(self)))
+
+    def popitem(self, last: bool = True) -> tuple[Any, Any]:
+        if last or not self:
+            return super().popitem()
+        return (key := next(iter(self))), self.pop(key)
+
+    def move_to_end(self, key: Any, last: bool = True) -> None:
+        if key in self:
+            self._before_moving([key] if last else self._stored)
+        OrderedDict.move_to_end(self, key, last)

@@ -1,0 +1,445 @@
+"""The working copies of `list` and `deque`."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from itertools import chain, islice
+from operator import index
+from sys import getrefcount
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, SupportsIndex
+
+from replog.objects.copying import IMMUTABLE
+from replog.objects.encoding.converters import Mismatch
+from replog.objects.transactions.annotations import Annotation
+from replog.objects.transactions.commit import Commit
+from replog.objects.transactions.tracking import (
+    ABSENT,
+    SINGLE_ITEMS,
+    UNSHARED,
+    Context,
+    Tracked,
+    doubtful,
+    is_clean,
+    renewed,
+    working_copies,
+    working_copy,
+)
+from replog.objects.transactions.values import are_immutable
+
+_SLOTS: Final = (
+    *("_context", "_edits", "_epoch", "_is_copied", "_is_flat"),
+    *("_is_scanned", "_stored", "_touched", "_twins"),
+)
+Places = slice | Sequence[int]
+"""A range of items that is replaced by any number of others, or the positions of single items."""
+
+if TYPE_CHECKING:
+    _Base = list[Any]
+else:
+    _Base = object  # the plain classes have layouts of their own
+
+
+class _Edit(NamedTuple):
+    places: Places
+    twins: Sequence[Any]
+    former_items: Sequence[Any]
+    former_twins: Sequence[Any]
+
+
+class _Raw:
+    """Iterates over a sequence without touching its items, or adding references to them."""
+
+    __slots__ = ("_sequence",)
+
+    def __init__(self, sequence: TrackedSequence) -> None:
+        self._sequence = sequence
+
+    def __iter__(self) -> Iterator[Any]:
+        items: Iterator[Any] = self._sequence._replog_plain.__iter__(self._sequence)
+        return items
+
+
+def _take(cls: Any, sequence: Any, places: Places) -> list[Any]:
+    if not isinstance(places, slice):
+        return list(map(partial(cls.__getitem__, sequence), places))
+    if cls is list:
+        return list.__getitem__(sequence, places)
+    if places.stop - places.start <= 1:
+        return [deque.__getitem__(sequence, at) for at in range(places.start, places.stop)]
+    return list(islice(deque.__iter__(sequence), places.start, places.stop))
+
+
+def _put(cls: Any, sequence: Any, places: Places, items: Sequence[Any]) -> None:
+    if not isinstance(places, slice):
+        for at, item in zip(places, items, strict=True):
+            cls.__setitem__(sequence, at, item)
+    elif cls is list:
+        list.__setitem__(sequence, places, items)
+    else:
+        after = len(sequence) - places.stop
+        deque.rotate(sequence, after)  # a deque turns the shorter way, so both ends are cheap
+        for _ in range(places.stop - places.start):
+            deque.pop(sequence)
+        deque.extend(sequence, items)
+        deque.rotate(sequence, -after)
+
+
+class TrackedSequence(Tracked, _Base):
+    """Records the positions whose items it hands out or sets, and each edit of its order."""
+
+    if not TYPE_CHECKING:
+        __slots__ = ()
+    _twins: Any
+    """For each item, the stored value of which it is the working copy, or `ABSENT`.
+
+    It is `_stored` itself until the first edit.
+    """
+    _edits: list[_Edit] | None
+    _touched: set[int] | None
+    _is_scanned: bool
+    """All items count as touched."""
+    _is_flat: bool
+    """All stored items are immutable."""
+    _is_copied: bool
+    """None of its items is a mutable stored one."""
+
+    @classmethod
+    def _of(cls, stored: Any, context: Context) -> Any:
+        plain = cls._replog_plain
+        made = plain.__new__(cls)
+        plain.__init__(made, stored, *([stored.maxlen] if plain is deque else []))
+        made._context, made._stored, made._twins, made._epoch = context, stored, stored, 0
+        made._is_flat = made._is_copied = are_immutable(stored)
+        made._edits, made._touched, made._is_scanned = None, None, False
+        return made
+
+    def __init__(self, *_: Any) -> None:
+        raise TypeError("a container of the state cannot be initialized again")
+
+    # -- reading ----------------------------------------------------------------------------------
+
+    def __getitem__(self, key: Any) -> Any:
+        item = self._replog_plain.__getitem__(self, key)
+        if self._is_flat and self._context.savepoint is None:
+            return item
+        if type(key) is not slice:
+            return item if type(item) in IMMUTABLE else self._hand_out(index(key) % len(self), item)
+        return list(map(self._hand_out, range(*key.indices(len(self))), item))
+
+    def _hand_out(self, at: int, item: Any) -> Any:
+        if item is self._twins[at]:
+            if self._is_copied or (copy := working_copy(item, self._context)) is item:
+                return item
+            self._replog_plain.__setitem__(self, at, item := copy)
+        if self._touched is None:
+            self._touched = {at}
+        else:
+            self._touched.add(at)
+        if self._context.savepoint is not None:
+            self._context.savepoint.keep([item])
+        return item
+
+    def _scan(self) -> None:
+        if not self._is_copied:
+            copies = working_copies(list(_Raw(self)), self._twins, self._context)
+            self._overwrite(copies)
+            self._is_copied = True
+        self._is_scanned = self._is_scanned or not self._is_flat
+        if self._context.savepoint is not None:
+            self._context.savepoint.keep(_Raw(self))
+
+    def _overwrite(self, items: list[Any]) -> None:
+        _put(self._replog_plain, self, slice(0, len(self)), items)
+
+    def __iter__(self) -> Iterator[Any]:
+        if self._is_flat and self._context.savepoint is None:
+            return iter(_Raw(self))
+        return chain.from_iterable(self._loop(self._replog_plain.__iter__, is_reversed=False))
+
+    def __reversed__(self) -> Iterator[Any]:
+        if self._is_flat and self._context.savepoint is None:
+            return self._replog_plain.__reversed__(self)  # type: ignore[no-any-return]
+        return chain.from_iterable(self._loop(self._replog_plain.__reversed__, is_reversed=True))
+
+    def _loop(self, iterate: Callable[[Any], Iterator[Any]], *, is_reversed: bool) -> Iterator[Iterable[Any]]:
+        """The plain iterator decides what happens if the loop changes the sequence."""
+        if len(self) <= SINGLE_ITEMS:
+            self._scan()
+            yield iterate(self)
+            return
+        items, positions = iterate(self), range(len(self) - 1, -1, -1) if is_reversed else range(len(self))
+        yield map(self._hand_out, positions[:SINGLE_ITEMS], items)
+        self._scan()
+        yield items
+
+    def copy(self) -> Any:
+        self._scan()
+        return deque(_Raw(self), self.maxlen) if isinstance(self, deque) else list.copy(self)
+
+    __copy__ = copy
+
+    def __reduce_ex__(self, protocol: Any) -> Any:
+        return self.copy().__reduce_ex__(protocol)
+
+    def __add__(self, other: Any) -> Any:
+        return self.copy() + other
+
+    def __radd__(self, other: Any) -> Any:
+        return other + self.copy()
+
+    def __mul__(self, count: SupportsIndex) -> Any:
+        return self.copy() * count
+
+    __rmul__ = __mul__
+
+    # -- changing ---------------------------------------------------------------------------------
+
+    def _edit(self, places: Places, items: Sequence[Any], twins: Sequence[Any]) -> None:
+        """Put `items`, which are the working copies of `twins`, in `places`."""
+        cls = self._replog_plain
+        if self._twins is self._stored:
+            self._twins = cls(self._stored)
+        edit = _Edit(places, twins, _take(cls, self, places), _take(cls, self._twins, places))
+        if self._edits is None:
+            self._edits = [edit]
+        else:
+            self._edits.append(edit)
+        if self._context.savepoint is not None:
+            self._context.savepoint.on_rollback(self._undo_edit)
+        self._apply(places, items, twins)
+
+    def _apply(self, places: Places, items: Sequence[Any], twins: Sequence[Any]) -> None:
+        cls, touched = self._replog_plain, self._touched
+        if touched is None:
+            touched = self._touched = set()
+        if not isinstance(places, slice):
+            touched.update(places)
+        else:
+            start, stop = places.start, places.stop
+            if touched and start < len(self):  # the positions after the range move
+                if len(touched) > SINGLE_ITEMS:
+                    touched, self._is_scanned = set(), True
+                shift = len(items) - (stop - start)
+                touched = self._touched = {at + shift * (at >= stop) for at in touched if not start <= at < stop}
+            touched.update(range(start, start + len(items)))
+        _put(cls, self, places, items)
+        _put(cls, self._twins, places, twins)
+
+    def _undo_edit(self) -> None:
+        assert self._edits
+        places, twins, former_items, former_twins = self._edits.pop()
+        places = slice(places.start, places.start + len(twins)) if isinstance(places, slice) else places
+        self._apply(places, former_items, former_twins)
+        self._is_copied = self._is_flat
+
+    def _splice(self, start: int, stop: int, items: Sequence[Any] = ()) -> None:
+        if items or start < stop:
+            self._edit(slice(start, stop), items, [ABSENT] * len(items))
+
+    def move(self, targets: Sequence[int], sources: Sequence[int]) -> None:
+        """Put the item at each of `sources` in the matching position of `targets`."""
+        if pairs := [pair for pair in zip(targets, sources, strict=True) if pair[0] != pair[1]]:
+            targets, sources = zip(*pairs, strict=True)
+            cls = self._replog_plain
+            self._edit(targets, _take(cls, self, sources), _take(cls, self._twins, sources))
+
+    def _position(self, key: Any) -> int:
+        self._replog_plain.__getitem__(self, key)  # it raises the usual errors
+        return index(key) % len(self)
+
+    def __setitem__(self, key: Any, value: Any) -> None:
+        if type(key) is not slice or isinstance(self, deque):
+            at = self._position(key)
+            self._edit([at], [value], [self._twins[at]])
+            return
+        items, positions = list(value), range(*key.indices(len(self)))
+        if positions.step == 1:
+            self._splice(positions.start, positions.start + len(positions), items)
+        elif len(items) == len(positions):
+            self._edit(positions, items, [ABSENT] * len(items))
+        else:
+            raise ValueError(
+                f"attempt to assign sequence of size {len(items)} to extended slice of size {len(positions)}"
+            )
+
+    def __delitem__(self, key: Any) -> None:
+        if type(key) is not slice or isinstance(self, deque):
+            self._splice(at := self._position(key), at + 1)
+        elif (positions := range(*key.indices(len(self)))).step == 1:
+            self._splice(positions.start, positions.start + len(positions))
+        else:
+            for at in sorted(positions, reverse=True):
+                self._splice(at, at + 1)
+
+    def append(self, item: Any, /) -> None:
+        self._edit(slice(len(self), len(self)), [item], [ABSENT])
+
+    def extend(self, items: Iterable[Any], /) -> None:
+        items = list(items)
+        self._splice(len(self), len(self), items)
+
+    def __iadd__(self, items: Iterable[Any]) -> Self:  # type: ignore[misc,override]  # as that of `list`
+        self.extend(items)
+        return self
+
+    def __imul__(self, count: SupportsIndex) -> Self:
+        if index(count) <= 0:
+            self.clear()
+        else:
+            self.extend(list(self) * (index(count) - 1))
+        return self
+
+    def insert(self, at: SupportsIndex, item: Any, /) -> None:
+        start = slice(at, None).indices(len(self))[0]
+        self._splice(start, start, [item])
+
+    def pop(self, at: SupportsIndex = -1, /) -> Any:
+        if not self:
+            raise IndexError("pop from an empty deque" if isinstance(self, deque) else "pop from empty list")
+        item = self[at]
+        del self[at]
+        return item
+
+    def remove(self, item: Any, /) -> None:
+        del self[self.index(item)]
+
+    def clear(self) -> None:
+        self._splice(0, len(self))
+
+    def reverse(self) -> None:
+        self.move(range(len(self)), range(len(self) - 1, -1, -1))
+
+    # -- the end of a call ------------------------------------------------------------------------
+
+    def _is_intact(self) -> bool:
+        """C code could change a list unseen; see `heaps`."""
+        return len(self) == len(self._twins)
+
+    def _is_clean(self) -> bool:
+        touched, twins, item = self._touched, self._twins, self._replog_plain.__getitem__
+        if self._is_scanned:
+            self._is_scanned = False
+            touched = self._touched = set(doubtful(range(len(self)), _Raw(self), twins))
+        elif touched and len(self) == len(twins):
+            for at in [*touched]:
+                if getrefcount(item(self, at)) == UNSHARED and is_clean(item(self, at), twins[at]):
+                    touched.remove(at)
+        if touched or self._edits:
+            return False
+        self._touched = None
+        return len(self) == len(twins)
+
+    def _settle(self, commit: Commit, annotation: Annotation, depth: int) -> Any:
+        if self._is_scanned or len(self._touched or ()) > SINGLE_ITEMS + len(self) // 4:
+            self._is_scanned = True
+            self._is_clean()
+        stored, twins, item, changed = self._stored, self._twins, self._replog_plain.__getitem__, {}
+        is_reordered = False
+        for edit in self._edits or ():
+            is_reordered = is_reordered or isinstance(edit.places, slice) or len(edit.twins) > 1
+        if is_reordered:  # the positions of the edits may differ between commands with the same effect
+            annotation.check_resized(self)
+            commit.checksum += len(self) + 1
+        for at in self._touched or ():
+            try:
+                if (value := commit.settle(at, item(self, at), twins[at], annotation.part(at), depth)) is not twins[at]:
+                    changed[at] = value
+            except Mismatch as error:
+                raise error.within(f"[{at}]") from error.__cause__
+        if not (changed or is_reordered):
+            return stored
+        target = stored if self._epoch == commit.context.epoch else stored.copy()
+        commit.writes.append((self._write, (target, changed)))
+        return target
+
+    def _write(self, target: Any, changed: dict[int, Any]) -> None:
+        cls = self._replog_plain
+        for edit in self._edits or ():
+            _put(cls, target, edit.places, edit.twins)
+        if self._twins is self._stored:
+            self._twins = target
+        for at, value in changed.items():
+            if not self._is_copied and self._twins[at] is ABSENT:  # a value that is only stored needs no working copy
+                cls.__setitem__(self, at, value)
+            target[at] = self._twins[at] = value
+            if type(value) not in IMMUTABLE:
+                self._is_flat = self._is_flat and are_immutable([value])
+        self._stored, self._epoch, self._edits = target, self._context.epoch, None
+
+    def _renew(self) -> None:
+        while self._edits:  # the call has failed
+            self._undo_edit()
+        if self._is_scanned:
+            self._is_clean()
+        cls, context = self._replog_plain, self._context
+        for at in self._touched or ():
+            value = self._twins[at]
+            if type(value) in IMMUTABLE or (cls.__getitem__(self, at) is value and not self._is_copied):
+                cls.__setitem__(self, at, value)
+            elif getrefcount(cls.__getitem__(self, at)) <= UNSHARED:
+                cls.__setitem__(self, at, renewed(cls.__getitem__(self, at), value, context))
+            else:
+                cls.__setitem__(self, at, working_copy(value, context) if self._is_copied else value)
+        self._touched = self._edits = None
+
+    def _adopt(self, plain: Any) -> None:
+        if not self._is_flat:
+            self._overwrite(list(plain))
+            plain.clear()
+            self._is_copied = self._is_scanned = True
+
+
+class _List(TrackedSequence, list[Any], plain=list):
+    __slots__ = _SLOTS
+
+    def sort(self, *, key: Callable[[Any], Any] | None = None, reverse: bool = False) -> None:
+        keys = list.copy(self) if key is None else list(map(key, self))
+        self.move(range(len(self)), sorted(range(len(self)), key=keys.__getitem__, reverse=reverse))
+
+
+class _Deque(TrackedSequence, deque[Any], plain=deque):  # type: ignore[misc]  # see `_Base`
+    __slots__ = _SLOTS
+
+    def _overwrite(self, items: list[Any]) -> None:
+        """A loop may be running over the deque, and only an assignment does not end it."""
+        for at, (item, former) in enumerate(zip(items, list(_Raw(self)), strict=True)):
+            if item is not former:
+                deque.__setitem__(self, at, item)
+
+    def append(self, item: Any, /) -> None:
+        self.extend([item])
+
+    def extend(self, items: Iterable[Any], /) -> None:
+        kept = list(deque(items, self.maxlen))
+        self._splice(0, self._excess(kept))
+        self._splice(len(self), len(self), kept)
+
+    def appendleft(self, item: Any, /) -> None:
+        self.extendleft([item])
+
+    def extendleft(self, items: Iterable[Any], /) -> None:
+        kept = list(deque(items, self.maxlen))
+        self._splice(len(self) - self._excess(kept), len(self))
+        self._splice(0, 0, kept[::-1])
+
+    def _excess(self, added: list[Any]) -> int:
+        return 0 if self.maxlen is None else max(0, len(self) + len(added) - self.maxlen)
+
+    def insert(self, at: SupportsIndex, item: Any, /) -> None:
+        if len(self) == self.maxlen:
+            raise IndexError("deque already at its maximum size")
+        super().insert(at, item)
+
+    def popleft(self) -> Any:
+        return self.pop(0)
+
+    def rotate(self, count: int = 1, /) -> None:
+        length = len(self)
+        if length > 1 and (count := index(count) % length):
+            is_right = count <= length // 2
+            source = slice(length - count, length) if is_right else slice(0, length - count)
+            items, twins = _take(deque, self, source), _take(deque, self._twins, source)
+            self._edit(source, (), ())
+            self._edit(slice(0, 0) if is_right else slice(count, count), items, twins)

@@ -1,0 +1,218 @@
+"""The working copy of a stored value, and how it is brought back in line after a call.
+
+A record's working copy is another instance of its class. A container's is a `Tracked` subclass of
+its class. That holds the right values, so C code such as `json.dumps` reads it correctly. But a
+mutable value in it is still the stored one until the container first hands it out.
+
+Working copies are kept from call to call, so that a scan copies nothing. One to which anything else
+still refers when the call has ended is replaced, which ends every alias. Reference counts show
+that. They vary between nodes, so they decide only what is copied again, and never a result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from itertools import compress
+from operator import is_
+from sys import getrefcount
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol
+
+from replog.objects.copying import IMMUTABLE
+from replog.objects.encoding import records
+from replog.objects.transactions.layouts import IsClean, Layout, RecordLayout
+from replog.objects.transactions.values import ATOM, FROZEN_SET, KINDS, OPAQUE, plain_copy
+
+if TYPE_CHECKING:
+    from replog.objects.transactions.annotations import Annotation
+    from replog.objects.transactions.commit import Commit
+
+SINGLE_ITEMS: Final = 64
+"""A loop gets this many items one by one. Beyond them, it counts as touching the whole container."""
+UNSHARED: Final = 2
+"""What `getrefcount` gives, in C or for an expression, for a value that only its container holds."""
+
+
+class Absent:
+    """The class of `ABSENT`."""
+
+
+ABSENT: Final[Any] = Absent()
+"""In place of the stored value of an item that the running call has added."""
+
+
+class Journal(Protocol):
+    """What containers need of `replog.objects.transactions.savepoints.Savepoint`."""
+
+    def keep(self, values: Iterable[Any]) -> None:
+        """Record how to restore `values`, which the inner command is about to get."""
+
+    def keep_once(self, container: object, image: Callable[[], Callable[[], object]]) -> None:
+        """Record the function that `image` returns, unless `container` has one in this savepoint."""
+
+    def on_rollback(self, undo: Callable[[], object]) -> None: ...
+
+
+class Context:
+    """What the containers of a working copy know of the running call."""
+
+    __slots__ = ("epoch", "is_reading", "savepoint")
+
+    def __init__(self) -> None:
+        self.epoch = 1
+        """Raised whenever a snapshot or a digest captures the stored state; see `Tracked._epoch`."""
+        self.is_reading = False
+        self.savepoint: Journal | None = None
+
+
+class Tracked:
+    """The base of the containers of a working copy. Each subclass has the slots below."""
+
+    __slots__ = ()
+    _replog_plain: ClassVar[Any]
+    _context: Context
+    _stored: Any
+    _epoch: int
+    """The epoch in which a commit has created `_stored`.
+
+    In a later one, a capture may share that container, so the next commit copies it first.
+    """
+
+    def __init_subclass__(cls, plain: type | None = None) -> None:
+        if plain is not None:
+            cls._replog_plain, cls.__name__ = plain, plain.__name__
+            TRACKED[plain] = cls
+
+    def __new__(cls, *args: Any, **kwargs: Any) -> Any:
+        """Code such as `dataclasses.asdict` builds a container of `type(value)`."""
+        return cls._replog_plain(*args, **kwargs)
+
+    @property  # type: ignore[misc]  # it is read-only
+    def __class__(self) -> Any:
+        return self._replog_plain
+
+    @classmethod
+    def _of(cls, stored: Any, context: Context) -> Any:
+        """Return the working copy of `stored`."""
+        raise NotImplementedError
+
+    def _is_clean(self) -> bool:
+        """Forget the touched values that are unchanged, and return whether nothing else is left."""
+        raise NotImplementedError
+
+    def _is_intact(self) -> bool:
+        """Whether its records are complete. If not, it counts as replaced by another container."""
+        return True
+
+    def _settle(self, commit: Commit, annotation: Annotation, depth: int) -> Any:
+        """Add the changes to `commit`, and return the stored container that will have them."""
+        raise NotImplementedError
+
+    def _renew(self) -> None:
+        """Become equal to `_stored` again, and forget what was touched."""
+        raise NotImplementedError
+
+    def _adopt(self, plain: Any) -> None:
+        """Take the items of a container of the same length for working copies, until `_renew`."""
+
+
+TRACKED: Final[dict[type, type[Tracked]]] = {}
+"""By plain class."""
+
+
+def working_copy(stored: Any, context: Context) -> Any:
+    """Return the value that a call gets for `stored`, which is itself if it cannot change."""
+    cls = type(stored)
+    if (kind := KINDS[cls]) is ATOM:
+        return stored
+    if isinstance(kind, Layout):
+        parts = kind.read(stored)
+        if IMMUTABLE.issuperset(map(type, parts)):
+            return stored if kind.is_frozen else kind.build(stored, parts)
+        copies = [each if type(each) in IMMUTABLE else working_copy(each, context) for each in parts]
+        return stored if kind.is_frozen and all(map(is_, copies, parts)) else kind.build(stored, copies)
+    return plain_copy(stored) if kind is OPAQUE else TRACKED[cls]._of(stored, context)
+
+
+def is_clean(working: Any, stored: Any) -> bool:
+    """See `IsClean`. It also forgets the touched values that are unchanged."""
+    if isinstance(working, Tracked):
+        return working._stored is stored and working._is_clean()
+    cls = type(working)
+    if cls is not type(stored) or not isinstance(kind := KINDS[cls], Layout):
+        return working is stored
+    if isinstance(kind, RecordLayout):
+        try:
+            return _tests_of(cls)[0](working, stored)
+        except (AttributeError, KeyError):  # a field was deleted
+            return False
+    return kind.have_same_names(working, stored) and not doubtful(
+        range(len(stored)), working if isinstance(working, tuple) else working.values(), kind.read(stored)
+    )
+
+
+@records.cached_per_class
+def _tests_of(cls: type) -> tuple[IsClean, Callable[..., list[Any]]]:
+    layout = KINDS[cls]
+    assert isinstance(layout, RecordLayout)
+    return layout.cleanness_tests(is_clean)
+
+
+class _Iterable(Protocol):
+    def __iter__(self) -> Any: ...
+
+
+def doubtful(keys: Iterable[Any], working: _Iterable, stored: _Iterable) -> list[Any]:
+    """Return the keys of the working values that may have changed, or that something else holds.
+
+    All three can be iterated repeatedly, and `working` adds no reference to its values.
+    """
+    found: list[Any] | None = None
+    cls = type(next(iter(stored), None))
+    if isinstance(KINDS[cls], RecordLayout):
+        try:
+            found = _tests_of(cls)[1](keys, working, stored)
+        except (AttributeError, KeyError):  # a field was deleted
+            found = None
+    if found is None:
+        found = [
+            key for key, own, it in zip(keys, working, stored, strict=False) if not (own is it or is_clean(own, it))
+        ]
+    if max(map(getrefcount, working), default=0) > UNSHARED:
+        shared = list(map(UNSHARED.__lt__, map(getrefcount, working)))
+        found += [key for key, own, it in compress(zip(keys, working, stored, strict=False), shared) if own is not it]
+    return found
+
+
+def renewed(working: Any, stored: Any, context: Context) -> Any:
+    """Return a working copy of `stored`. It reuses what it can of `working`, which nothing holds."""
+    if isinstance(working, Tracked):
+        if working._stored is not stored or not working._is_intact():
+            return working_copy(stored, context)
+        working._renew()
+        return working
+    cls = type(stored)
+    if working is stored or type(working) is not cls or (kind := KINDS[cls]) in (ATOM, OPAQUE, FROZEN_SET):
+        return working_copy(stored, context)
+    if not isinstance(kind, Layout):  # such as a list that a command has rebuilt from the items of the former one
+        made = working_copy(stored, context)
+        if isinstance(made, Tracked) and len(working) == len(stored):
+            made._adopt(working)
+            made._renew()
+        return made
+    parts = kind.read(stored)
+    if IMMUTABLE.issuperset(map(type, parts)):
+        return stored if kind.is_frozen else kind.build(stored, parts)
+    try:
+        own = kind.read(working) if kind.have_same_names(working, stored) else parts
+    except (AttributeError, KeyError):  # a field was deleted
+        own = parts
+    copies = [
+        renewed(own[at], each, context) if getrefcount(own[at]) <= UNSHARED + 1 else working_copy(each, context)
+        for at, each in enumerate(parts)
+    ]
+    return stored if kind.is_frozen and all(map(is_, copies, parts)) else kind.build(stored, copies)
+
+
+def working_copies(values: Collection[Any], stored: Iterable[Any], context: Context) -> list[Any]:
+    """Return `values`, with a working copy in place of each that is still the stored one."""
+    return [working_copy(each, context) if each is it else each for each, it in zip(values, stored, strict=True)]
