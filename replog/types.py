@@ -88,6 +88,17 @@ class Applied(NamedTuple):
     payload: bytes
 
 
+class IndirectChange(NamedTuple):
+    """A change that one replicated object has made to another."""
+
+    index: Index  # type: ignore[assignment]  # shadows tuple.index
+    time: Time
+    changed: str
+    """The name of the changed object."""
+    timer: str
+    """The object whose `advance` has made it before the entry; empty if the entry's command has."""
+
+
 class Page(NamedTuple):
     """A page of the change feed: consecutive applied commands."""
 
@@ -123,12 +134,18 @@ class PageOfEpoch(Page):
     """The membership's `history`."""
     history_id: str = ""
     """Empty until the history has a final id."""
+    indirect: Sequence[IndirectChange] = ()
+    """In log order."""
 
     @classmethod
     def of(cls, page: Page, epoch: int, history_id: str = "") -> PageOfEpoch:
         made = cls(*page)
-        made.epoch, made.history_id = epoch, history_id
+        made.epoch, made.history_id, made.indirect = epoch, history_id, cls.indirect_of(page)
         return made
+
+    @classmethod
+    def indirect_of(cls, page: Page) -> Sequence[IndirectChange]:
+        return page.indirect if isinstance(page, cls) else ()
 
 
 class Numbers(NamedTuple):

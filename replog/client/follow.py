@@ -12,7 +12,7 @@ from replog.client.futures import set_error, set_result
 from replog.client.requests import READ_ATTEMPT_SECONDS_MAX, QueryCall
 from replog.errors import ClientClosed, QueryFailed, TryLater, Unavailable
 from replog.rpc import client_pb2 as pb
-from replog.types import Applied, Index, Page, PageOfEpoch
+from replog.types import Applied, Index, IndirectChange, Page, PageOfEpoch
 from replog.validation.arguments import check_seconds
 
 if TYPE_CHECKING:
@@ -55,8 +55,11 @@ class FollowCall(Call):
         commands = list(map(Applied, page.indexes, page.times, page.commands))
         if page.upto < self._since or not len(commands) == len(page.indexes) == len(page.commands):
             raise ValueError("inconsistent page of changes")
-        found = Page(commands, page.upto)
-        set_result(self.future, PageOfEpoch.of(found, page.epoch, page.history) if page.HasField("epoch") else found)
+        found = PageOfEpoch(commands, page.upto)
+        found.indirect = [IndirectChange(it.index, it.time, it.changed, it.timer) for it in page.indirect]
+        set_result(
+            self.future, PageOfEpoch.of(found, page.epoch, page.history) if page.HasField("epoch") else Page(*found)
+        )
         return True
 
     def reject(self, error: BaseException) -> None:

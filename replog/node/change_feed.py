@@ -78,7 +78,7 @@ class ChangeFeed:
             async with asyncio.timeout(seconds):
                 while True:
                     page = await self._next(upto)
-                    if page.commands:
+                    if page.commands or PageOfEpoch.indirect_of(page):
                         return page
                     upto = page.upto
         except TimeoutError:

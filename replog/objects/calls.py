@@ -128,6 +128,7 @@ class ObjectMethod:
         self._given = self.arguments
         if self.defaults and not keywords:
             self._given = msgspec.defstruct(function.__name__, list(map(_field, parameters)))
+        self.function = function
         self.run = _by_name(function, keywords) if keywords else function
         """Takes the object, then the values of `parameters` positionally."""
         self.result_hint = result = hints.get("return", Any)

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from types import MappingProxyType
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, NamedTuple, Self, TypeVar
 
 import msgspec
 
@@ -47,7 +47,8 @@ class Change:
     arguments: Mapping[str, Any]
     """All arguments of the call by name, including defaults.
 
-    If this application does not know the command, they are named `1`, `2` and so on.
+    If this application does not know the command, they are named `1`, `2` and so on. For the
+    command of an object that is not followed, a record arrives as a dict.
     """
     history_id: str = field(default="", compare=False, repr=False)
     """The id of the cluster's history, as in `NodeStatus`; empty if the node does not report it."""
@@ -97,7 +98,7 @@ class Changes:
         self._follow = follow
         self._calls = _Calls(objects, query) if objects is not None else None
         self._names = tuple(self._calls.names) if self._calls is not None else ()
-        self._page: Iterator[Applied] = iter(())
+        self._page: Iterator[_Item] = iter(())
         self._upto = self._index or 0
         self._is_waiting = False
         self._epoch: int | None = None
@@ -138,15 +139,15 @@ class Changes:
                 self._upto = await asyncio.shield(self._begin)
                 self._begin = None
             while True:
-                for command in self._page:
+                for item in self._page:
                     try:
-                        change = _undecoded(command) if self._calls is None else self._calls.read(command)
+                        change = _undecoded(item.command) if self._calls is None else self._calls.read(item)
                     except _UnknownSignature as unknown:
                         assert self._calls is not None
-                        self._page = iter([command, *self._page])  # the wait may be cancelled
+                        self._page = iter([item, *self._page])  # the wait may be cancelled
                         await self._patiently(partial(self._calls.learn, unknown.args[0]))
                         break
-                    self._index = command.index
+                    self._index = item.done_upto
                     if change is not None:
                         object.__setattr__(change, "history_id", self._history_id)  # no one has seen it yet
                         object.__setattr__(change, "index", self.index)
@@ -159,9 +160,31 @@ class Changes:
                         error.oldest = LogIndex(error.oldest, self._history_id)
                         raise
                     self._check_epoch(page)
-                    self._page, self._upto = iter(page.commands), page.upto
+                    self._page, self._upto = iter(_items_of(page, self._calls)), page.upto
         finally:
             self._is_waiting = False
+
+
+class _Item(NamedTuple):
+    """A command, or a run of `advance` that has changed another object."""
+
+    command: Applied
+    done_upto: Index
+    """Once it is delivered, so is everything up to this index."""
+    is_indirect: bool = False
+    """It has changed a followed object, although it may belong to another."""
+    timer: str = ""
+
+
+def _items_of(page: Page, calls: _Calls | None) -> list[_Item]:
+    indirect = [each for each in PageOfEpoch.indirect_of(page) if calls is not None and calls.follows(each.changed)]
+    indexes = {each.index for each in indirect if not each.timer}
+    items = [_Item(each, each.index, each.index in indexes) for each in page.commands]
+    if timers := {(each.index, each.timer): each.time for each in indirect if each.timer}:
+        # A timer runs before its entry's command. A reader that resumes after it may get it again.
+        items += (_Item(Applied(index, time, b""), index - 1, True, name) for (index, name), time in timers.items())
+        items.sort(key=lambda each: (each.command.index, not each.timer))
+    return items
 
 
 def _start_of(since: Index | str) -> LogIndex:
@@ -201,18 +224,24 @@ class _Calls:
         self._foreign: dict[Tag, tuple[CallReader | None, list[str] | None]] = {}
         """For each tag of another version: the method that reads it, and its parameter names."""
 
-    def read(self, command: Applied) -> Change | None:
-        """Returns None for a call to another object. Raises `_UnknownSignature`."""
+    def follows(self, name: str) -> bool:
+        return name in self._objects
+
+    def read(self, item: _Item) -> Change | None:
+        """Returns None for a call that has changed only other objects. Raises `_UnknownSignature`."""
+        command = item.command
+        if item.timer:
+            return Change(command.index, command.time, b"", f"{item.timer}.advance", {"time": command.time})
         try:
             call = self._decode(command.payload)
         except msgspec.DecodeError:
-            return self._read_foreign(command)
+            return self._read_foreign(command, is_indirect=item.is_indirect)
         return _change(command, self._methods[type(call)], call)
 
-    def _read_foreign(self, command: Applied) -> Change | None:
+    def _read_foreign(self, command: Applied, *, is_indirect: bool) -> Change | None:
         """A call of another object, or of another version of the application."""
         tag, arguments = decode_call(command.payload)
-        if tag is None or object_of(tag) not in self._objects:
+        if tag is None or not (is_indirect or object_of(tag) in self._objects):
             return None
         if tag not in self._foreign:
             raise _UnknownSignature(tag)
@@ -225,16 +254,18 @@ class _Calls:
                 call = reader.method.read_foreign(dict(zip(reader.method.parameters, arguments, strict=False)))
             if call is not None:
                 return _change(command, reader.method, call)
-        numbered = {str(number): _ANY.decode(tags.write(value)) for number, value in enumerate(arguments, 1)}
-        return Change(command.index, command.time, command.payload, name_of(tag), numbered)
+        if object_of(tag) in self._objects or names is None or len(names) != len(arguments):
+            names = [str(number) for number in range(1, len(arguments) + 1)]
+        values = {name: _ANY.decode(tags.write(value)) for name, value in zip(names, arguments, strict=True)}
+        return Change(command.index, command.time, command.payload, name_of(tag), values)
 
     async def learn(self, tag: Tag) -> None:
         """Find the method for `tag`, and fetch its recorded parameter names."""
-        instance, name = self._objects[object_of(tag)], split(tag)[1]
-        readers = (CallReader(instance.__class__, method) for method in _commands_of(instance))
+        instance, name = self._objects.get(object_of(tag)), split(tag)[1]
+        readers = [] if instance is None else [CallReader(instance.__class__, it) for it in _commands_of(instance)]
         reader = next((each for each in readers if name in (split(each.method.tag)[1], *each.schema.former)), None)
         parameters = None
-        if reader is not None and self._query is not None:
+        if (reader is not None or instance is None) and self._query is not None:
             with suppress(QueryFailed):  # an earlier release records none
                 versions = msgspec.msgpack.decode(await self._query(VERSIONS_QUERY), type=Versions)
                 parameters = versions.parameters.get(tag)

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import dis
+import gc
 import inspect
 import sys
-from collections import deque
-from collections.abc import Callable, Collection, Iterator
+from collections import defaultdict, deque
+from collections.abc import Callable, Collection, Iterable, Iterator
 from datetime import datetime
+from functools import partial
 from itertools import pairwise
-from random import Random
+from random import Random, SystemRandom, choice
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
@@ -29,7 +31,10 @@ _LIBRARIES: Final = ("replog", "pydantic", "msgspec", "attr")
 _SOURCES: Final = frozenset(
     {"time", "time_ns", "monotonic", "perf_counter", "now", "utcnow", "today", "uuid1", "uuid4", "uuid7", "urandom"}
 )
+_CALENDAR: Final = ("gmtime", "localtime", "ctime", "strftime", "monotonic_ns", "perf_counter_ns", "process_time")
 _SOURCE_MODULES: Final = ("time", "datetime", "uuid", "os", "posix", "nt")
+_STAND_INS: Final = ("replog.system.shifted_clocks", "replog.system.forced_randomness")
+"""Another thread, or a test cluster, may have put their functions in place of the sources."""
 _RANDOM_MODULES: Final = ("random", "secrets")
 
 
@@ -62,6 +67,69 @@ def may_vary(function: object, cls: type, *, tells_attributes: bool) -> bool:
             if is_application(inner.__globals__.get("__name__", "")):
                 pending += _named_values(inner, members, tells_attributes=tells_attributes)
     return False
+
+
+Alias = tuple[dict[str, Any], str, str, str]
+"""A global variable that holds a function of `time` or `random`: its namespace and its name, and
+the names of that module and that function.
+"""
+
+
+def find_sources(function: object, classes: Iterable[type]) -> list[Alias] | None:
+    """Return None if `function` cannot reach a clock or chance, and otherwise its aliases of them.
+
+    It finds more than `may_vary`, whose answers are frozen: a name may stand for a member of any of
+    the `classes`, and imports, closures and the defaults of parameters count.
+    """
+    members = defaultdict[str, list[Any]](list)
+    for name, member in (item for cls in classes for item in _own_members(cls).items()):
+        members[name].append(member)
+    pending, seen, aliases, is_found = [function], dict[int, object](), list[Alias](), False
+    while pending:
+        if id(each := pending.pop()) in seen:
+            continue
+        seen[id(each)] = each
+        kind = type(each)
+        is_found = is_found or _is_any_source(each)
+        if issubclass(kind, type) and is_application(each.__module__):  # type: ignore[attr-defined]
+            pending += _own_members(each).values()  # type: ignore[arg-type]
+            pending += [it.factory for it in records.defaults_of(each).values()] if records.is_record(each) else []  # type: ignore[arg-type]
+        elif kind is partial or kind is MethodType:
+            pending.append(each.func if kind is partial else each.__func__)  # type: ignore[attr-defined]
+        for inner in _functions(each):
+            if is_application(inner.__globals__.get("__name__", "")):
+                names = {name for code in nested_code(inner.__code__) for name in code.co_names}
+                pending += _values_of(inner)
+                pending += (member for name in names & members.keys() for member in members[name])
+                aliases += _aliases_in(inner.__globals__, names)
+    return aliases if is_found else None
+
+
+def _is_any_source(value: Any) -> bool:
+    if getattr(value if type(value) in (staticmethod, FunctionType) else None, "__module__", "") in _STAND_INS:
+        return True
+    is_clock = type(value) is BuiltinFunctionType and value.__module__ == "time" and value.__name__ in _CALENDAR
+    return is_clock or value is SystemRandom or value is Random or is_source(value)
+
+
+def _values_of(function: FunctionType) -> Iterator[Any]:
+    """What `function` may reach, apart from the members of classes."""
+    yield from _named_values(function, {}, tells_attributes=True)
+    yield from (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values())
+    enclosed = [it for cell in function.__closure__ or () for it in gc.get_referents(cell)]
+    yield from enclosed
+    steps = (each for code in nested_code(function.__code__) for each in dis.get_instructions(code))
+    imported = [sys.modules.get(each.argval) for each in steps if each.opname == "IMPORT_NAME"]
+    for module in (each for each in (*enclosed, *imported) if type(each) is ModuleType):
+        yield from (vars(module)[name] for name in _attribute_names(function.__code__) if name in vars(module))
+
+
+def _aliases_in(namespace: dict[str, Any], names: set[str]) -> Iterator[Alias]:
+    for name in names & namespace.keys():
+        if type(value := namespace[name]) is BuiltinFunctionType and _is_any_source(value):
+            module = "random" if isinstance(value.__self__, Random) else value.__module__
+            if module == "time" or value.__self__ is getattr(choice, "__self__", None):
+                yield namespace, name, module, value.__name__
 
 
 def _named_values(function: FunctionType, members: dict[str, Any], *, tells_attributes: bool = False) -> Iterator[Any]:

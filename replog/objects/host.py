@@ -11,14 +11,14 @@ from replog.objects.hosted import Executor, Hosted
 from replog.objects.old_rules.executor import Machine, OldRules
 from replog.objects.old_rules.shadow import ScratchCopies
 from replog.objects.replicated import Applying, Replicated
-from replog.objects.transactions.executor import Transactions
+from replog.objects.transactions.executor import EffectLog, Transactions
 
 
 class ObjectHost:
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: Machine, effects: EffectLog) -> None:
         self.machine: Applying = machine
         self.old_rules = OldRules(machine)
-        self.transactions = Transactions()
+        self.transactions = Transactions(effects)
         self.executor: Executor = self.old_rules
         """One of those two. Every log begins under the old rules."""
         self.router = self.old_rules.router

@@ -36,6 +36,7 @@ from replog.objects.evolution.versions import (
 )
 from replog.objects.exceptions import with_details
 from replog.objects.execution.commands import Commands
+from replog.objects.execution.effects import Effects
 from replog.objects.execution.foreign_commands import ForeignCommands
 from replog.objects.execution.methods import MethodTable
 from replog.objects.execution.queries import described_versions, foreign_query, with_all_fields
@@ -106,7 +107,10 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         for name, instance in everything.items():
             check_constructor(name, instance)
         link(everything.values())
-        self.__host = host = ObjectHost(self)
+        self.__position = Position(self.__target_of, lambda *step: self.__host.old_rules.note_moment(*step))
+        self.__effects = Effects(self.__position)
+        self.__host: ObjectHost = ObjectHost(self, self.__effects)
+        host = self.__host
         self.code = Code([ObjectLineage(name, instance, host) for name, instance in everything.items()], removed)
         self.own_objects = [instance for name, instance in everything.items() if name not in _BUILT_IN]
         """The application's objects, without the built-in ones."""
@@ -123,7 +127,6 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         self.__switches = SchemaSwitches(self.code)
         self.__rehearsed: tuple[SchemaSwitch, Index, int] | None = None
         self.__rehearsal = Rehearsal({}, {})
-        self.__position = Position(self.__target_of, host.old_rules.note_moment)
         self.__foreign = ForeignCommands(self.code, self.__position)
         self.__commands = Commands(self, host, self.__methods, self.__foreign)
         self.__timers = Timers(self.code, host, self.__position)
@@ -366,14 +369,33 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         return self.__foreign.take_skipped()
 
     def _admit(self) -> None:
+        self.__effects.window = None
         self._host_active()
         self.__commands.admit(self.__methods)
         self.__timers.select(self.hosted.values(), self.versions, self.cluster_version)
 
     def _replog_code_changed(self) -> None:
         """The refused commands may have been fixed, so their checks begin again."""
+        self.__effects.window = None
         self.__switches.retry_failed()
         self.__host.old_rules.restart_checks()
+
+    # -- effects ----------------------------------------------------------------------------------
+
+    def _replog_begin_window(self) -> None:
+        self.__effects.window = {}
+
+    def _replog_window_effects(self) -> Mapping[str, int]:
+        return self.__effects.window or {}
+
+    def _replog_before_advance(self, index: Index) -> None:
+        self.__effects.timer_index = index
+
+    def _replog_indirect_changes(self, since: Index, upto: Index) -> Iterable[tuple[Index, str, str]]:
+        return self.__effects.indirect_changes(since, upto)
+
+    def _replog_forget_changes(self, upto: Index) -> None:
+        self.__effects.forget_upto(upto)
 
     # -- time -------------------------------------------------------------------------------------
 
@@ -384,6 +406,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         """
         with self._applying():
             failure = self.__timers.advance(time)
+        self.__effects.timer_index = 0
         self.changed()
         if failure is not None:
             raise failure
@@ -457,7 +480,9 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
     def snapshot(self) -> SnapshotWriter:
         """Raises `TypeError`, which names the attribute that cannot be encoded."""
         assert not self.__suspension.holds_view, "a view lacks part of the state"
-        return Writer(self.code, self.versions, self.__host.old_rules.checked, self.__position.clock)
+        return Writer(
+            self.code, self.versions, self.__host.old_rules.checked, self.__position.clock, self.__effects.records()
+        )
 
     def _replog_digest(self, sweep: int) -> Generator[None, None, Digest]:  # noqa: ARG002 - it covers the whole state
         return self.__digests.steps(self.versions, {})
@@ -486,6 +511,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
             install()
         self.versions, self.__position.clock = found.versions, found.clock
         self.__host.old_rules.checked = {self.code.command_name(name): count for name, count in found.checked.items()}
+        self.__effects.restore(found.indirect)
         self.__suspension.end_view()
         self._admit()
 

@@ -37,6 +37,11 @@ class Position:
     def begin_timer(self, kind: str, time: Time, hosted: Hosted) -> None:
         self._time, self._timer, self._drawn = time, (kind, hosted), None
 
+    @property
+    def index(self) -> Index:
+        """The log index of the running command."""
+        return self._batch[0] + len(self._batch[2])
+
     def draws(self) -> Draws:
         """The `Source` of the running step."""
         if self.clock is None:

@@ -24,6 +24,7 @@ from replog.objects.encoding.tags import untagged
 from replog.objects.evolution import remedies
 from replog.objects.evolution.compatibility import Code
 from replog.objects.evolution.versions import Versions
+from replog.objects.execution.effects import IndirectRecord
 from replog.objects.moments import LoggedClock
 from replog.objects.state import Attributes
 from replog.statemachine.digests import finish
@@ -42,6 +43,8 @@ class Snapshot(msgspec.Struct, omit_defaults=True):
     """The objects and fields that the cluster still has, but that the writer's code has removed."""
     clock: LoggedClock | None = None
     """From cluster version 10 on."""
+    indirect: list[IndirectRecord] = []
+    """From cluster version 17 on: the recent changes that one object has made to another."""
 
 
 class _AnySnapshot(msgspec.Struct):
@@ -137,12 +140,19 @@ def discarded(code: Code, versions: Versions) -> Iterator[str]:
 class Writer:
     """Captures the state immediately, and writes it after verifying that it can be restored."""
 
-    def __init__(self, code: Code, versions: Versions, checked: dict[str, int], clock: LoggedClock | None) -> None:
+    def __init__(
+        self,
+        code: Code,
+        versions: Versions,
+        checked: dict[str, int],
+        clock: LoggedClock | None,
+        indirect: list[IndirectRecord],
+    ) -> None:
         """Raises `TypeError`, which names the attribute that cannot be encoded."""
         self._code = code
         self._versions = versions.copy()
         self._checked = dict(checked)
-        self._clock = clock
+        self._clock, self._indirect = clock, indirect
         self.captures = {each.active: Capture(each.active.hosted, is_surveyed=True) for each in code.lineages.values()}
         self._names = [each.names for each in code.lineages.values()]
 
@@ -164,4 +174,4 @@ class Writer:
         layout = FORMAT if versions.schemas else _WITHOUT_SCHEMA
         plain = {name: dict(attributes) for name, attributes in objects.items()}
         lost = list(discarded(self._code, versions))
-        sink.write(encode(Snapshot(layout, versions, plain, self._checked, lost, self._clock)))
+        sink.write(encode(Snapshot(layout, versions, plain, self._checked, lost, self._clock, self._indirect)))

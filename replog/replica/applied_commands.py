@@ -7,6 +7,7 @@ effect and are omitted; the log does not mark them, so the session table tracks 
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from typing import Final
 
 from replog.config import KIB
@@ -14,7 +15,7 @@ from replog.errors import HistoryCompacted
 from replog.replica.apply import COMMAND_KINDS, Applier
 from replog.replica.log.entries import Entries
 from replog.storage.interface import Storage
-from replog.types import Applied, EntryFrames, Index, Page
+from replog.types import Applied, EntryFrames, Index, IndirectChange, Page, PageOfEpoch
 
 PAGE_BYTES_MAX: Final = 64 * KIB
 """The payload bytes per page. The last command may exceed it."""
@@ -32,8 +33,10 @@ class AppliedCommands:
         self._applier = applier
 
     def forget_compacted(self) -> None:
-        """Bound the record of the commands without effect by the log. Call it periodically."""
+        """Bound the records of what the commands have done by the log. Call it periodically."""
         self._applier.sessions.without_effect.forget_upto(self._storage.first_index - 1)
+        if (objects := self._applier.application.versioned) is not None:
+            objects._replog_forget_changes(self._storage.first_index - 1)
 
     def recent(self, since: Index) -> Page | None:
         """The page after `since`, if it is cached. Safe to call while a write is in progress."""
@@ -45,7 +48,7 @@ class AppliedCommands:
             if frames is None:
                 break
             page.add(frames)
-        return Page(page.commands, page.upto) if page.upto > since else None
+        return page.finished() if page.upto > since else None
 
     def read(self, since: Index) -> Page:
         """The page after `since`, which must precede the applied index. Call it only within a turn.
@@ -62,7 +65,7 @@ class AppliedCommands:
         last = min(self._applier.applied_index, self._storage.last_index)
         if since < last:
             page.add(self._entries.read(since + 1, last, PAGE_BYTES_MAX))
-        return Page(page.commands, page.upto)
+        return page.finished()
 
 
 class _Page:
@@ -71,6 +74,8 @@ class _Page:
     def __init__(self, applier: Applier, since: Index) -> None:
         self.commands: list[Applied] = []
         self.upto = since
+        self._indirect: list[IndirectChange] = []
+        self._objects = applier.application.versioned
         self._without_effect = applier.sessions.without_effect
         self._left_bytes = PAGE_BYTES_MAX
         self._last = min(since + _PAGE_ENTRIES_MAX, applier.applied_index)
@@ -82,7 +87,7 @@ class _Page:
     def add(self, frames: EntryFrames) -> None:
         """Add the commands that fit from `frames`, which contains the next entry."""
         kinds, payloads, origins, begin = frames.kinds, frames.payloads, frames.origins, frames.first_index
-        at_origin = 0
+        at_origin, since = 0, self.upto
         skips = self._without_effect if self._without_effect.touches(self.upto + 1) else ()
         while self.has_capacity and self.upto < frames.last_index:
             index = self.upto = self.upto + 1
@@ -93,3 +98,11 @@ class _Page:
             payload = payloads[index - begin]
             self._left_bytes -= len(payload)
             self.commands.append(Applied(index, origins[at_origin].time, payload))
+        for index, changed, timer in self._objects._replog_indirect_changes(since, self.upto) if self._objects else ():
+            origin = origins[bisect_right(origins, index, key=lambda each: each.first_index) - 1]
+            self._indirect.append(IndirectChange(index, origin.time, changed, timer))
+
+    def finished(self) -> Page:
+        page = PageOfEpoch(self.commands, self.upto)
+        page.indirect = sorted(self._indirect)
+        return page

@@ -232,7 +232,7 @@ class Applier:
                 self.last_command = self.applied_index + 1
             if (time ^ before) >> PERIOD_BITS:
                 self.audit.before_period(before, time)
-                self.sessions.tally.begin_window(self.applied_index)
+                self.application.begin_window(self.applied_index)
             self.application.advance(time, self.applied_index + 1)
         base = frames.first_index
         while internal := _find_internal(frames.kinds, self.applied_index + 1 - base, last + 1 - base):

@@ -218,20 +218,34 @@ class Results(_message.Message):
     def __init__(self, results: _Optional[_Iterable[bytes]] = ..., errors: _Optional[_Iterable[_Union[ItemError, _Mapping]]] = ..., more: bool = ..., index: _Optional[int] = ...) -> None: ...
 
 class Applied(_message.Message):
-    __slots__ = ("indexes", "times", "commands", "upto", "epoch", "history")
+    __slots__ = ("indexes", "times", "commands", "upto", "epoch", "history", "indirect")
     INDEXES_FIELD_NUMBER: _ClassVar[int]
     TIMES_FIELD_NUMBER: _ClassVar[int]
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
     UPTO_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     HISTORY_FIELD_NUMBER: _ClassVar[int]
+    INDIRECT_FIELD_NUMBER: _ClassVar[int]
     indexes: _containers.RepeatedScalarFieldContainer[int]
     times: _containers.RepeatedScalarFieldContainer[int]
     commands: _containers.RepeatedScalarFieldContainer[bytes]
     upto: int
     epoch: int
     history: str
-    def __init__(self, indexes: _Optional[_Iterable[int]] = ..., times: _Optional[_Iterable[int]] = ..., commands: _Optional[_Iterable[bytes]] = ..., upto: _Optional[int] = ..., epoch: _Optional[int] = ..., history: _Optional[str] = ...) -> None: ...
+    indirect: _containers.RepeatedCompositeFieldContainer[IndirectChange]
+    def __init__(self, indexes: _Optional[_Iterable[int]] = ..., times: _Optional[_Iterable[int]] = ..., commands: _Optional[_Iterable[bytes]] = ..., upto: _Optional[int] = ..., epoch: _Optional[int] = ..., history: _Optional[str] = ..., indirect: _Optional[_Iterable[_Union[IndirectChange, _Mapping]]] = ...) -> None: ...
+
+class IndirectChange(_message.Message):
+    __slots__ = ("index", "time", "changed", "timer")
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    TIME_FIELD_NUMBER: _ClassVar[int]
+    CHANGED_FIELD_NUMBER: _ClassVar[int]
+    TIMER_FIELD_NUMBER: _ClassVar[int]
+    index: int
+    time: int
+    changed: str
+    timer: str
+    def __init__(self, index: _Optional[int] = ..., time: _Optional[int] = ..., changed: _Optional[str] = ..., timer: _Optional[str] = ...) -> None: ...
 
 class ItemError(_message.Message):
     __slots__ = ("position", "failure")

@@ -46,6 +46,28 @@ class ObjectHooks(ABC):
     def _replog_mistyped_attributes(self) -> tuple[str, ...]:
         """Name the attributes that are known to hold a value that contradicts its annotation."""
 
+    # -- what commands have changed, from cluster version 17 on --
+
+    @abstractmethod
+    def _replog_begin_window(self) -> None:
+        """The audit begins a new window of results (`replog.replica.sessions.tally`)."""
+
+    @abstractmethod
+    def _replog_window_effects(self) -> Mapping[str, int]:
+        """By command, a checksum of its changes in that window. Only equal code can compare them."""
+
+    @abstractmethod
+    def _replog_before_advance(self, index: Index) -> None:
+        """The next `advance` is for the time of the entry at `index`."""
+
+    @abstractmethod
+    def _replog_indirect_changes(self, since: Index, upto: Index) -> Iterable[tuple[Index, str, str]]:
+        """The changes that one object has made to another after `since`; see `IndirectChange`."""
+
+    @abstractmethod
+    def _replog_forget_changes(self, upto: Index) -> None:
+        """The log no longer has the entries up to this index."""
+
     # -- the wall clock --
 
     @abstractmethod

@@ -173,7 +173,7 @@ class ReplyWriter:
             self.reply({"id": request_id, "results": part}, request_bytes if is_last else 0, size, more=continues)
 
     def reply_page(self, request_id: int, page: Page) -> None:
-        applied: Fields = {"upto": page.upto}
+        applied: Fields = {"upto": page.upto, "indirect": [each._asdict() for each in PageOfEpoch.indirect_of(page)]}
         if isinstance(page, PageOfEpoch):
             applied["epoch"], applied["history"] = page.epoch, page.history_id
         if page.commands:

@@ -3,24 +3,32 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
+from inspect import unwrap
 from threading import RLock
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import msgspec
 
 from replog.errors import WrongClass
 from replog.objects.calls import RESULT_ERRORS, UnfitResult
+from replog.objects.code_search import Alias, find_sources
 from replog.objects.encoding.converters import Mismatch
 from replog.objects.hosted import Hosted, Runner
 from replog.objects.replicated import Replicated, exported, set_state, step, with_state
 from replog.objects.transactions.handles import forwarding_class, handle_class, set_class
 from replog.objects.transactions.heaps import wrap_heapq
 from replog.objects.transactions.values import plain_copy
+from replog.objects.transactions.variation import run_and_compare
 from replog.objects.transactions.workspace import NO_EFFECT, Effect, ReadHasChanged, Workspace
 from replog.types import Time
 
 _R = TypeVar("_R")
 _as_tuple = msgspec.structs.astuple
+
+
+class EffectLog(Protocol):
+    def note(self, hosted: Hosted, name: str, effect: Effect, *, is_timer: bool = False) -> None:
+        """The method `name` of `hosted` has succeeded."""
 
 
 class Transactions:
@@ -30,9 +38,11 @@ class Transactions:
     them, and their commands change nothing before they raise.
     """
 
-    def __init__(self) -> None:
-        self.effect: Effect = NO_EFFECT
-        """That of the last command or `advance` that has succeeded."""
+    def __init__(self, effects: EffectLog) -> None:
+        self._effects = effects
+        self._searched: dict[Callable[..., Any], list[Alias] | None] = {}
+        """What `find_sources` has returned for each command."""
+        self._own_classes: set[type] = set()
         self._workspace = Workspace(self, lambda hosted: vars(hosted.instance))
         self._lock = RLock()
         """Held while the workspace or a stored state is in use, since any thread may use a handle."""
@@ -46,7 +56,8 @@ class Transactions:
         """Move each state out of the program's instance. The copy ends all aliases."""
         for hosted in objects:
             if not hosted.is_internal:
-                wrap_heapq(each.__globals__ for each in (it.run for it in hosted.methods.values()))
+                wrap_heapq(unwrap(each).__globals__ for each in hosted.methods)
+                self._own_classes |= hosted.classes
                 state = {name: _separated(value) for name, value in vars(hosted.instance).items()}
                 hosted.hold_in(with_state(hosted.handle, state))
                 set_state(hosted.handle, {})
@@ -117,30 +128,51 @@ class Transactions:
     def run_command(self, runner: Runner, call: msgspec.Struct, payload: bytes) -> bytes:  # noqa: ARG002 - none runs again
         hosted, method, encode_result = runner
         if hosted.is_internal:
-            step.workspace = None
-            try:
-                self.effect = NO_EFFECT
-                return encode_result(method.run(hosted.instance, *_as_tuple(call)))
-            finally:
-                step.workspace = self._workspace
-        result = self._workspace.run(method.run, (hosted.handle, *_as_tuple(call)), encode_result)
-        self.effect = self._workspace.commit()
+            return encode_result(self._run_directly(method.run, hosted.instance, *_as_tuple(call)))
+        result, effect = self._run(
+            method.name, method.function, method.run, (hosted.handle, *_as_tuple(call)), encode_result
+        )
+        self._effects.note(hosted, method.name, effect)
         return result
 
     def advance(self, hosted: Hosted, time: Time) -> None:
-        self.change(hosted, lambda instance: instance.advance(time))
+        function, name = type(hosted.instance).advance, f"{hosted.name}.advance"
+        if hosted.is_internal:
+            self._run_directly(function, hosted.instance, time)
+        else:
+            _, effect = self._run(name, function, function, (hosted.handle, time), bool)
+            self._effects.note(hosted, name, effect, is_timer=True)
 
     def change(self, hosted: Hosted, function: Callable[[Any], object]) -> None:
         if hosted.is_internal:
-            step.workspace = None
-            try:
-                self.effect = NO_EFFECT
-                function(hosted.instance)
-            finally:
-                step.workspace = self._workspace
+            self._run_directly(function, hosted.instance)
         else:
             self._workspace.run(function, [hosted.handle], bool)
-            self.effect = self._workspace.commit()
+            self._workspace.commit()
+
+    def _run(
+        self,
+        name: str,
+        code: Callable[..., Any],
+        function: Callable[..., Any],
+        arguments: Sequence[Any],
+        finish: Callable[[Any], _R],
+    ) -> tuple[_R, Effect]:
+        """Run `function`, which calls the application's `code`, as one transaction."""
+        try:
+            aliases = self._searched[code]
+        except KeyError:
+            aliases = self._searched[code] = find_sources(code, self._own_classes)
+        if aliases is not None:
+            return run_and_compare(self._workspace, name, aliases, function, arguments, finish)
+        return self._workspace.run(function, arguments, finish), self._workspace.commit()
+
+    def _run_directly(self, function: Callable[..., _R], *arguments: Any) -> _R:
+        step.workspace = None
+        try:
+            return function(*arguments)
+        finally:
+            step.workspace = self._workspace
 
     # -- reads ------------------------------------------------------------------------------------
 

@@ -18,6 +18,7 @@ from replog.objects.encoding.canonical import comparable
 from replog.objects.encoding.converters import FROZEN_MAPPINGS, MAPPINGS, Mismatch
 from replog.objects.encoding.loading import setters
 from replog.objects.encoding.survey import DEPTH_MAX, can_change
+from replog.objects.replicated import Replicated
 from replog.objects.transactions.layouts import FrozenMapLayout, Layout, RecordLayout
 
 EQUAL_IS_SAME: Final = frozenset({str, int, bool, bytes, type(None), date, timedelta})
@@ -56,6 +57,8 @@ KINDS: Final = _Kinds()
 def _kind_of(cls: Any) -> Kind | Layout:
     if cls in scalars.REGISTERED:
         return OPAQUE if can_change(cls) or records.is_record(cls) else ATOM
+    if issubclass(cls, Replicated):  # it may be a dataclass too
+        return ATOM
     if cls is tuple or records.is_named_tuple(cls):
         return Layout(cls)
     if cls in FROZEN_MAPPINGS:

@@ -116,9 +116,13 @@ class Workspace(Context):
     def commit(self) -> Effect:
         """Store the changes of a command. Raises as `prepare` does."""
         commit, effect = self.prepare()
+        self.store(commit)
+        return effect
+
+    def store(self, commit: Commit) -> None:
+        """Carry out what `prepare` has returned."""
         commit.apply()
         self._renew()
-        return effect
 
     def read(self, function: Callable[..., Any], arguments: Sequence[Any], finish: Callable[[Any], _R]) -> _R:
         """Run a call that must not change the state. Raises `ReadHasChanged`."""

@@ -20,6 +20,7 @@ from replog.replica.application.snapshot_digest import (
     DigestBudget,
 )
 from replog.replica.application.start_progress import StartProgress
+from replog.replica.sessions.tally import CHANGES
 from replog.replica.sessions.format import Table
 from replog.replica.sessions.table import Sessions
 from replog.statemachine import (
@@ -118,8 +119,21 @@ class Application:
         """Advance the cluster time to `time`, at the entry `index`."""
         self.sessions.advance(time)
         machine = self.state_machine
+        if self.versioned is not None:
+            self.versioned._replog_before_advance(index)
         if type(machine).advance is not StateMachine.advance:
             self.guard.attempt("advance", index, lambda: machine.advance(time))
+
+    def begin_window(self, after: Index) -> None:
+        """Begin a new window of the audit's running checksums."""
+        self.sessions.tally.begin_window(after)
+        if self.versioned is not None:
+            self.versioned._replog_begin_window()
+
+    def window_effects(self) -> dict[str, int]:
+        """Return the checksums of what each command has changed in this window, as audit parts."""
+        effects = self.versioned._replog_window_effects() if self.versioned is not None else {}
+        return {f"{CHANGES} after {self.sessions.tally.window_since} by {name}": each for name, each in effects.items()}
 
     @property
     def needs_wall_clock(self) -> bool:

@@ -221,6 +221,8 @@ class Auditor(Audit):
         if not self._trust.is_enabled:
             return
         self._verification.observe_time(now_ticks)
+        if self.verdicts.awaits_digests:
+            self.points.hurry()
         if has_state:
             self.points.tick(now_ticks, fresh_tick)
         self._review()

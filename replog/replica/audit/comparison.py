@@ -176,6 +176,14 @@ class Disputes:
     def __bool__(self) -> bool:
         return bool(self._open) or self.since is not None
 
+    def __contains__(self, name: str) -> bool:
+        return name in self._open
+
+    def end(self, name: str, index: Index) -> None:
+        """Close the dispute `name`, unless the nodes have differed on it after `index`."""
+        if name in self._open and self._open[name].verdict.index <= index:
+            del self._open[name]
+
     def note(self, verdict: PartVerdict, now_ticks: int, *, is_complete: bool) -> None:
         """Open, update or close the dispute about the part that `verdict` concerns.
 

@@ -166,6 +166,8 @@ class OwnPoints:
             return
         decides = self._trust.decides
         results = {f"results after {tally.window_since}": tally.window}
+        if decides and not self._provisional.is_provisional:
+            results |= self._trust.application.window_effects()
         all_results = {f"all results after {tally.since}": tally.total}
         late_from, has_served = self._verification.reported_late_from, self._verification.phase.has_served
         is_decider = self._trust.yielding.is_decider

@@ -6,13 +6,14 @@ from dataclasses import replace
 from itertools import chain
 
 from replog.cluster_version import VERSION_17
-from replog.replica.audit.comparison import Comparison, Disputes, PartVerdict
+from replog.replica.audit.comparison import Comparison, Disputes, PartVerdict, dispute_name
 from replog.replica.audit.digester import Digester
 from replog.replica.audit.records import AuditRecords
 from replog.replica.audit.trust import StateTrust
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import StateDiverged
 from replog.replica.messages import Point
+from replog.replica.sessions.tally import CHANGES
 from replog.types import INDEX_MAX, Index, NodeId
 
 
@@ -63,14 +64,32 @@ class Verdicts:
             verdicts = self._decide(comparison.differences(point.index, voters))
         if self.disputes or self._yielding:
             for verdict in comparison.verdicts(point.index, point.parts, voters):
-                if not verdict.wrong:
+                if not verdict.wrong and dispute_name(verdict.part) != CHANGES:
                     self.disputes.note(verdict, verification.now_ticks, is_complete=True)
                     self._take_side(verdict)
             if self._yielding and node == self._node_id and point.is_digest:
                 more = verification.all_parts() if verification.all_parts is not None else ()
-                self._yielding.keep_only(chain(point.parts, more), point.index)
+                self._yielding.keep_only(chain(point.parts, more, [CHANGES]), point.index)
+            self._hand_over_changes(point.index)
         if verification.late_from or verification.doubt:
             verification.compared(comparison.at(point.index), verdicts)
+
+    def _hand_over_changes(self, index: Index) -> None:
+        """End a dispute about a command's changes once digests show whether the states differ.
+
+        Equal changes in a later window say nothing about that. The parts of the digests carry on
+        the dispute, if there still is one.
+        """
+        points, verification = self.comparison.at(index), self._verification
+        voters = self._core.membership.all_voters
+        present = {node for node in voters if verification.takes_part(node) is not None} | {self._node_id}
+        if len(present) > 1 and all(node in points and points[node].is_digest for node in present):
+            self.disputes.end(CHANGES, index)
+            self._yielding.agrees(CHANGES, index)
+
+    @property
+    def awaits_digests(self) -> bool:
+        return CHANGES in self.disputes
 
     def _decide(self, verdicts: list[PartVerdict]) -> list[PartVerdict]:
         """Act on the parts that differ at one index. Returns those that no majority has decided."""

@@ -13,6 +13,8 @@ from replog.types import CommandError, Index
 
 PERIOD_BITS: Final = 8
 """Cluster time is divided into periods of 256 ms."""
+CHANGES: Final = "the changes"
+"""Begins the name of each audit part that covers what one command has changed in a window."""
 _PACKED: Final = struct.Struct("<QIQI")
 
 

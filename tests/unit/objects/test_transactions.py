@@ -1,0 +1,403 @@
+"""The rules of transactions, one by one. `test_random_programs` combines them."""
+
+import copy
+import dataclasses
+import functools
+import json
+import pickle
+import threading
+from collections import Counter, OrderedDict, defaultdict, deque
+from datetime import UTC, datetime
+from enum import StrEnum
+from io import BytesIO
+from typing import Annotated, Any, NotRequired, TypedDict
+
+import msgspec
+import pydantic
+import pytest
+
+import replog
+from replog.cluster_version import NEWEST_VERSION
+from replog.errors import QueryFailed, WrongClass
+from replog.objects import Queue, Set
+from replog.objects.binding import method_of
+from replog.objects.machine import ObjectMachine
+from replog.statemachine import CommandError
+from replog.statemachine.digests import finish
+
+LARGE = 12_000
+STEPS = []
+"""What the next call of `Store.do` or `Store.ask` does."""
+
+
+@dataclasses.dataclass
+class Job:
+    name: str
+    tags: list[str] = dataclasses.field(default_factory=list)
+
+
+class Settings(TypedDict):
+    size: int
+    note: NotRequired[str]
+
+
+class Model(pydantic.BaseModel, extra="allow"):
+    name: str = ""
+    _seen: int = pydantic.PrivateAttr(default=0)
+
+
+class Color(StrEnum):
+    RED = "red"
+
+
+@dataclasses.dataclass(unsafe_hash=True)
+class MutableKey:
+    number: int
+
+
+class Store(replog.Replicated):
+    def __init__(self, size=0):
+        self.count = 0
+        self.jobs: dict[str, Job] = {f"job {n}": Job(f"job {n}") for n in range(size)}
+        self.done: list[Job] = []
+        self.seats: set[str] = {f"seat {n}" for n in range(size)}
+        self.fixed: frozenset[str] = frozenset(self.seats)
+        self.rooms: defaultdict[str, list[str]] = defaultdict(list)
+        self.settings: Settings = {"size": 1}
+        self.few: Annotated[list[Annotated[int, msgspec.Meta(ge=0)]], msgspec.Meta(max_length=2)] = []
+        self.either: list[int] | list[str] = []
+        self.model: Model = Model()
+        self.keyed: set[MutableKey] = set()
+        self.data: bytearray = bytearray()
+        self.anything: Any = None
+
+    @replog.command
+    def do(self) -> Any:
+        return STEPS[-1](self)
+
+    @replog.query
+    def ask(self) -> Any:
+        return STEPS[-1](self)
+
+    @replog.command(undo=False)
+    def add_and_fail(self, name: str) -> None:
+        self.jobs[name] = Job(name)
+        self.count += 1
+        raise ValueError("no", self.done)
+
+    @replog.query
+    def job(self, name: str) -> Job:
+        return self.jobs[name]
+
+    def forget(self, name):
+        del self.jobs[name]
+
+    def size(self, then=lambda: None):
+        before = len(self.jobs)
+        then()
+        return before, len(self.jobs)
+
+    @property
+    def failing(self):
+        self.add_and_fail("hidden")
+        raise AttributeError
+
+    def __len__(self):
+        return len(self.jobs)
+
+
+class Node:
+    def __init__(self, *objects):
+        self.store = objects[0]
+        self.machine = ObjectMachine(list(objects), announced=True)
+        self.machine.set_cluster_version(NEWEST_VERSION)
+
+    def call(self, method, *arguments):
+        (result,) = self.machine.apply_batch(1, 1, 0, [method_of(method).encode_exact(*arguments)])
+        if isinstance(result, CommandError):
+            raise result.cause
+        return method_of(method).decode_result(result)
+
+    def do(self, step):
+        STEPS.append(step)
+        return self.call(self.store.do)
+
+    def ask(self, step):
+        STEPS.append(step)
+        return method_of(self.store.ask).decode_result(self.machine.query(method_of(self.store.ask).encode_exact()))
+
+    def snapshot(self, writer=None):
+        (writer or self.machine.snapshot()).write(sink := BytesIO())
+        return sink.getvalue()
+
+
+def run(source):
+    return lambda self: exec(source, globals(), {"self": self})
+
+
+@pytest.fixture
+def node():
+    return Node(Store(100))
+
+
+def test_a_failed_command_runs_once_and_changes_nothing_even_with_undo_false(node):
+    before, runs = vars(node.store), []
+
+    def step(self):
+        runs.append(self.jobs.pop("job 3").name)
+        self.add_and_fail("new")
+
+    with pytest.raises(ValueError, match="no"):
+        node.do(step)
+    with pytest.raises(ValueError, match="no"):
+        node.call(node.store.add_and_fail, "new")
+
+    assert runs == ["job 3"]
+    assert list(node.store.jobs.items()) == list(before["jobs"].items())
+    assert node.ask(lambda self: list(self.jobs)) == list(before["jobs"])
+    assert node.store.count == 0
+
+
+def test_an_exception_keeps_the_values_that_it_was_raised_with(node):
+    with pytest.raises(ValueError, match="no") as raised:
+        node.do(lambda self: (self.done.append(Job("a")), self.add_and_fail("new")))
+
+    assert raised.value.args == ("no", [Job("a")])
+    assert type(raised.value.args[1]) is list
+
+
+def test_a_caught_inner_command_is_undone_under_the_variables_of_the_outer_one(node):
+    def step(self):
+        jobs, self.count = self.jobs, 5
+        try:
+            self.add_and_fail("job 1")
+        except ValueError:
+            jobs["job 1"].tags.append("kept")
+
+    node.do(step)
+
+    assert (node.store.count, node.store.job("job 1").tags) == (5, ["kept"])
+
+
+def test_a_failure_that_c_code_has_swallowed_fails_the_outer_command():
+    class Probing(Store):
+        @replog.command
+        def missing(self) -> None:
+            self.count += 1
+            raise AttributeError("gone")
+
+        probe = property(lambda self: self.missing())
+
+    node = Node(Probing())
+
+    with pytest.raises(AttributeError, match="gone"):
+        node.do(lambda self: hasattr(self, "probe"))
+
+    assert node.store.count == 0
+
+
+def test_a_rollback_reaches_the_built_in_objects():
+    node = Node(Store(), mails := Queue[str](), names := Set[str]())
+    node.call(names.update, ["a", "b", "c"])
+
+    with pytest.raises(ZeroDivisionError):
+        node.do(lambda _: (mails.put("hello"), names.pop(), 1 / 0))
+
+    assert (len(mails), node.call(mails.get), node.call(names.pop)) == (0, None, "a")
+
+
+CHANGES = [
+    "self.count += 1",
+    "self.jobs['job 7'].name = 'x'",
+    "[job for job in self.jobs.values()][-1].tags.append('x')",
+    "vars(list(self.jobs.values())[-1])['name'] = 'x'",
+    "self.jobs['job 1'] = self.jobs.pop('job 1')",
+    "self.seats.pop()",
+    "self.settings['note'] = 'x'",
+    "self.either.append('x')",
+    "self.model.name = ''",
+    "self.model.other = 1",
+    "self.model._seen += 1",
+    "self.keyed.add(MutableKey(1))",
+    "self.data.append(1)",
+    "vars(self)['count'] = 1",
+]
+
+
+@pytest.fixture(scope="module")
+def large():
+    return Node(Store(LARGE))
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_a_query_that_changes_the_state_raises_and_is_undone(large, change):
+    before = large.snapshot() if "model" in change else None
+    look = "repr([self.count, self.jobs['job 7'], list(self.jobs)[-1], self.jobs[f'job {LARGE - 1}'], len(self.seats),"
+    look += " self.settings, self.either, self.model, self.model._seen, self.keyed, self.data])"
+    seen = large.ask(lambda self: eval(look))
+
+    with pytest.raises(WrongClass, match=r"Store\.ask .* has changed Store\.\w+"):
+        large.ask(run(change))
+
+    assert large.ask(lambda self: eval(look)) == seen
+    assert before is None or large.snapshot() == before
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_a_command_s_change_is_stored_and_spares_an_earlier_snapshot(node, change):
+    before, pending = node.snapshot(), node.machine.snapshot()
+
+    node.do(run(change))
+
+    assert node.snapshot(pending) == before != node.snapshot()
+
+
+def test_a_query_may_read_a_missing_key_and_undo_its_own_change(node):
+    assert node.ask(lambda self: len(self.rooms["hall"])) == 0
+    assert node.ask(lambda self: (self.done.append(Job("a")), self.done.pop().name)[1]) == "a"
+    assert node.store.rooms == {}
+
+
+def test_the_program_s_instance_gives_copies_and_refuses_changes(node):
+    store = node.store
+    store.jobs.clear()
+    store.job("job 1").tags.append("x")
+    vars(store)["count"] = 3
+
+    with pytest.raises(RuntimeError, match=r"Store\.forget would change Store\.jobs only on this node"):
+        store.forget("job 1")
+    with pytest.raises(RuntimeError, match=r"Store\.count would change only on this node"):
+        store.count = 1
+    with pytest.raises(RuntimeError, match="only on this node"):
+        store.other = 1
+
+    assert (len(store), store.count, store.job("job 1")) == (100, 0, Job("job 1"))
+    assert (type(store.jobs), type(store.job("job 1").tags), store.__class__) == (dict, list, Store)
+    assert type(type(store)()) is Store
+    assert vars(copy.deepcopy(store)) == vars(pickle.loads(pickle.dumps(store))) == vars(Store(100))
+
+
+def test_a_plain_method_may_wait_for_a_command_and_keeps_its_view(node):
+    thread = threading.Thread(target=node.do, args=[run("self.jobs.clear()")], daemon=True)
+
+    assert node.store.size(lambda: (thread.start(), thread.join(30))) == (100, 100)
+    assert len(node.store) == 0
+
+
+def test_no_alias_outlives_its_command():
+    initial, held = Store(100), []
+    held.append(initial.jobs)
+    node = Node(initial)
+
+    node.do(lambda self: self.done.extend([self.jobs["job 1"]] * 2))
+    node.do(lambda self: held.extend([self.done, vars(self), *self.jobs.values()]))
+    node.do(run("self.done[0].tags.append('first')"))
+    held[0].clear()
+    held[1].clear()
+    held[2]["count"] = 7
+    held[-1].name = "changed"
+
+    assert node.ask(lambda self: [job.tags for job in (*self.done, self.jobs["job 1"])]) == [["first"], [], []]
+    assert node.ask(lambda self: (self.count, self.jobs["job 99"].name)) == (0, "job 99")
+
+
+@pytest.mark.parametrize(
+    ("change", "message"),
+    [
+        ("self.count = None", r"Expected `int`, got `NoneType` - in `Store\.count`"),
+        ("self.count = True", "got `bool`"),
+        ("self.count = 2**64", r"Store\.count"),
+        ("self.jobs['job 5'].tags.append(1)", r"in `Store\.jobs\['job 5'\]\.tags\[0\]`"),
+        ("[*self.jobs.values()][-1].name = Color.RED", "got `Color`"),
+        ("self.jobs[1] = Job('a')", "Expected `str`, got `int`"),
+        ("self.jobs['\\ud800'] = Job('a')", "surrogates"),
+        ("self.jobs['job 5'].cache = 1", "`cache` is not a field of Job"),
+        ("del self.jobs['job 5'].name", "a field of Job was deleted"),
+        ("self.done.append({'name': 'a'})", "Expected `Job`"),
+        ("self.seats.add(None)", r"Store\.seats"),
+        ("self.settings['other'] = 1", "'other' is not a field"),
+        ("del self.settings['size']", "missing required field `size`"),
+        ("self.few.append(-1)", ">= 0"),
+        ("self.few += [1, 2, 3]", "length <= 2"),
+        ("self.either += [1, 'a']", r"Store\.either"),
+        ("self.model.name = 1", r"Store\.model\.name"),
+        ("self.rooms.default_factory = lambda: []", "default factory"),
+        ("self.anything = {'a': [len]}", "cannot be encoded as `Any`"),
+        ("self.anything = []; self.anything.append(self.anything)", "contains itself"),
+        ("self.other = 1", r"Store\.other was set by a command"),
+        ("del self.count", "`count` was deleted"),
+    ],
+)
+def test_a_command_that_would_store_an_unfit_value_fails(large, change, message):
+    with pytest.raises(TypeError, match=message):
+        large.do(run(f"self.data.append(1); {change}"))
+
+    assert large.ask(lambda self: (self.count, len(self.data), len(self.jobs), len(self.seats))) == (0, 0, LARGE, LARGE)
+    assert large.store.job("job 5") == Job("job 5")
+
+
+def test_an_unfit_result_fails_its_command_or_query(node):
+    with pytest.raises(TypeError, match=r"the result of Store\.do cannot be encoded"):
+        node.do(lambda self: (self.seats.clear(), self.jobs))
+    with pytest.raises(QueryFailed, match=r"the result of Store\.ask cannot be encoded"):
+        node.ask(lambda self: len)
+
+    assert len(node.store.seats) == 100
+
+
+def test_sets_have_the_order_of_their_members(node):
+    ordered = sorted(node.store.seats)
+
+    assert node.ask(lambda self: [list(self.seats), list(self.fixed)]) == [ordered, ordered]
+    assert node.do(lambda self: [self.seats.pop(), self.seats.add("a"), self.seats.pop()]) == ["seat 0", None, "a"]
+    assert node.do(lambda self: (self.seats - {"seat 1"}).pop()) == "seat 10"
+    assert node.do(lambda self: list({"z"} | self.fixed)[:0] + list(self.fixed & self.seats)) == ordered[1:]
+    node.do(run("self.anything = {(2, 'a'), 'b', 10, 9.5, None, (1, 'z'), datetime(2030, 1, 1, tzinfo=UTC)}"))
+    assert node.ask(lambda self: list(self.anything))[:5] == [9.5, 10, "b", (1, "z"), (2, "a")]
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        [[1], [2]],
+        deque([[1]], 3),
+        {"a": [1]},
+        OrderedDict(a=[1]),
+        Counter(a=2),
+        defaultdict(list, a=[1]),
+        {1, 2},
+        frozenset({1}),
+    ],
+    ids=lambda value: type(value).__name__,
+)
+def test_a_container_in_a_call_looks_like_a_plain_one(node, value):
+    node.do(lambda self: setattr(self, "anything", value))
+    views = [
+        repr,
+        lambda each: isinstance(each, type(value)) and each == value and type(each).__name__,
+        lambda each: type(each)(),
+        lambda each: each,
+        copy.copy,
+        copy.deepcopy,
+        lambda each: pickle.loads(pickle.dumps(each)),
+        functools.partial(json.dumps, default=list),
+    ]
+    if type(value) is not defaultdict:  # Python 3.11 fails on a plain one
+        views.append(lambda each: dataclasses.asdict(Job("a", each)))
+
+    for view in views:
+        found = node.ask(lambda self, view=view: view(self.anything))
+        assert (found, type(found)) == (view(value), type(view(value)))
+
+
+def test_a_large_state_is_digested_in_steps_as_it_was_captured():
+    node = Node(Store(LARGE))
+    node.machine.announce(node.machine.announcement(["n1"], {"n1": node.machine.known_commands()}))
+    expected = finish(node.machine._replog_digest(0))
+    steps = node.machine._replog_digest(0)
+    next(steps)
+
+    node.do(run("self.jobs.clear()"))
+
+    assert "Store.jobs" in expected.parts
+    assert finish(steps) == expected != finish(node.machine._replog_digest(0))
