@@ -9,7 +9,7 @@ import sys
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator
 from datetime import datetime
-from functools import partial
+from functools import lru_cache, partial
 from itertools import pairwise
 from random import Random, SystemRandom, choice
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
@@ -26,6 +26,7 @@ _WRITERS: Final = frozenset(
     | {"extendleft", "subtract", "difference_update", "intersection_update", "symmetric_difference_update", "shuffle"}
     | {"heapify", "heapreplace", "heappushpop", "insort", "insort_left", "insort_right", "delattr", "__setitem__"}
 )
+_BEFORE_CALLS: Final = ("PRECALL", "PUSH_NULL")
 _FUNCTION_HOLDERS: Final = (FunctionType, property, staticmethod, classmethod)
 _LIBRARIES: Final = ("replog", "pydantic", "msgspec", "attr")
 _SOURCES: Final = frozenset(
@@ -109,7 +110,7 @@ def _is_any_source(value: Any) -> bool:
     if getattr(value if type(value) in (staticmethod, FunctionType) else None, "__module__", "") in _STAND_INS:
         return True
     is_clock = type(value) is BuiltinFunctionType and value.__module__ == "time" and value.__name__ in _CALENDAR
-    return is_clock or value is SystemRandom or value is Random or is_source(value)
+    return is_clock or value is SystemRandom or is_source(value)
 
 
 def _values_of(function: FunctionType) -> Iterator[Any]:
@@ -118,10 +119,19 @@ def _values_of(function: FunctionType) -> Iterator[Any]:
     yield from (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values())
     enclosed = [it for cell in function.__closure__ or () for it in gc.get_referents(cell)]
     yield from enclosed
-    steps = (each for code in nested_code(function.__code__) for each in dis.get_instructions(code))
-    imported = [sys.modules.get(each.argval) for each in steps if each.opname == "IMPORT_NAME"]
+    imports, creates_generator = _imports_and_generators(function.__code__)
+    imported = list(map(sys.modules.get, imports))
+    yield from [SystemRandom] * creates_generator
     for module in (each for each in (*enclosed, *imported) if type(each) is ModuleType):
         yield from (vars(module)[name] for name in _attribute_names(function.__code__) if name in vars(module))
+
+
+@lru_cache(maxsize=4096)
+def _imports_and_generators(code: CodeType) -> tuple[list[str], bool]:
+    """The modules that `code` imports, and whether it calls `Random` without a seed."""
+    steps = [it for each in nested_code(code) for it in dis.get_instructions(each) if it.opname not in _BEFORE_CALLS]
+    is_unseeded = any(one.argval == "Random" and (it.opname, it.arg) == ("CALL", 0) for one, it in pairwise(steps))
+    return [each.argval for each in steps if each.opname == "IMPORT_NAME"], is_unseeded
 
 
 def _aliases_in(namespace: dict[str, Any], names: set[str]) -> Iterator[Alias]:
@@ -144,6 +154,7 @@ def _named_values(function: FunctionType, members: dict[str, Any], *, tells_attr
         yield from (getattr(datetime, name) for name in names & {"now", "utcnow", "today"})
 
 
+@lru_cache(maxsize=4096)
 def _attribute_names(code: CodeType) -> set[str]:
     instructions = (each for inner in nested_code(code) for each in dis.get_instructions(inner))
     return {each.argval for each in instructions if each.opname in _ATTRIBUTE_LOADS}

@@ -705,7 +705,9 @@ class Record(Converter):
             return False
 
     def fits_one(self, value: Any) -> bool:
-        if type(value) is not self._cls or not self.may_fit or self._inherited:
+        if type(value) is not self._cls or not self.may_fit:
+            return self.fits([value])
+        if self._inherited and not all(map(value.__dict__.__contains__, self._inherited)):
             return self.fits([value])
         for field, converter in self._fields:
             part = getattr(value, field.name, msgspec.UNSET)

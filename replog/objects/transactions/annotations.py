@@ -2,17 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import cached_property
 from typing import Any, Final
 
 import msgspec
 
 from replog.objects.encoding import tags
-from replog.objects.encoding.converters import PLAIN, Converter, Mismatch
+from replog.objects.encoding.converters import PLAIN, Converter, Items, Map, Mismatch
 from replog.objects.encoding.values import ValueCodec
 
 _encode_known: Final = msgspec.msgpack.Encoder(enc_hook=lambda _: None).encode
+
+
+class _Cache(dict[Any, Any]):
+    """A dict that computes a missing value. A subscript is much faster than a call."""
+
+    def __init__(self, compute: Callable[[Any], Any]) -> None:
+        self._compute = compute
+
+    def __missing__(self, key: Any) -> Any:
+        found = self[key] = self._compute(key)
+        return found
 
 
 class Annotation:
@@ -20,17 +31,18 @@ class Annotation:
 
     plain: frozenset[type] = frozenset()
     """The values of these classes fit if msgpack can hold them."""
+    is_resizable = True
+    """A container may have any length and any keys. Otherwise `check_resized` decides."""
 
-    def encode(self, value: Any) -> bytes:  # noqa: ARG002 - it accepts everything
-        """Return an encoding that is the same on all nodes. Raises `Mismatch` unless `value` fits."""
-        return b""
+    def __init__(self) -> None:
+        self.divided: Mapping[type, Annotation | None] = _Cache(self._divided)
+        """By the class of a value: the annotation that checks each of its parts alone, if one can."""
+        self.parts: Mapping[Any, Annotation] = _Cache(self._part)
+        """By the name or position of a field."""
 
-    def divided(self, cls: type) -> Annotation | None:  # noqa: ARG002 - as above
-        """Return the annotation whose `part` checks each part of a `cls` alone, if there is one."""
-        return self
-
-    def part(self, key: Any) -> Annotation:  # noqa: ARG002 - as above
-        """Return the annotation of a field, or of an item."""
+    @cached_property
+    def items(self) -> Annotation | None:
+        """The annotation of all items of a container; None if they are fields."""
         return self
 
     @cached_property
@@ -38,8 +50,18 @@ class Annotation:
         """The annotation of a dict's keys."""
         return UNCHECKED
 
+    def encode(self, value: Any) -> bytes:  # noqa: ARG002 - it accepts everything
+        """Return an encoding that is the same on all nodes. Raises `Mismatch` unless `value` fits."""
+        return b""
+
     def check_resized(self, container: Any) -> None:
         """Raise `Mismatch` if `container` must not have the length or the keys that it has now."""
+
+    def _divided(self, cls: type) -> Annotation | None:  # noqa: ARG002 - as above
+        return self
+
+    def _part(self, name: Any) -> Annotation:  # noqa: ARG002 - as above
+        return self
 
 
 UNCHECKED: Final = Annotation()
@@ -47,10 +69,18 @@ UNCHECKED: Final = Annotation()
 
 class _Declared(Annotation):
     def __init__(self, converter: Converter, has_constraints: bool) -> None:
+        super().__init__()
         self._converter, self._has_constraints = converter, has_constraints
         self.plain = frozenset() if has_constraints else converter.unchecked & PLAIN
-        self._divided: dict[type, Annotation | None] = {}
-        self._parts: dict[Converter | None, Annotation] = {None: UNCHECKED}
+        self.is_resizable = not has_constraints and isinstance(converter, Items | Map)
+
+    @cached_property
+    def items(self) -> Annotation | None:
+        return self._part(None) if isinstance(self._converter, Items | Map) else None
+
+    @cached_property
+    def keys(self) -> Annotation:
+        return self._of(self._converter.keys)
 
     def encode(self, value: Any) -> bytes:
         converter = self._converter
@@ -64,41 +94,32 @@ class _Declared(Annotation):
             raise Mismatch(str(error)) from None
         return data
 
-    def divided(self, cls: type) -> Annotation | None:
-        if cls not in self._divided:
-            member = self._converter.member_for(cls)
-            self._divided[cls] = self if member is self._converter else member and self._of(member)
-        return self._divided[cls]
-
-    def part(self, key: Any) -> Annotation:
-        converter = self._converter.part(key)
-        return self._parts.get(converter) or self._of(converter)
-
-    @cached_property
-    def keys(self) -> Annotation:
-        return self._of(self._converter.keys)
-
     def check_resized(self, container: Any) -> None:
         self._converter.check_resized(container)
 
+    def _divided(self, cls: type) -> Annotation | None:
+        member = self._converter.member_for(cls)
+        return self if member is self._converter else member and self._of(member)
+
+    def _part(self, name: Any) -> Annotation:
+        return self._of(self._converter.part(name))
+
     def _of(self, converter: Converter | None) -> Annotation:
-        if converter is not None and converter not in self._parts:
-            self._parts[converter] = _Declared(converter, self._has_constraints)
-        return self._parts[converter]
+        return UNCHECKED if converter is None else _Declared(converter, self._has_constraints)
 
 
 class Attributes(Annotation):
     """The annotation of an object's attributes, as a dict by name."""
 
-    def __init__(self, codecs: Mapping[str, ValueCodec], required: Collection[str]) -> None:
-        self._codecs, self._required = codecs, required
-        self._parts: dict[str, Annotation] = {}
+    is_resizable = False
 
-    def part(self, key: Any) -> Annotation:
-        if (found := self._parts.get(key)) is None:
-            model = self._codecs[key].sorting_sets().model
-            found = self._parts[key] = _Declared(model.root, model.has_constraints)
-        return found
+    def __init__(self, codecs: Mapping[str, ValueCodec], required: Collection[str]) -> None:
+        super().__init__()
+        self._codecs, self._required = codecs, required
+
+    @cached_property
+    def items(self) -> None:
+        return None
 
     def check_resized(self, container: Any) -> None:
         for name in container:
@@ -109,3 +130,7 @@ class Attributes(Annotation):
         for name in self._required:
             if name not in container:
                 raise Mismatch(f"the attribute `{name}` was deleted; set it to None instead")
+
+    def _part(self, name: Any) -> Annotation:
+        model = self._codecs[name].sorting_sets().model
+        return _Declared(model.root, model.has_constraints)

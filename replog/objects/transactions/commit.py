@@ -55,10 +55,21 @@ class Commit:
         if working is stored:
             return stored
         outer, self.checksum = self.checksum, 0
-        stored = self._settle(working, stored, annotation, depth)
+        is_tracked = isinstance(working, Tracked) and working._stored is stored and working._is_intact()
+        if is_tracked and (parts := annotation.divided[type(stored)]) is not None:
+            stored = working._settle(self, parts, depth + 1)
+        elif is_tracked:  # an untouched container of any size costs nothing
+            working._settle(trial := Commit(self.context), UNCHECKED, depth + 1)
+            stored = self.replace(working, annotation, depth) if trial.checksum else stored
+        elif stored is ABSENT:
+            stored = self.replace(working, annotation, depth)
+        elif (layout := _common_layout(working, stored)) and (parts := annotation.divided[cls]) is not None:
+            stored = self._settle_parts(layout, working, stored, parts, depth + 1)
+        elif not is_same(working, stored):
+            stored = self.replace(working, annotation, depth)
         inner, self.checksum = self.checksum, outer
         if inner:
-            self.note(key, inner & 0xFFFF_FFFF_FFFF)
+            self.note(key, inner)
         return stored
 
     def note(self, key: Any, change: object) -> None:
@@ -78,31 +89,12 @@ class Commit:
         except (ValueError, OverflowError) as error:
             raise Mismatch(f"{error}, in the key {key!r:.40}") from None
 
-    def _settle(self, working: Any, stored: Any, annotation: Annotation, depth: int) -> Any:
-        divide: Callable[[Commit, Annotation, int], Any] | None = None
-        if isinstance(working, Tracked):
-            if working._stored is stored and working._is_intact():
-                divide = working._settle
-        elif type(working) is type(stored) and isinstance(layout := KINDS[type(stored)], Layout):
-            if (
-                layout.have_same_names(working, stored)
-                and layout.others(working).keys() == layout.others(stored).keys()
-            ):
-                if (parts := annotation.divided(type(stored))) is not None:
-                    return self._settle_parts(layout, working, stored, parts, depth + 1)
-        if divide is not None and (parts := annotation.divided(type(stored))) is not None:
-            return divide(self, parts, depth + 1)
-        if divide is not None:  # an untouched container of any size costs nothing
-            divide(trial := Commit(self.context), UNCHECKED, depth + 1)
-            return self.replace(working, annotation, depth) if trial.checksum else stored
-        return stored if stored is not ABSENT and is_same(working, stored) else self.replace(working, annotation, depth)
-
     def _settle_parts(self, layout: Layout, working: Any, stored: Any, annotation: Annotation, depth: int) -> Any:
         parts, has_changed = layout.read(stored), False
         for at, (name, own) in enumerate(zip(layout.names(stored), read_parts(layout, working), strict=True)):
             if own is not parts[at]:
                 try:
-                    declared = UNCHECKED if own is msgspec.UNSET else annotation.part(name)
+                    declared = UNCHECKED if own is msgspec.UNSET else annotation.parts[name]
                     part = self.settle(name, own, parts[at], declared, depth)
                 except Mismatch as error:
                     raise error.within(f".{name}" if type(name) is str else f"[{name!r:.40}]") from error.__cause__
@@ -115,3 +107,12 @@ class Commit:
         copy = plain_copy(working, depth, True)
         self.checksum += crc32(annotation.encode(copy)) + 1
         return copy
+
+
+def _common_layout(working: Any, stored: Any) -> Layout | None:
+    """The layout by which the two can be compared part by part, if they have one."""
+    if type(working) is not type(stored) or not isinstance(layout := KINDS[type(stored)], Layout):
+        return None
+    others = layout.others(working)  # a state of an earlier version may have some too
+    is_alike = layout.have_same_names(working, stored) and (not others or others.keys() == layout.others(stored).keys())
+    return layout if is_alike else None

@@ -19,7 +19,7 @@ from replog.objects.transactions.handles import forwarding_class, handle_class, 
 from replog.objects.transactions.heaps import wrap_heapq
 from replog.objects.transactions.values import plain_copy
 from replog.objects.transactions.variation import run_and_compare
-from replog.objects.transactions.workspace import NO_EFFECT, Effect, ReadHasChanged, Workspace
+from replog.objects.transactions.workspace import Effect, ReadHasChanged, Workspace
 from replog.types import Time
 
 _R = TypeVar("_R")

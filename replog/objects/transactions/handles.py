@@ -83,8 +83,8 @@ def handle_class(hosted: Hosted, outside: Outside) -> type:
             raise TypeError(hosted.state.unknown_attribute(name))
 
     def put_directly(handle: Any, name: str, value: Any) -> None:
-        if name in names:
-            attributes(name)[name] = value
+        if name in names and (workspace := step.workspace) is not None and workspace.owner is outside:
+            (workspace.used.get(hosted) or workspace.attributes(hosted))[name] = value
         else:
             put(handle, name, value)
 

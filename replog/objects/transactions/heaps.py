@@ -29,15 +29,17 @@ def _push(precedes: Precedes, heap: TrackedSequence, item: Any) -> None:
     _move_along(heap, path)
 
 
-def _sift(precedes: Precedes, heap: TrackedSequence, top: int) -> None:
-    """Move the item at `top` down to its place, with the comparisons that `heapq` makes."""
-    path, length = [top], len(heap)
-    while (child := 2 * path[-1] + 1) < length:
-        is_right = child + 1 < length and not precedes(_item(heap, child), _item(heap, child + 1))
-        path.append(child + is_right)
-    while len(path) > 1 and precedes(_item(heap, top), _item(heap, path[-1])):
+def _path_down(precedes: Precedes, heap: TrackedSequence, top: int, item: Any, length: int) -> list[int]:
+    """The positions from `top` to the place of `item`, with the comparisons that `heapq` makes."""
+    path, child = [top], 2 * top + 1
+    while child < length:
+        if child + 1 < length and not precedes(_item(heap, child), _item(heap, child + 1)):
+            child += 1
+        path.append(child)
+        child = 2 * child + 1
+    while len(path) > 1 and precedes(item, _item(heap, path[-1])):
         path.pop()
-    _move_along(heap, path)
+    return path
 
 
 def _move_along(heap: TrackedSequence, path: list[int]) -> None:
@@ -49,10 +51,9 @@ def _move_along(heap: TrackedSequence, path: list[int]) -> None:
 def _pop(precedes: Precedes, heap: TrackedSequence) -> Any:
     if not heap:
         raise IndexError("index out of range")
-    heap.move([0, len(heap) - 1], [len(heap) - 1, 0])
-    first = heap.pop()
-    _sift(precedes, heap, 0)
-    return first
+    if last := len(heap) - 1:
+        _move_along(heap, [*_path_down(precedes, heap, 0, _item(heap, last), last), last])
+    return heap.pop()
 
 
 def _replace(precedes: Precedes, heap: TrackedSequence, item: Any) -> Any:
@@ -68,7 +69,7 @@ def _push_pop(precedes: Precedes, heap: TrackedSequence, item: Any) -> Any:
 
 def _heapify(precedes: Precedes, heap: TrackedSequence) -> None:
     for top in reversed(range(len(heap) // 2)):
-        _sift(precedes, heap, top)
+        _move_along(heap, _path_down(precedes, heap, top, _item(heap, top), len(heap)))
 
 
 def _wrapper(original: Callable[..., Any], tracked: Callable[..., Any]) -> Callable[..., Any]:

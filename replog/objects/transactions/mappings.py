@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, OrderedDict, defaultdict
-from collections.abc import ItemsView, Iterable, Iterator, ValuesView
+from collections.abc import ItemsView, Iterable, Iterator, Sequence, ValuesView
 from functools import partial
 from itertools import chain, islice, repeat
 from operator import itemgetter
@@ -31,6 +31,9 @@ from replog.objects.transactions.values import are_immutable, empty_like, have_s
 _SLOTS: Final = ("_context", "_epoch", "_is_copied", "_is_flat", "_is_scanned", "_removed", "_stored", "_touched")
 _get: Final = dict.get
 _item: Final = dict.__getitem__
+_set: Final = dict.__setitem__
+"""It suffices for a key that is present, also in an `OrderedDict`."""
+_NOTHING: Final[dict[Any, Any]] = {}
 
 if TYPE_CHECKING:
     _Base = dict[Any, Any]
@@ -91,7 +94,7 @@ class TrackedMapping(Tracked, _Base):
         if value is self._stored.get(key):
             if self._is_copied or (copy := working_copy(value, self._context)) is value:
                 return value
-            dict.__setitem__(self, key, value := copy)  # an `OrderedDict` has the key already
+            _set(self, key, value := copy)
         if self._touched is None:
             self._touched = {key}
         else:
@@ -240,19 +243,28 @@ class TrackedMapping(Tracked, _Base):
     def _settle(self, commit: Commit, annotation: Annotation, depth: int) -> Any:
         if self._is_scanned:
             self._is_clean()
-        stored, removed, added = self._stored, [], []
+        stored, touched = self._stored, self._touched
+        removed: Sequence[Any] = ()
+        added: Sequence[Any] = ()
         if self._removed is not None or len(self) != len(stored):
-            removed = [key for key in self._removed or () if key in stored]
-            added = [*islice(reversed(self._base.keys(self)), len(self) - len(stored) + len(removed))][::-1]
+            removed = [key for key in self._removed if key in stored] if self._removed else ()
+            added = [*islice(self._base.__reversed__(self), len(self) - len(stored) + len(removed))][::-1]
             if not IMMUTABLE.issuperset(map(type, added)) and not are_immutable(added, as_keys=True):
                 return commit.replace(self, annotation, depth - 1)
-            self._settle_keys(commit, annotation, removed, added)
-        changed = {}
-        for key in self._touched or ():
+            if not annotation.is_resizable:
+                annotation.check_resized(self)
+            for key in removed:
+                commit.note(key, None)
+            for at, key in enumerate(added):
+                commit.add_key(at, key, annotation.keys)
+        changed, items = {}, annotation.items
+        for key in touched or ():
             if (value := _get(self, key, ABSENT)) is not ABSENT:
                 before = stored.get(key, ABSENT)
                 try:
-                    if (value := commit.settle(key, value, before, annotation.part(key), depth)) is not before:
+                    if (
+                        value := commit.settle(key, value, before, items or annotation.parts[key], depth)
+                    ) is not before:
                         changed[key] = value
                 except Mismatch as error:
                     raise error.within(f"[{key!r:.40}]") from error.__cause__
@@ -262,47 +274,39 @@ class TrackedMapping(Tracked, _Base):
         commit.writes.append((self._write, (target, removed, added, changed)))
         return target
 
-    def _settle_keys(self, commit: Commit, annotation: Annotation, removed: list[Any], added: list[Any]) -> None:
-        annotation.check_resized(self)
-        for key in removed:
-            commit.note(key, None)
-        keys = annotation.keys
-        for at, key in enumerate(added):
-            commit.add_key(at, key, keys)
-
-    def _write(self, target: Any, removed: list[Any], added: list[Any], changed: dict[Any, Any]) -> None:
-        moved = {key: target.pop(key) for key in removed} if removed else {}
+    def _write(self, target: Any, removed: Sequence[Any], added: Sequence[Any], changed: dict[Any, Any]) -> None:
+        if self._is_flat and not are_immutable(changed.values()):
+            self._is_flat = self._is_copied = False
+        moved = {key: target.pop(key) for key in removed} if removed else _NOTHING
         for key in added:
             target[key] = moved.get(key)
-            if key not in moved and not self._is_copied:  # a value that is only stored needs no working copy
-                dict.__setitem__(self, key, changed[key])
+            if not self._is_copied and key not in moved:  # a value that is only stored needs no working copy
+                _set(self, key, changed[key])
         for key, value in changed.items():
             target[key] = value
-            if type(value) not in IMMUTABLE:
-                self._is_flat = self._is_flat and are_immutable([value])
         self._stored, self._epoch, self._removed = target, self._context.epoch, None
 
     def _renew(self) -> None:
         if self._is_scanned:
             self._is_clean()
-        stored, context = self._stored, self._context
+        stored = self._stored
         if self._removed is not None:  # the call has failed
             lost = [key for key in self._removed if key in stored]
             self._refill(zip(stored, list(map(_get, repeat(self), stored, stored.values())), strict=True))
             for key in lost:
-                dict.__setitem__(self, key, working_copy(stored[key], context))
+                _set(self, key, working_copy(stored[key], self._context))
             self._removed = None
         for key in self._touched or ():
             value = stored.get(key, ABSENT)
             if value is ABSENT:
                 if key in self:
                     self._base.__delitem__(self, key)
-            elif type(value) in IMMUTABLE or (_get(self, key) is value and not self._is_copied):
-                dict.__setitem__(self, key, value)
+            elif self._is_flat or type(value) in IMMUTABLE:
+                _set(self, key, value)
             elif getrefcount(_get(self, key)) <= UNSHARED:
-                dict.__setitem__(self, key, renewed(_get(self, key), value, context))
+                _set(self, key, renewed(_get(self, key), value, self._context))
             else:
-                dict.__setitem__(self, key, working_copy(value, context) if self._is_copied else value)
+                _set(self, key, working_copy(value, self._context) if self._is_copied else value)
         self._touched = None
 
     def _adopt(self, plain: Any) -> None:

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import partial
-from itertools import chain, islice
-from operator import index
+from itertools import chain, compress, islice, repeat
+from operator import index, is_not, ne
 from sys import getrefcount
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, SupportsIndex
+from typing import TYPE_CHECKING, Any, Final, Self, SupportsIndex
 
 from replog.objects.copying import IMMUTABLE
 from replog.objects.encoding.converters import Mismatch
-from replog.objects.transactions.annotations import Annotation
+from replog.objects.transactions.annotations import UNCHECKED, Annotation
 from replog.objects.transactions.commit import Commit
 from replog.objects.transactions.tracking import (
     ABSENT,
@@ -32,6 +31,7 @@ _SLOTS: Final = (
     *("_context", "_edits", "_epoch", "_is_copied", "_is_flat"),
     *("_is_scanned", "_stored", "_touched", "_twins"),
 )
+_NEW: Final = (ABSENT,)
 Places = slice | Sequence[int]
 """A range of items that is replaced by any number of others, or the positions of single items."""
 
@@ -41,11 +41,8 @@ else:
     _Base = object  # the plain classes have layouts of their own
 
 
-class _Edit(NamedTuple):
-    places: Places
-    twins: Sequence[Any]
-    former_items: Sequence[Any]
-    former_twins: Sequence[Any]
+_Edit = tuple[Places, Sequence[Any], Sequence[Any], Sequence[Any]]
+"""The places, their new twins, and their former items and twins."""
 
 
 class _Raw:
@@ -63,7 +60,7 @@ class _Raw:
 
 def _take(cls: Any, sequence: Any, places: Places) -> list[Any]:
     if not isinstance(places, slice):
-        return list(map(partial(cls.__getitem__, sequence), places))
+        return list(map(cls.__getitem__, repeat(sequence), places))
     if cls is list:
         return list.__getitem__(sequence, places)
     if places.stop - places.start <= 1:
@@ -73,8 +70,7 @@ def _take(cls: Any, sequence: Any, places: Places) -> list[Any]:
 
 def _put(cls: Any, sequence: Any, places: Places, items: Sequence[Any]) -> None:
     if not isinstance(places, slice):
-        for at, item in zip(places, items, strict=True):
-            cls.__setitem__(sequence, at, item)
+        deque(map(cls.__setitem__, repeat(sequence), places, items), 0)
     elif cls is list:
         list.__setitem__(sequence, places, items)
     else:
@@ -199,31 +195,35 @@ class TrackedSequence(Tracked, _Base):
     def _edit(self, places: Places, items: Sequence[Any], twins: Sequence[Any]) -> None:
         """Put `items`, which are the working copies of `twins`, in `places`."""
         cls = self._replog_plain
-        if self._twins is self._stored:
-            self._twins = cls(self._stored)
-        edit = _Edit(places, twins, _take(cls, self, places), _take(cls, self._twins, places))
-        if self._edits is None:
-            self._edits = [edit]
-        else:
-            self._edits.append(edit)
-        if self._context.savepoint is not None:
-            self._context.savepoint.on_rollback(self._undo_edit)
+        self._record((places, twins, _take(cls, self, places), _take(cls, self._twins, places)))
         self._apply(places, items, twins)
 
+    def _record(self, edit: _Edit) -> None:
+        if self._edits is not None:
+            self._edits.append(edit)
+        else:
+            self._edits = [edit]
+            if self._twins is self._stored:
+                self._twins = self._replog_plain(self._stored)
+        if self._touched is None:
+            self._touched = set()
+        if self._context.savepoint is not None:
+            self._context.savepoint.on_rollback(self._undo_edit)
+
     def _apply(self, places: Places, items: Sequence[Any], twins: Sequence[Any]) -> None:
-        cls, touched = self._replog_plain, self._touched
-        if touched is None:
-            touched = self._touched = set()
+        cls, touched = self._replog_plain, self._touched or set()
         if not isinstance(places, slice):
-            touched.update(places)
+            positions: Iterable[int] = places
         else:
             start, stop = places.start, places.stop
             if touched and start < len(self):  # the positions after the range move
                 if len(touched) > SINGLE_ITEMS:
                     touched, self._is_scanned = set(), True
                 shift = len(items) - (stop - start)
-                touched = self._touched = {at + shift * (at >= stop) for at in touched if not start <= at < stop}
-            touched.update(range(start, start + len(items)))
+                touched = {at + shift * (at >= stop) for at in touched if not start <= at < stop}
+            positions = range(start, start + len(items))
+        touched.update(compress(positions, map(is_not, items, twins)))  # a stored item needs no check
+        self._touched = touched
         _put(cls, self, places, items)
         _put(cls, self._twins, places, twins)
 
@@ -240,8 +240,7 @@ class TrackedSequence(Tracked, _Base):
 
     def move(self, targets: Sequence[int], sources: Sequence[int]) -> None:
         """Put the item at each of `sources` in the matching position of `targets`."""
-        if pairs := [pair for pair in zip(targets, sources, strict=True) if pair[0] != pair[1]]:
-            targets, sources = zip(*pairs, strict=True)
+        if any(map(ne, targets, sources)):
             cls = self._replog_plain
             self._edit(targets, _take(cls, self, sources), _take(cls, self._twins, sources))
 
@@ -274,7 +273,11 @@ class TrackedSequence(Tracked, _Base):
                 self._splice(at, at + 1)
 
     def append(self, item: Any, /) -> None:
-        self._edit(slice(len(self), len(self)), [item], [ABSENT])
+        length = len(self)
+        self._record((slice(length, length), _NEW, (), ()))
+        self._touched.add(length)  # type: ignore[union-attr]  # `_record` has created it
+        self._replog_plain.append(self, item)
+        self._twins.append(ABSENT)
 
     def extend(self, items: Iterable[Any], /) -> None:
         items = list(items)
@@ -298,8 +301,8 @@ class TrackedSequence(Tracked, _Base):
     def pop(self, at: SupportsIndex = -1, /) -> Any:
         if not self:
             raise IndexError("pop from an empty deque" if isinstance(self, deque) else "pop from empty list")
-        item = self[at]
-        del self[at]
+        item, start = self[at], index(at) % len(self)
+        self._edit(slice(start, start + 1), (), ())
         return item
 
     def remove(self, item: Any, /) -> None:
@@ -337,14 +340,16 @@ class TrackedSequence(Tracked, _Base):
             self._is_clean()
         stored, twins, item, changed = self._stored, self._twins, self._replog_plain.__getitem__, {}
         is_reordered = False
-        for edit in self._edits or ():
-            is_reordered = is_reordered or isinstance(edit.places, slice) or len(edit.twins) > 1
-        if is_reordered:  # the positions of the edits may differ between commands with the same effect
-            annotation.check_resized(self)
+        for places, new_twins, _, _ in self._edits or ():
+            is_reordered = is_reordered or type(places) is slice or len(new_twins) > 1
+        if is_reordered:  # the places of the edits may differ between commands with the same effect
+            if not annotation.is_resizable:
+                annotation.check_resized(self)
             commit.checksum += len(self) + 1
+        items = annotation.items or UNCHECKED
         for at in self._touched or ():
             try:
-                if (value := commit.settle(at, item(self, at), twins[at], annotation.part(at), depth)) is not twins[at]:
+                if (value := commit.settle(at, item(self, at), twins[at], items, depth)) is not twins[at]:
                     changed[at] = value
             except Mismatch as error:
                 raise error.within(f"[{at}]") from error.__cause__
@@ -356,16 +361,16 @@ class TrackedSequence(Tracked, _Base):
 
     def _write(self, target: Any, changed: dict[int, Any]) -> None:
         cls = self._replog_plain
-        for edit in self._edits or ():
-            _put(cls, target, edit.places, edit.twins)
+        if self._is_flat and not are_immutable(changed.values()):
+            self._is_flat = self._is_copied = False
+        for places, twins, _, _ in self._edits or ():
+            _put(cls, target, places, twins)
         if self._twins is self._stored:
             self._twins = target
         for at, value in changed.items():
             if not self._is_copied and self._twins[at] is ABSENT:  # a value that is only stored needs no working copy
                 cls.__setitem__(self, at, value)
             target[at] = self._twins[at] = value
-            if type(value) not in IMMUTABLE:
-                self._is_flat = self._is_flat and are_immutable([value])
         self._stored, self._epoch, self._edits = target, self._context.epoch, None
 
     def _renew(self) -> None:
@@ -376,7 +381,7 @@ class TrackedSequence(Tracked, _Base):
         cls, context = self._replog_plain, self._context
         for at in self._touched or ():
             value = self._twins[at]
-            if type(value) in IMMUTABLE or (cls.__getitem__(self, at) is value and not self._is_copied):
+            if self._is_flat or type(value) in IMMUTABLE:
                 cls.__setitem__(self, at, value)
             elif getrefcount(cls.__getitem__(self, at)) <= UNSHARED:
                 cls.__setitem__(self, at, renewed(cls.__getitem__(self, at), value, context))
@@ -409,7 +414,10 @@ class _Deque(TrackedSequence, deque[Any], plain=deque):  # type: ignore[misc]  #
                 deque.__setitem__(self, at, item)
 
     def append(self, item: Any, /) -> None:
-        self.extend([item])
+        if len(self) == self.maxlen:
+            self.extend([item])
+        else:
+            super().append(item)
 
     def extend(self, items: Iterable[Any], /) -> None:
         kept = list(deque(items, self.maxlen))

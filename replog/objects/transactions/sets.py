@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Final, Self
 
 from replog.objects.copying import IMMUTABLE
-from replog.objects.transactions.annotations import Annotation
+from replog.objects.transactions.annotations import UNCHECKED, Annotation
 from replog.objects.transactions.commit import Commit
 from replog.objects.transactions.tracking import Context, Tracked
 from replog.objects.transactions.values import are_immutable, is_same, plain_copy, sorting_key
@@ -184,7 +184,7 @@ class _Set(Tracked, OrderedSet, plain=set):
         for member in self._removed:
             commit.note(member, None)
         for member in self._added:
-            commit.note(None, annotation.part(None).encode(member))
+            commit.note(None, (annotation.items or UNCHECKED).encode(member))
         target = stored if self._epoch == commit.context.epoch else stored.copy()
         commit.writes.append((self._write, (target,)))
         return target

@@ -89,6 +89,8 @@ def are_immutable(values: Collection[Any], *, as_keys: bool = False) -> bool:
 
     A `frozenset` counts only in a key, since elsewhere a call must get one that has an order.
     """
+    if IMMUTABLE.issuperset(map(type, values)):
+        return True
     classes = set(map(type, values))
     for cls in classes - IMMUTABLE:
         if (kind := KINDS[cls]) is ATOM:

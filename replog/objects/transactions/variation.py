@@ -65,7 +65,7 @@ def run_and_compare(
             raise
         except Exception as error:  # noqa: BLE001 - it is raised below
             return error, None, None
-        return result, (commit, effect), effect.checksum
+        return result, (commit, effect), commit.checksum
 
     outcome, prepared, checksum = attempt(finish)
     for setting in _SETTINGS:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from traceback import clear_frames
 from types import FrameType
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, TypeVar
 
 from replog.objects.calls import HOW_TO_FIT, RESULT_ERRORS, UnfitResult
 from replog.objects.copying import IMMUTABLE
@@ -28,15 +28,8 @@ _R = TypeVar("_R")
 _EXHAUSTION: Final = (RecursionError, MemoryError)
 
 
-class Effect(NamedTuple):
-    """What a command has changed."""
-
-    checksum: int
-    """See `Commit.checksum`."""
-    objects: Sequence[Hosted]
-
-
-NO_EFFECT: Final = Effect(0, ())
+Effect = tuple[int, Sequence[Hosted]]
+"""The `Commit.checksum` of a command, and the objects that it has changed."""
 
 
 class ReadHasChanged(Exception):
@@ -111,7 +104,7 @@ class Workspace(Context):
             if problem is None:
                 raise
             raise TypeError(problem) from None
-        return commit, Effect(commit.checksum, changed) if changed else NO_EFFECT
+        return commit, (commit.checksum, changed)
 
     def commit(self) -> Effect:
         """Store the changes of a command. Raises as `prepare` does."""
@@ -245,13 +238,14 @@ def _is_clean(root: TrackedMapping) -> bool:
 
 def _finished(finish: Callable[[Any], _R], result: Any) -> _R:
     """A codec takes only plain containers, but most results have none of the working copy."""
-    if isinstance(result, Tracked):
-        if result._stored is not None and result._is_clean():
-            with suppress(*RESULT_ERRORS):
-                return finish(result._stored)
-    elif type(result) not in IMMUTABLE and not isinstance(KINDS[type(result)], Layout):
-        with suppress(*RESULT_ERRORS):
+    if type(result) in IMMUTABLE or not (isinstance(result, Tracked) or isinstance(KINDS[type(result)], Layout)):
+        try:
             return finish(result)
+        except RESULT_ERRORS:
+            pass  # the copy decides
+    elif isinstance(result, Tracked) and result._stored is not None and result._is_clean():
+        with suppress(*RESULT_ERRORS):
+            return finish(result._stored)
     try:
         return finish(result := plain_copy(result))
     except RESULT_ERRORS as error:

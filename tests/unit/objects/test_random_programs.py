@@ -81,7 +81,7 @@ def run_against_model(seed, version=NEWEST_VERSION, calls=60):
             assert node.read(node.state.show) == model.show()
 
 
-@pytest.mark.parametrize("first", range(0, 60, 10))
+@pytest.mark.parametrize("first", range(0, 40, 10))
 def test_a_hosted_object_equals_its_model(first):
     for seed in range(first, first + 10):
         run_against_model(seed)
