@@ -21,7 +21,7 @@ import re
 from collections import ChainMap
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, wraps
 from hashlib import blake2b
 from typing import Any, Final, Union
 
@@ -128,7 +128,6 @@ class ObjectMethod:
         self._given = self.arguments
         if self.defaults and not keywords:
             self._given = msgspec.defstruct(function.__name__, list(map(_field, parameters)))
-        self.function = function
         self.run = _by_name(function, keywords) if keywords else function
         """Takes the object, then the values of `parameters` positionally."""
         self.result_hint = result = hints.get("return", Any)
@@ -439,6 +438,7 @@ def _by_name(function: Callable[..., Any], keywords: list[str]) -> Callable[...,
     """Adapt `function` so that its keyword-only parameters can be passed positionally."""
     count = len(keywords)
 
+    @wraps(function)
     def run(instance: Replicated, *values: Any) -> Any:
         return function(instance, *values[:-count], **dict(zip(keywords, values[-count:], strict=True)))
 

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import dis
-import gc
 import inspect
 import sys
-from collections import defaultdict, deque
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections import deque
+from collections.abc import Callable, Collection, Iterator
 from datetime import datetime
-from functools import lru_cache, partial
+from functools import lru_cache
 from itertools import pairwise
-from random import Random, SystemRandom, choice
+from random import Random
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
@@ -20,22 +19,18 @@ from replog.text.source import nested_code
 
 _STORES: Final = frozenset({"STORE_ATTR", "STORE_SUBSCR", "STORE_SLICE", "DELETE_ATTR", "DELETE_SUBSCR"})
 _ATTRIBUTE_LOADS: Final = frozenset({"LOAD_ATTR", "LOAD_METHOD", "IMPORT_FROM"})
-_WRITERS: Final = frozenset(
+WRITERS: Final = frozenset(
     {"append", "appendleft", "extend", "insert", "add", "update", "setdefault", "sort", "reverse", "rotate", "clear"}
     | {"pop", "popleft", "popitem", "remove", "discard", "move_to_end", "heappush", "heappop", "setattr", "__setattr__"}
     | {"extendleft", "subtract", "difference_update", "intersection_update", "symmetric_difference_update", "shuffle"}
     | {"heapify", "heapreplace", "heappushpop", "insort", "insort_left", "insort_right", "delattr", "__setitem__"}
 )
-_BEFORE_CALLS: Final = ("PRECALL", "PUSH_NULL")
 _FUNCTION_HOLDERS: Final = (FunctionType, property, staticmethod, classmethod)
 _LIBRARIES: Final = ("replog", "pydantic", "msgspec", "attr")
 _SOURCES: Final = frozenset(
     {"time", "time_ns", "monotonic", "perf_counter", "now", "utcnow", "today", "uuid1", "uuid4", "uuid7", "urandom"}
 )
-_CALENDAR: Final = ("gmtime", "localtime", "ctime", "strftime", "monotonic_ns", "perf_counter_ns", "process_time")
 _SOURCE_MODULES: Final = ("time", "datetime", "uuid", "os", "posix", "nt")
-_STAND_INS: Final = ("replog.system.shifted_clocks", "replog.system.forced_randomness")
-"""Another thread, or a test cluster, may have put their functions in place of the sources."""
 _RANDOM_MODULES: Final = ("random", "secrets")
 
 
@@ -52,7 +47,7 @@ def may_vary(function: object, cls: type, *, tells_attributes: bool) -> bool:
     That is no error, since the value may only be logged. It selects the costly checks. Without
     `tells_attributes`, as before cluster version 14, `time.sleep` is taken to name `time.time` too.
     """
-    members = _own_members(cls)
+    members = own_members(cls)
     pending: list[Any] = [function]
     seen: dict[int, object] = {}
     while pending:
@@ -62,100 +57,28 @@ def may_vary(function: object, cls: type, *, tells_attributes: bool) -> bool:
         if is_source(each):
             return True
         if isinstance(each, type) and is_application(each.__module__):
-            pending += _own_members(each).values()
+            pending += own_members(each).values()
             pending += [it.factory for it in records.defaults_of(each).values()] if records.is_record(each) else []
-        for inner in _functions(each):
+        for inner in functions_behind(each):
             if is_application(inner.__globals__.get("__name__", "")):
-                pending += _named_values(inner, members, tells_attributes=tells_attributes)
+                pending += named_values(inner, members, tells_attributes=tells_attributes)
     return False
 
 
-Alias = tuple[dict[str, Any], str, str, str]
-"""A global variable that holds a function of `time` or `random`: its namespace and its name, and
-the names of that module and that function.
-"""
-
-
-def find_sources(function: object, classes: Iterable[type]) -> list[Alias] | None:
-    """Return None if `function` cannot reach a clock or chance, and otherwise its aliases of them.
-
-    It finds more than `may_vary`, whose answers are frozen: a name may stand for a member of any of
-    the `classes`, and imports, closures and the defaults of parameters count.
-    """
-    members = defaultdict[str, list[Any]](list)
-    for name, member in (item for cls in classes for item in _own_members(cls).items()):
-        members[name].append(member)
-    pending, seen, aliases, is_found = [function], dict[int, object](), list[Alias](), False
-    while pending:
-        if id(each := pending.pop()) in seen:
-            continue
-        seen[id(each)] = each
-        kind = type(each)
-        is_found = is_found or _is_any_source(each)
-        if issubclass(kind, type) and is_application(each.__module__):  # type: ignore[attr-defined]
-            pending += _own_members(each).values()  # type: ignore[arg-type]
-            pending += [it.factory for it in records.defaults_of(each).values()] if records.is_record(each) else []  # type: ignore[arg-type]
-        elif kind is partial or kind is MethodType:
-            pending.append(each.func if kind is partial else each.__func__)  # type: ignore[attr-defined]
-        for inner in _functions(each):
-            if is_application(inner.__globals__.get("__name__", "")):
-                names = {name for code in nested_code(inner.__code__) for name in code.co_names}
-                pending += _values_of(inner)
-                pending += (member for name in names & members.keys() for member in members[name])
-                aliases += _aliases_in(inner.__globals__, names)
-    return aliases if is_found else None
-
-
-def _is_any_source(value: Any) -> bool:
-    if getattr(value if type(value) in (staticmethod, FunctionType) else None, "__module__", "") in _STAND_INS:
-        return True
-    is_clock = type(value) is BuiltinFunctionType and value.__module__ == "time" and value.__name__ in _CALENDAR
-    return is_clock or value is SystemRandom or is_source(value)
-
-
-def _values_of(function: FunctionType) -> Iterator[Any]:
-    """What `function` may reach, apart from the members of classes."""
-    yield from _named_values(function, {}, tells_attributes=True)
-    yield from (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values())
-    enclosed = [it for cell in function.__closure__ or () for it in gc.get_referents(cell)]
-    yield from enclosed
-    imports, creates_generator = _imports_and_generators(function.__code__)
-    imported = list(map(sys.modules.get, imports))
-    yield from [SystemRandom] * creates_generator
-    for module in (each for each in (*enclosed, *imported) if type(each) is ModuleType):
-        yield from (vars(module)[name] for name in _attribute_names(function.__code__) if name in vars(module))
-
-
-@lru_cache(maxsize=4096)
-def _imports_and_generators(code: CodeType) -> tuple[list[str], bool]:
-    """The modules that `code` imports, and whether it calls `Random` without a seed."""
-    steps = [it for each in nested_code(code) for it in dis.get_instructions(each) if it.opname not in _BEFORE_CALLS]
-    is_unseeded = any(one.argval == "Random" and (it.opname, it.arg) == ("CALL", 0) for one, it in pairwise(steps))
-    return [each.argval for each in steps if each.opname == "IMPORT_NAME"], is_unseeded
-
-
-def _aliases_in(namespace: dict[str, Any], names: set[str]) -> Iterator[Alias]:
-    for name in names & namespace.keys():
-        if type(value := namespace[name]) is BuiltinFunctionType and _is_any_source(value):
-            module = "random" if isinstance(value.__self__, Random) else value.__module__
-            if module == "time" or value.__self__ is getattr(choice, "__self__", None):
-                yield namespace, name, module, value.__name__
-
-
-def _named_values(function: FunctionType, members: dict[str, Any], *, tells_attributes: bool = False) -> Iterator[Any]:
+def named_values(function: FunctionType, members: dict[str, Any], *, tells_attributes: bool = False) -> Iterator[Any]:
     """What the names in `function` may stand for, also as attributes of the modules among them."""
     names = {name for code in nested_code(function.__code__) for name in code.co_names}
     found = [scope[name] for scope in (function.__globals__, members) for name in names if name in scope]
     yield from found
     for module in (each for each in found if type(each) is ModuleType):
-        attributes = _attribute_names(function.__code__) if tells_attributes else names
+        attributes = attribute_names(function.__code__) if tells_attributes else names
         yield from (vars(module)[name] for name in attributes if name in vars(module))
     if not names.isdisjoint({"datetime", "date"}):
         yield from (getattr(datetime, name) for name in names & {"now", "utcnow", "today"})
 
 
 @lru_cache(maxsize=4096)
-def _attribute_names(code: CodeType) -> set[str]:
+def attribute_names(code: CodeType) -> set[str]:
     instructions = (each for inner in nested_code(code) for each in dis.get_instructions(inner))
     return {each.argval for each in instructions if each.opname in _ATTRIBUTE_LOADS}
 
@@ -189,7 +112,7 @@ def changed_globals(methods: list[object], cls: type, ids: Collection[int]) -> I
 
     Only the variables whose values have one of these `ids` count.
     """
-    for function in _reachable_functions(methods, [_own_members(cls)]):
+    for function in _reachable_functions(methods, [own_members(cls)]):
         codes = list(nested_code(function.__code__))
         for name in sorted({name for code in codes for name in code.co_names}):
             value = function.__globals__.get(name)
@@ -204,7 +127,7 @@ def _changes_global(code: CodeType, name: str, value: object) -> bool:
     steps = (each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG")
     for before, step in pairwise(steps):
         if before.opname == "LOAD_GLOBAL" and before.argval == name:
-            if is_container and step.opname in _ATTRIBUTE_LOADS and step.argval in _WRITERS:
+            if is_container and step.opname in _ATTRIBUTE_LOADS and step.argval in WRITERS:
                 return True
             start = _start_of(before)
         if start is not None and _start_of(step) == start:
@@ -226,7 +149,7 @@ def _reachable_code(member: object, scopes: list[dict[str, Any]]) -> Iterator[Co
 
 
 def _reachable_functions(members: list[object], scopes: list[dict[str, Any]]) -> Iterator[FunctionType]:
-    pending = [function for member in members for function in _functions(member)]
+    pending = [function for member in members for function in functions_behind(member)]
     seen: set[FunctionType] = set()
     while pending:
         function = pending.pop()
@@ -238,19 +161,19 @@ def _reachable_functions(members: list[object], scopes: list[dict[str, Any]]) ->
         seen.add(function)
         yield function
         for code in nested_code(function.__code__):
-            pending += (it for scope in scopes for name in code.co_names for it in _functions(scope.get(name)))
+            pending += (it for scope in scopes for name in code.co_names for it in functions_behind(scope.get(name)))
         # `isinstance` would evaluate a lazy proxy, which may raise before it is configured.
-        values = (each for each in _named_values(function, {}) if issubclass(type(each), _FUNCTION_HOLDERS))
-        named = (it for value in values for it in _functions(value))
+        values = (each for each in named_values(function, {}) if issubclass(type(each), _FUNCTION_HOLDERS))
+        named = (it for value in values for it in functions_behind(value))
         pending += (it for it in named if (it.__module__ or "").partition(".")[0] == module.partition(".")[0])
 
 
-def _own_members(cls: type) -> dict[str, Any]:
+def own_members(cls: type) -> dict[str, Any]:
     bases = [base for base in reversed(cls.__mro__) if is_application(base.__module__)]
     return {name: value for base in bases for name, value in vars(base).items()}
 
 
-def _functions(member: Any) -> Iterator[FunctionType]:
+def functions_behind(member: Any) -> Iterator[FunctionType]:
     """The function behind a method or a property, and those that it decorates."""
     if isinstance(member, property | staticmethod | classmethod):
         member = member.fget if isinstance(member, property) else member.__func__

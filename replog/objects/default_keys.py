@@ -28,7 +28,9 @@ def drop_defaults(lengths: Iterable[tuple[defaultdict[Any, Any], int]]) -> None:
 
 def _defaultdicts_in(values: list[Any]) -> Iterator[defaultdict[Any, Any]]:
     for _ in range(_LEVELS_MAX):
-        by_class = {cls: [it for it in values if type(it) is cls] for cls in set(map(type, values)) - PLAIN}
+        by_class: dict[type, list[Any]] = {
+            cls: [it for it in values if type(it) is cls] for cls in set(map(type, values)) - PLAIN
+        }
         yield from by_class.get(defaultdict, ())
         inside = (each for cls, same in by_class.items() for _, each in parts(cls, same))
         if len(values := list(islice(chain.from_iterable(inside), _SEARCHED_MAX + 1))) > _SEARCHED_MAX:

@@ -75,10 +75,10 @@ class Executor(Protocol):
         """Replace all attributes but those in `kept`. `decode_again` may give a second copy."""
 
     def states(self, hosted: Hosted) -> list[dict[str, Any]]:
-        """Return each copy of the state that a change in place must reach. `install` must follow."""
+        """Return each copy of the state, for a change in place. `install` must follow."""
 
     def capture(self, hosted: Hosted) -> dict[str, Any] | None:
-        """Return attributes that later commands leave as they are; None if that needs an encoding."""
+        """Return attributes that later commands leave as they are; None if it has none."""
 
 
 class Host(Protocol):
@@ -117,7 +117,7 @@ class Hosted:
         self.advances = cls.advance is not Replicated.advance
         self.is_built_in = cls.__module__.startswith("replog.objects.recipes.")
         self.is_internal = name.startswith("replog")
-        """It is one of the objects that every node has, which no code of the application reaches."""
+        """Every node has this object, and no code of the application reaches it."""
         self._has_reported_failure = False
         instance._replog = Binding(name, self.methods, machine)
 
@@ -143,10 +143,8 @@ class Hosted:
         try:
             time = self._host.executor.wakes_at(self)
             if time is not None and type(time) is not int:
-                raise TypeError(  # noqa: TRY301 - it is reported like any other
-                    f"<{type(self.instance).__name__}> found {type(time).__name__} {time!r:.40} in wakes_at, allowed: an"
-                    " int or None"
-                )
+                found = f"{self.name} found {type(time).__name__} {time!r:.40} in wakes_at"
+                raise TypeError(f"{found}, allowed: an int or None")  # noqa: TRY301 - it is reported like any other
         except BaseException as error:
             reraise_if_interrupt(error)
             if self._has_reported_failure:

@@ -116,7 +116,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         """The application's objects, without the built-in ones."""
         self.hosted: dict[str, Hosted] = {}
         """The objects that hold the state. Before a migration, one may be of a previous class."""
-        host.old_rules.set_shadowed(self._all_hosted())
+        host.old_rules.set_shadowed(self.__all_hosted())
         self._host_active()
         check_global_aliases([each.newest.hosted for each in self.code.lineages.values()])
         self.__newest_methods = self.__methods
@@ -153,7 +153,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         self._replog_route()
         self.__methods = MethodTable(hosted.values(), lambda: self.cluster_version)
 
-    def _all_hosted(self) -> list[Hosted]:
+    def __all_hosted(self) -> list[Hosted]:
         return [each.hosted for lineage in self.code.lineages.values() for each in lineage.generations]
 
     def _replog_route(self) -> None:
@@ -179,7 +179,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         self.__position.begin_batch(first_index, time, payloads, results)
         outer, current.source = current.source, self.__position.draws
         try:
-            with self._applying():
+            with self.__applying():
                 self.__commands.apply(payloads, results)
         except IncompatibleSchema:
             self._replog_results_before_refusal = results
@@ -190,7 +190,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         return results
 
     @contextmanager
-    def _applying(self) -> Iterator[None]:
+    def __applying(self) -> Iterator[None]:
         executor, self.thread = self.__host.executor, get_ident()
         executor.begin()
         try:
@@ -241,14 +241,14 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
             for each in self.hosted.values():
                 each.normalize_numbers()
         self.cluster_version, self._replog_rules = version, rules
-        if self.__host.select_executor(self._all_hosted()):
+        if self.__host.select_executor(self.__all_hosted()):
             self._replog_route()
         if rules.separates_shared_values and not (before.separates_shared_values or rules.runs_transactions):
             self.__host.old_rules.begin_separating_values()
         # No release that lacked `routes_calls` had references.
         has_references = any(each._replog_references for each in self.own_objects)
         self.__host.router.is_enabled = has_references or rules.routes_calls
-        for each in self._all_hosted():
+        for each in self.__all_hosted():
             each.state.set_cluster_version(version)
         self._admit()
 
@@ -344,7 +344,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
             self._admit()
         finally:
             self.thread = 0
-        with self._applying():
+        with self.__applying():
             for each, _, _, install in prepared:
                 if install is not None and time and each.active.hosted.advances:
                     with suppress(Exception):  # it is rolled back, and the next `advance` reports it
@@ -404,7 +404,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
 
         The exception is re-raised at the end.
         """
-        with self._applying():
+        with self.__applying():
             failure = self.__timers.advance(time)
         self.__effects.timer_index = 0
         self.changed()
@@ -431,7 +431,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
             if self._replog_rules.voids_holds_after_recovery:
                 instance._replog_void_holds()
 
-        with self._applying():
+        with self.__applying():
             for each in self.hosted.values():
                 if isinstance(each.instance, Locks | Queue):
                     self.__host.executor.change(each, recover)
@@ -448,14 +448,14 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         hosted, method = self.__methods.by_call[type(call)]
         try:
             return hosted.query(method, _as_tuple(call), method.result_encoder(type(call), self.cluster_version))
-        except Exception as error:
-            raised = error
+        except Exception as error:  # noqa: BLE001 - it is raised again, in the form that the caller reads
+            raised, is_exact = error, type(call) is method.exact_arguments
             if isinstance(error, UnfitResult):
-                if type(call) is not method.arguments and self._replog_rules.stores_mistyped:
-                    if data := method.encode_mistyped_result(error.value):
-                        return data
+                may_be_mistyped = is_exact and self._replog_rules.stores_mistyped
+                if may_be_mistyped and (data := method.encode_mistyped_result(error.value)):
+                    return data
                 raised = error.as_error(method)
-            if type(call) is method.arguments or isinstance(error, ReplogError):
+            if not is_exact or isinstance(error, ReplogError):
                 raise raised from raised.__cause__
             raise QueryFailed(
                 type(raised).__name__, with_details(raised, method.scope, self.cluster_version)

@@ -35,9 +35,6 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, Protocol, Self,
 from replog.errors import WrongClass
 from replog.objects.rules import Rules
 
-if TYPE_CHECKING:
-    from replog.objects.transactions.workspace import Workspace
-
 _F = TypeVar("_F", bound=Callable[..., Any])
 MARK: Final = "__replog__"
 """The attribute of a method that holds its `Exported`."""
@@ -54,8 +51,8 @@ class _Step(local):
     """Whether this thread applies a step of the application's class, from cluster version 15 on."""
     refuses_unhosted = False
     """Whether the running step may not call a command of an object that the node does not host."""
-    workspace: Workspace | None = None
-    """That of the call which this thread is running, from cluster version 17 on."""
+    workspace: Any = None
+    """The `Workspace` of the call that this thread is running, from cluster version 17 on."""
 
 
 step: Final = _Step()

@@ -118,10 +118,7 @@ def _call_interruptible(function: Callable[..., _T], args: tuple[Any, ...], kwar
 def _is_safe_point(frames: list[FrameType], innermost_of_application: FrameType) -> bool:
     """Whether an exception in the first of `frames` harms nothing but the query."""
     libraries = frames[: frames.index(innermost_of_application)]
-    if "replog" in map(package_of, libraries) or (libraries and libraries[0].f_code.co_name in _LOCKING):
-        return False
-    # The undo of a query's changes replays commands, which are the application's code too.
-    return not any(str(frame.f_globals.get("__name__")).startswith("replog.objects.rollback.") for frame in frames)
+    return not ("replog" in map(package_of, libraries) or (libraries and libraries[0].f_code.co_name in _LOCKING))
 
 
 def run_query(seconds: float | None, query: Callable[..., _T], *arguments: Any) -> _T:

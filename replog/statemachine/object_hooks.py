@@ -54,7 +54,7 @@ class ObjectHooks(ABC):
 
     @abstractmethod
     def _replog_window_effects(self) -> Mapping[str, int]:
-        """By command, a checksum of its changes in that window. Only equal code can compare them."""
+        """By command, a checksum of its changes in that window. It depends on the code."""
 
     @abstractmethod
     def _replog_before_advance(self, index: Index) -> None:

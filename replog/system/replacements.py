@@ -1,4 +1,4 @@
-"""`Replacements`: attributes of modules and classes that are replaced while some thread needs that."""
+"""`Replacements`: attributes of modules and classes that are replaced while a thread needs it."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Replacements:
 
 
 def _swap(owner: Any, name: str, value: object) -> object:
-    """Set an attribute, and return its former value. `setattr` refuses a class that is written in C."""
+    """Set an attribute, and return its former value. `setattr` refuses a built-in class."""
     is_class = isinstance(owner, type)
     names = gc.get_referents(vars(owner))[0] if is_class else owner if type(owner) is dict else vars(owner)
     former = names.get(name, _ABSENT)

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import date, datetime, timedelta
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from replog.system.replacements import Replacements
 
@@ -20,6 +20,15 @@ DISTANT_SECONDS: Final = ((400 * 24 + 13) * 60 + 37) * 60 + 11
 """A shift that changes every part of a date and a time."""
 _shifts: Final[list[tuple[int, Callable[[], int]]]] = []
 _aliases: Final[dict[tuple[int, str], Replacements]] = {}
+
+
+class Alias(NamedTuple):
+    """A global variable that holds a function of a module, as after `from time import time`."""
+
+    namespace: dict[str, Any]
+    name: str
+    module: str
+    function: str
 
 
 @contextmanager
@@ -34,11 +43,8 @@ def shifted_clocks(seconds: Callable[[], int]) -> Iterator[None]:
 
 
 @contextmanager
-def following_modules(aliases: Iterable[tuple[dict[str, Any], str, str, str]]) -> Iterator[None]:
-    """Let variables that `from time import time` has set call what the module has now.
-
-    Each alias has a namespace, the variable's name, and the names of the module and the function.
-    """
+def following_modules(aliases: Iterable[Alias]) -> Iterator[None]:
+    """Let each of `aliases` call whatever its module has now."""
     with ExitStack() as stack:
         for namespace, name, module, function in aliases:
 

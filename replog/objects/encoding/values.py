@@ -95,7 +95,7 @@ class ValueCodec:
             self.options.stores_defaults = False
 
     def sorting_sets(self) -> ValueCodec:
-        """Return a codec under which equal sets have equal encodings. It compiles the type again."""
+        """Return a codec that encodes equal sets alike. It compiles the type again."""
         codec = ValueCodec(self._where, self.hint, self.options.role)
         codec.options.sorts_sets, codec.options.takes_extensions = True, self.options.takes_extensions
         return codec

@@ -36,7 +36,7 @@ class Annotation:
 
     def __init__(self) -> None:
         self.divided: Mapping[type, Annotation | None] = _Cache(self._divided)
-        """By the class of a value: the annotation that checks each of its parts alone, if one can."""
+        """By the class of a value: the annotation that checks each of its parts alone, if any."""
         self.parts: Mapping[Any, Annotation] = _Cache(self._part)
         """By the name or position of a field."""
 
@@ -51,7 +51,7 @@ class Annotation:
         return UNCHECKED
 
     def encode(self, value: Any) -> bytes:  # noqa: ARG002 - it accepts everything
-        """Return an encoding that is the same on all nodes. Raises `Mismatch` unless `value` fits."""
+        """Return an encoding that is the same on all nodes. Raises `Mismatch`."""
         return b""
 
     def check_resized(self, container: Any) -> None:
@@ -99,7 +99,7 @@ class _Declared(Annotation):
 
     def _divided(self, cls: type) -> Annotation | None:
         member = self._converter.member_for(cls)
-        return self if member is self._converter else member and self._of(member)
+        return self if member is self._converter else None if member is None else self._of(member)
 
     def _part(self, name: Any) -> Annotation:
         return self._of(self._converter.part(name))

@@ -29,8 +29,8 @@ class Commit:
     def __init__(self, context: Context) -> None:
         self.context = context
         self.checksum = 0
-        """Zero if nothing has changed. It is a sum, and depends only on the changed values and their
-        places. So it is the same for a command that makes the same changes in another order.
+        """Zero if nothing has changed. It is a sum over the changed values and their places, so it
+        is the same for a command that makes the same changes in another order.
         """
         self.writes: list[tuple[Callable[..., object], tuple[Any, ...]]] = []
 

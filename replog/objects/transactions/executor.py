@@ -3,27 +3,32 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import partial
 from inspect import unwrap
 from threading import RLock
-from typing import Any, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
 
 from replog.errors import WrongClass
 from replog.objects.calls import RESULT_ERRORS, UnfitResult
-from replog.objects.code_search import Alias, find_sources
 from replog.objects.encoding.converters import Mismatch
 from replog.objects.hosted import Hosted, Runner
 from replog.objects.replicated import Replicated, exported, set_state, step, with_state
 from replog.objects.transactions.handles import forwarding_class, handle_class, set_class
 from replog.objects.transactions.heaps import wrap_heapq
+from replog.objects.transactions.reach import Reach, reach_of
+from replog.objects.transactions.validation import wrap_validation
 from replog.objects.transactions.values import plain_copy
 from replog.objects.transactions.variation import run_and_compare
 from replog.objects.transactions.workspace import Effect, ReadHasChanged, Workspace
+from replog.text.loggers import named_logger
 from replog.types import Time
 
 _R = TypeVar("_R")
-_as_tuple = msgspec.structs.astuple
+_as_tuple: Final = msgspec.structs.astuple
+
+logger = named_logger("replog")
 
 
 class EffectLog(Protocol):
@@ -40,12 +45,11 @@ class Transactions:
 
     def __init__(self, effects: EffectLog) -> None:
         self._effects = effects
-        self._searched: dict[Callable[..., Any], list[Alias] | None] = {}
-        """What `find_sources` has returned for each command."""
+        self._reaches: dict[Callable[..., Any], Reach] = {}
         self._own_classes: set[type] = set()
         self._workspace = Workspace(self, lambda hosted: vars(hosted.instance))
         self._lock = RLock()
-        """Held while the workspace or a stored state is in use, since any thread may use a handle."""
+        """Guards the workspace and the stored states, since any thread may use a handle."""
         self._outer: list[tuple[Any, bool, bool]] = []
         self._classes: dict[Hosted, type] = {}
         self._converted: list[Replicated] = []
@@ -57,6 +61,7 @@ class Transactions:
         for hosted in objects:
             if not hosted.is_internal:
                 wrap_heapq(unwrap(each).__globals__ for each in hosted.methods)
+                wrap_validation(hosted.classes)
                 self._own_classes |= hosted.classes
                 state = {name: _separated(value) for name, value in vars(hosted.instance).items()}
                 hosted.hold_in(with_state(hosted.handle, state))
@@ -129,9 +134,7 @@ class Transactions:
         hosted, method, encode_result = runner
         if hosted.is_internal:
             return encode_result(self._run_directly(method.run, hosted.instance, *_as_tuple(call)))
-        result, effect = self._run(
-            method.name, method.function, method.run, (hosted.handle, *_as_tuple(call)), encode_result
-        )
+        result, effect = self._run(method.name, method.run, (hosted.handle, *_as_tuple(call)), encode_result)
         self._effects.note(hosted, method.name, effect)
         return result
 
@@ -140,7 +143,7 @@ class Transactions:
         if hosted.is_internal:
             self._run_directly(function, hosted.instance, time)
         else:
-            _, effect = self._run(name, function, function, (hosted.handle, time), bool)
+            _, effect = self._run(name, function, (hosted.handle, time), bool)
             self._effects.note(hosted, name, effect, is_timer=True)
 
     def change(self, hosted: Hosted, function: Callable[[Any], object]) -> None:
@@ -153,19 +156,49 @@ class Transactions:
     def _run(
         self,
         name: str,
-        code: Callable[..., Any],
         function: Callable[..., Any],
         arguments: Sequence[Any],
         finish: Callable[[Any], _R],
     ) -> tuple[_R, Effect]:
-        """Run `function`, which calls the application's `code`, as one transaction."""
+        """Run `function`, the method `name`, as one transaction."""
+        reach, workspace = self._reaches.get(function) or self._search(name, function), self._workspace
+        if not (reach.may_vary or reach.bypass):
+            return workspace.run(function, arguments, finish), workspace.commit()
+        with workspace.untracked(bool(reach.bypass)):
+            if reach.may_vary:
+                return run_and_compare(workspace, name, reach.aliases, function, arguments, finish)
+            return workspace.run(function, arguments, finish), workspace.commit()
+
+    def _search(self, name: str, function: Callable[..., Any]) -> Reach:
+        reach = self._reaches[function] = reach_of(function, self._own_classes)
+        if reach.bypass:
+            logger.warning(
+                "%s can call %s directly, so each of its calls copies and compares the whole attributes that it uses."
+                " Call the method of the value instead, as in `items.sort()`, or the function as an attribute of heapq",
+                name,
+                reach.bypass,
+            )
+        return reach
+
+    def _read(
+        self,
+        workspace: Workspace,
+        name: str,
+        function: Callable[..., Any],
+        arguments: Sequence[Any],
+        finish: Callable[[Any], _R],
+        kwargs: Any = None,
+    ) -> _R:
+        reach = self._reaches.get(function) or self._search(name, function)
+        function = partial(function, **kwargs) if kwargs else function
+        outer, step.workspace = step.workspace, workspace
         try:
-            aliases = self._searched[code]
-        except KeyError:
-            aliases = self._searched[code] = find_sources(code, self._own_classes)
-        if aliases is not None:
-            return run_and_compare(self._workspace, name, aliases, function, arguments, finish)
-        return self._workspace.run(function, arguments, finish), self._workspace.commit()
+            if not reach.bypass:
+                return workspace.read(function, arguments, finish)
+            with workspace.untracked(True):
+                return workspace.read(function, arguments, finish)
+        finally:
+            step.workspace = outer
 
     def _run_directly(self, function: Callable[..., _R], *arguments: Any) -> _R:
         step.workspace = None
@@ -192,7 +225,7 @@ class Transactions:
                 raise UnfitResult(result) from error
         try:
             with self._lock:
-                return _read(self._workspace, function, (hosted.handle, *arguments), finish)
+                return self._read(self._workspace, name, function, (hosted.handle, *arguments), finish)
         except ReadHasChanged as change:
             raise WrongClass(
                 f"{name} is read-only, and must not change the state, but has changed {change}; do that in a"
@@ -208,13 +241,14 @@ class Transactions:
             state = vars(hosted.instance)
             return plain_copy(state if name is None else state[name])
 
-    def call(self, name: str, function: Callable[[], Any], *, may_block: bool) -> Any:
-        """See `Outside`. A method that `may_block`, as on the node itself, must not hold the lock."""
+    def call(self, name: str, function: Callable[..., Any], args: Any, kwargs: Any, *, may_block: bool) -> Any:
+        """See `Outside`. A method that `may_block` could wait for the node, so it gets no lock."""
         try:
-            if may_block or self._workspace.used:
-                return _read(Workspace(self, self._captured), function, (), _separated)
-            with self._lock:
-                return _read(self._workspace, function, (), _separated)
+            if not may_block:
+                with self._lock:
+                    if not self._workspace.used:  # a call of this thread may have left its node's objects
+                        return self._read(self._workspace, name, function, args, _separated, kwargs)
+            return self._read(Workspace(self, self._captured), name, function, args, _separated, kwargs)
         except ReadHasChanged as change:
             raise RuntimeError(
                 f"{name} would change {change} only on this node, so the change was undone. Mark the method as a"
@@ -225,16 +259,6 @@ class Transactions:
         found = self.capture(hosted)
         assert found is not None
         return found
-
-
-def _read(
-    workspace: Workspace, function: Callable[..., Any], arguments: Sequence[Any], finish: Callable[[Any], _R]
-) -> _R:
-    outer, step.workspace = step.workspace, workspace
-    try:
-        return workspace.read(function, arguments, finish)
-    finally:
-        step.workspace = outer
 
 
 def _separated(value: Any) -> Any:

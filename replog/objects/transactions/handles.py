@@ -29,7 +29,7 @@ class Outside(Protocol):
     def copy_of(self, hosted: Hosted, name: str | None) -> Any:
         """Return a copy of an attribute, or of all. Raises `KeyError`."""
 
-    def call(self, name: str, function: Callable[[], Any], *, may_block: bool) -> Any:
+    def call(self, name: str, function: Callable[..., Any], args: Any, kwargs: Any, *, may_block: bool) -> Any:
         """Run a method that the program has called directly. It raises if it changes the state."""
 
 
@@ -53,9 +53,9 @@ class _Handle:
 
 def _subclass(cls: Any, members: dict[str, Any]) -> type:
     body = {"__slots__": (), "__module__": cls.__module__, "__qualname__": cls.__qualname__, "__hash__": cls.__hash__}
-    return type.__new__(
-        type(cls), cls.__name__, (_Handle, cls), body | {"_replog_plain": cls, "_replog_known": {}} | members
-    )
+    body |= {"_replog_plain": cls, "_replog_known": {}}
+    made: type = type.__new__(type(cls), cls.__name__, (_Handle, cls), body | members)
+    return made
 
 
 def handle_class(hosted: Hosted, outside: Outside) -> type:
@@ -145,7 +145,7 @@ def _direct(function: Callable[..., Any], name: str, outside: Outside, *, may_bl
         workspace = step.workspace
         if workspace is not None and workspace.owner is outside:
             return function(*args, **kwargs)
-        return outside.call(name, lambda: function(*args, **kwargs), may_block=may_block)
+        return outside.call(name, function, args, kwargs, may_block=may_block)
 
     return method
 

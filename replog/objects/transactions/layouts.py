@@ -178,5 +178,5 @@ class RecordLayout(Layout):
         names |= {"cls": self.cls, "in_dict": self._in_dict, "copy_others": self._copy_others}
         names |= {"new": object.__new__, "put": object.__setattr__}
         names |= {"copy_struct": vars(msgspec.Struct.__base__)["__copy__"], "force": msgspec.structs.force_setattr}
-        exec(compile(source, f"<the layout of {self.cls.__qualname__}>", "exec"), names)
+        exec(compile(source, f"<the layout of {self.cls.__qualname__}>", "exec"), names)  # noqa: S102 - see above
         return names["made"]

@@ -214,7 +214,7 @@ class TrackedMapping(Tracked, _Base):
         for key, value in dict(*args, **kwargs).items():
             self[key] = value
 
-    def __ior__(self, other: Any) -> Self:  # type: ignore[misc,override]  # as that of `dict`
+    def __ior__(self, other: Any) -> Self:
         self.update(other)
         return self
 
@@ -223,6 +223,13 @@ class TrackedMapping(Tracked, _Base):
         self._base.clear(self)
 
     # -- the end of a call ------------------------------------------------------------------------
+
+    def _is_intact(self) -> bool:
+        """Code could change a dict without calling its methods; see `reach`."""
+        if self._removed is not None or self._is_scanned:
+            return True
+        added = len(self) - len(self._stored)
+        return not added or 0 < added <= len(self._touched or ())
 
     def _is_clean(self) -> bool:
         stored, touched = self._stored, self._touched
@@ -340,7 +347,7 @@ class _Items(ItemsView[Any, Any]):
     def __reversed__(self) -> Iterator[Any]:
         return chain.from_iterable(self._mapping._loop(reversed, with_keys=True))
 
-    def __contains__(self, item: object) -> bool:
+    def __contains__(self, item: Any) -> bool:
         return item in dict.items(self._mapping)
 
     def __repr__(self) -> str:
@@ -351,11 +358,16 @@ class _Dict(TrackedMapping, dict[Any, Any], plain=dict):
     __slots__ = _SLOTS
 
 
-class _Counter(Counter[Any], _Dict, plain=Counter):  # type: ignore[misc]  # its methods come first, and call the others
+class _Counter(Counter[Any], _Dict, plain=Counter):
+    """The methods of `Counter` come first, and call those of `_Dict`."""
+
     copy = __copy__ = TrackedMapping.copy
 
+    def __ror__(self, other: Any) -> Any:
+        return NotImplemented
 
-class _DefaultDict(TrackedMapping, defaultdict[Any, Any], plain=defaultdict):  # type: ignore[misc]  # see `_Base`
+
+class _DefaultDict(TrackedMapping, defaultdict[Any, Any], plain=defaultdict):
     __slots__ = _SLOTS
 
     def __missing__(self, key: Any) -> Any:
@@ -365,10 +377,10 @@ class _DefaultDict(TrackedMapping, defaultdict[Any, Any], plain=defaultdict):  #
         return super().__missing__(key)
 
     def _is_intact(self) -> bool:
-        return have_same_options(self, self._stored)
+        return have_same_options(self, self._stored) and super()._is_intact()
 
 
-class _OrderedDict(TrackedMapping, OrderedDict[Any, Any], plain=OrderedDict):  # type: ignore[misc]  # see `_Base`
+class _OrderedDict(TrackedMapping, OrderedDict[Any, Any], plain=OrderedDict):
     __slots__ = _SLOTS
     _base = OrderedDict
 

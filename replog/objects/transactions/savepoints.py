@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
 from replog.objects.copying import IMMUTABLE
 from replog.objects.transactions.layouts import Layout, RecordLayout
@@ -54,7 +55,7 @@ class Savepoint:
             return value.values()  # type: ignore[no-any-return]
         if kind is SEQUENCE or kind is SET or type(value) is bytearray:
             self._undos.append(partial(_refill, value, list(value)))
-            return () if type(value) is bytearray else value  # type: ignore[no-any-return]
+            return () if type(value) is bytearray else value
         if kind is OPAQUE:
             self._undos.append(_Opaque(value, plain_copy(value)))
             if hasattr(value, "__dict__"):
@@ -71,7 +72,8 @@ class Savepoint:
         return all(is_same(each.value, each.copy) for each in earliest.values())
 
 
-class _Opaque(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class _Opaque:
     """A value of a registered type. Only its `__dict__` can be restored, which may not be all."""
 
     value: Any

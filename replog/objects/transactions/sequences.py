@@ -25,7 +25,7 @@ from replog.objects.transactions.tracking import (
     working_copies,
     working_copy,
 )
-from replog.objects.transactions.values import are_immutable
+from replog.objects.transactions.values import are_immutable, empty_like
 
 _SLOTS: Final = (
     *("_context", "_edits", "_epoch", "_is_copied", "_is_flat"),
@@ -172,7 +172,9 @@ class TrackedSequence(Tracked, _Base):
 
     def copy(self) -> Any:
         self._scan()
-        return deque(_Raw(self), self.maxlen) if isinstance(self, deque) else list.copy(self)
+        made = empty_like(self)
+        made.extend(_Raw(self))
+        return made
 
     __copy__ = copy
 
@@ -183,7 +185,9 @@ class TrackedSequence(Tracked, _Base):
         return self.copy() + other
 
     def __radd__(self, other: Any) -> Any:
-        return other + self.copy()
+        """The other operand reads the items by itself, so that its `+=` stays in place."""
+        self._scan()
+        return NotImplemented
 
     def __mul__(self, count: SupportsIndex) -> Any:
         return self.copy() * count
@@ -249,7 +253,7 @@ class TrackedSequence(Tracked, _Base):
         return index(key) % len(self)
 
     def __setitem__(self, key: Any, value: Any) -> None:
-        if type(key) is not slice or isinstance(self, deque):
+        if type(key) is not slice or self._replog_plain is deque:
             at = self._position(key)
             self._edit([at], [value], [self._twins[at]])
             return
@@ -264,7 +268,7 @@ class TrackedSequence(Tracked, _Base):
             )
 
     def __delitem__(self, key: Any) -> None:
-        if type(key) is not slice or isinstance(self, deque):
+        if type(key) is not slice or self._replog_plain is deque:
             self._splice(at := self._position(key), at + 1)
         elif (positions := range(*key.indices(len(self)))).step == 1:
             self._splice(positions.start, positions.start + len(positions))
@@ -283,7 +287,7 @@ class TrackedSequence(Tracked, _Base):
         items = list(items)
         self._splice(len(self), len(self), items)
 
-    def __iadd__(self, items: Iterable[Any]) -> Self:  # type: ignore[misc,override]  # as that of `list`
+    def __iadd__(self, items: Iterable[Any]) -> Self:  # type: ignore[misc]  # as that of `list`
         self.extend(items)
         return self
 
@@ -300,7 +304,7 @@ class TrackedSequence(Tracked, _Base):
 
     def pop(self, at: SupportsIndex = -1, /) -> Any:
         if not self:
-            raise IndexError("pop from an empty deque" if isinstance(self, deque) else "pop from empty list")
+            raise IndexError("pop from an empty deque" if self._replog_plain is deque else "pop from empty list")
         item, start = self[at], index(at) % len(self)
         self._edit(slice(start, start + 1), (), ())
         return item
@@ -443,11 +447,11 @@ class _Deque(TrackedSequence, deque[Any], plain=deque):  # type: ignore[misc]  #
     def popleft(self) -> Any:
         return self.pop(0)
 
-    def rotate(self, count: int = 1, /) -> None:
+    def rotate(self, count: SupportsIndex = 1, /) -> None:
         length = len(self)
-        if length > 1 and (count := index(count) % length):
-            is_right = count <= length // 2
-            source = slice(length - count, length) if is_right else slice(0, length - count)
+        if length > 1 and (steps := index(count) % length):
+            is_right = steps <= length // 2
+            source = slice(length - steps, length) if is_right else slice(0, length - steps)
             items, twins = _take(deque, self, source), _take(deque, self._twins, source)
             self._edit(source, (), ())
-            self._edit(slice(0, 0) if is_right else slice(count, count), items, twins)
+            self._edit(slice(0, 0) if is_right else slice(steps, steps), items, twins)

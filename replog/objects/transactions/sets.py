@@ -31,6 +31,27 @@ def in_order(members: Iterable[Any]) -> list[Any]:
     return found
 
 
+class _Probe:
+    """Looks up a value in a set, and notes the member that equals it."""
+
+    def __init__(self, value: Any) -> None:
+        self.value = self.member = value
+
+    def __hash__(self) -> int:
+        return hash(self.value)
+
+    def __eq__(self, member: object) -> bool:
+        if is_equal := bool(member == self.value):
+            self.member = member
+        return is_equal
+
+
+def _member_of(members: set[Any], value: Any) -> Any:
+    """A rollback must bring back the very member, which may be 1.0 although 1 has removed it."""
+    set.__contains__(members, probe := _Probe(value))
+    return probe.member
+
+
 def _deriving(plain: Any, name: str) -> Callable[..., Any]:
     def method(self: Any, *others: Any) -> Any:
         made = getattr(plain, name)(self, *others)
@@ -99,7 +120,7 @@ class OrderedSet(set[Any]):
 
     def discard(self, member: Any, /) -> None:
         if member in self:
-            self._change(set(), {frozenset(member) if isinstance(member, set) else member})
+            self._change(set(), {_member_of(self, frozenset(member) if isinstance(member, set) else member)})
 
     def remove(self, member: Any, /) -> None:
         if member not in self:
@@ -119,14 +140,24 @@ class OrderedSet(set[Any]):
         self._change(set().union(*others).difference(self), set())
 
     def difference_update(self, *others: Iterable[Any]) -> None:
-        self._change(set(), set().union(*others).intersection(self))
+        self._change(set(), {_member_of(self, each) for each in set().union(*others).intersection(self)})
 
     def intersection_update(self, *others: Iterable[Any]) -> None:
         self._change(set(), set.difference(self, set.intersection(self, *others)))
 
     def symmetric_difference_update(self, other: Iterable[Any], /) -> None:
         members = set(other)
-        self._change(members.difference(self), members.intersection(self))
+        self._change(members.difference(self), {_member_of(self, each) for each in members.intersection(self)})
+
+
+class _UntrackedSet(OrderedSet):
+    """It keeps no order, since it may change without a call of its methods."""
+
+    __slots__ = ()
+    _replog_plain = set
+
+    def _ordered(self) -> list[Any]:
+        return in_order(set.__iter__(self))
 
 
 def _in_place(name: str) -> Callable[[Any, Any], Any]:
@@ -145,15 +176,22 @@ class _Set(Tracked, OrderedSet, plain=set):
     __slots__ = ("_added", "_context", "_epoch", "_removed", "_stored")
     _added: set[Any]
     _removed: set[Any]
-    """Stored members. One that is in `_added` too was replaced by an equal one, such as 1 by 1.0."""
+    """Stored members. One that is in `_added` too was replaced, perhaps by an equal one."""
 
     @classmethod
     def _of(cls, stored: Any, context: Context) -> Any:
         if not are_immutable(stored, as_keys=True):
-            return OrderedSet._with(plain_copy(stored))
+            return cls._untracked(stored, context)
         made = cls._with(stored)
         made._context, made._stored, made._epoch, made._added, made._removed = context, stored, 0, _NONE, _NONE
         return made
+
+    @classmethod
+    def _untracked(cls, stored: Any, context: Context) -> Any:  # noqa: ARG003 - it records nothing
+        return _UntrackedSet._with(plain_copy(stored))
+
+    def _is_intact(self) -> bool:
+        return len(self) == len(self._stored) + len(self._added) - len(self._removed)
 
     def _change(self, added: set[Any], removed: set[Any]) -> None:
         if self._context.savepoint is not None:
@@ -172,7 +210,7 @@ class _Set(Tracked, OrderedSet, plain=set):
         super()._change(removed, added)
 
     def _is_clean(self) -> bool:
-        return self._added is _NONE
+        return self._added is _NONE and len(self) == len(self._stored)
 
     def _settle(self, commit: Commit, annotation: Annotation, depth: int) -> Any:
         stored = self._stored
@@ -218,6 +256,8 @@ class _FrozenSet(Tracked, frozenset[Any], plain=frozenset):
         made._stored = stored
         return made
 
+    _untracked = _of
+
     def __iter__(self) -> Iterator[Any]:
         if self._order is None:
             self._order = in_order(frozenset.__iter__(self))
@@ -247,4 +287,4 @@ for _name in _DERIVING:
     setattr(_FrozenSet, _name, _deriving(frozenset, _name))
 for _name, _method in {"or": "", "and": "intersection_", "sub": "difference_", "xor": "symmetric_difference_"}.items():
     setattr(OrderedSet, f"__i{_name}__", _in_place(f"{_method}update"))
-OrderedSet.__name__ = "set"
+OrderedSet.__name__ = _UntrackedSet.__name__ = "set"

@@ -15,21 +15,18 @@ from collections.abc import Callable, Collection, Iterable
 from itertools import compress
 from operator import is_
 from sys import getrefcount
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol
+from typing import Any, ClassVar, Final, Protocol
 
 from replog.objects.copying import IMMUTABLE
 from replog.objects.encoding import records
+from replog.objects.transactions.annotations import Annotation
 from replog.objects.transactions.layouts import IsClean, Layout, RecordLayout
 from replog.objects.transactions.values import ATOM, FROZEN_SET, KINDS, OPAQUE, plain_copy
 
-if TYPE_CHECKING:
-    from replog.objects.transactions.annotations import Annotation
-    from replog.objects.transactions.commit import Commit
-
 SINGLE_ITEMS: Final = 64
-"""A loop gets this many items one by one. Beyond them, it counts as touching the whole container."""
+"""A loop gets this many items one by one. Beyond them, it touches the whole container."""
 UNSHARED: Final = 2
-"""What `getrefcount` gives, in C or for an expression, for a value that only its container holds."""
+"""What `getrefcount` gives for a value that only its container holds, unless via a variable."""
 
 
 class Absent:
@@ -47,7 +44,7 @@ class Journal(Protocol):
         """Record how to restore `values`, which the inner command is about to get."""
 
     def keep_once(self, container: object, image: Callable[[], Callable[[], object]]) -> None:
-        """Record the function that `image` returns, unless `container` has one in this savepoint."""
+        """Record the function that `image` returns, unless `container` already has one."""
 
     def on_rollback(self, undo: Callable[[], object]) -> None: ...
 
@@ -55,12 +52,14 @@ class Journal(Protocol):
 class Context:
     """What the containers of a working copy know of the running call."""
 
-    __slots__ = ("epoch", "is_reading", "savepoint")
+    __slots__ = ("epoch", "is_reading", "is_tracking", "savepoint")
 
     def __init__(self) -> None:
         self.epoch = 1
-        """Raised whenever a snapshot or a digest captures the stored state; see `Tracked._epoch`."""
+        """Raised whenever the stored state is captured; see `Tracked._epoch`."""
         self.is_reading = False
+        self.is_tracking = True
+        """If not, a call gets whole copies with plain containers, apart from the order of sets."""
         self.savepoint: Journal | None = None
 
 
@@ -95,6 +94,14 @@ class Tracked:
         """Return the working copy of `stored`."""
         raise NotImplementedError
 
+    @classmethod
+    def _untracked(cls, stored: Any, context: Context) -> Any:
+        """Return a whole copy of `stored`; see `Context.is_tracking`."""
+        made = stored.copy()
+        for key in list(made) if isinstance(made, dict) else range(len(made)):
+            made[key] = working_copy(made[key], context)
+        return made
+
     def _is_clean(self) -> bool:
         """Forget the touched values that are unchanged, and return whether nothing else is left."""
         raise NotImplementedError
@@ -103,8 +110,8 @@ class Tracked:
         """Whether its records are complete. If not, it counts as replaced by another container."""
         return True
 
-    def _settle(self, commit: Commit, annotation: Annotation, depth: int) -> Any:
-        """Add the changes to `commit`, and return the stored container that will have them."""
+    def _settle(self, commit: Any, annotation: Annotation, depth: int) -> Any:
+        """Add the changes to a `Commit`, and return the stored container that will have them."""
         raise NotImplementedError
 
     def _renew(self) -> None:
@@ -130,7 +137,9 @@ def working_copy(stored: Any, context: Context) -> Any:
             return stored if kind.is_frozen else kind.build(stored, parts)
         copies = [each if type(each) in IMMUTABLE else working_copy(each, context) for each in parts]
         return stored if kind.is_frozen and all(map(is_, copies, parts)) else kind.build(stored, copies)
-    return plain_copy(stored) if kind is OPAQUE else TRACKED[cls]._of(stored, context)
+    if kind is OPAQUE:
+        return plain_copy(stored)
+    return (TRACKED[cls]._of if context.is_tracking else TRACKED[cls]._untracked)(stored, context)
 
 
 def is_clean(working: Any, stored: Any) -> bool:
@@ -184,7 +193,7 @@ def doubtful(keys: Iterable[Any], working: _Iterable, stored: _Iterable) -> list
 
 
 def renewed(working: Any, stored: Any, context: Context) -> Any:
-    """Return a working copy of `stored`. It reuses what it can of `working`, which nothing holds."""
+    """Return a working copy of `stored`, with what it can reuse of the unshared `working`."""
     if isinstance(working, Tracked):
         if working._stored is not stored or not working._is_intact():
             return working_copy(stored, context)

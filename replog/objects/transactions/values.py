@@ -95,7 +95,7 @@ def are_immutable(values: Collection[Any], *, as_keys: bool = False) -> bool:
     for cls in classes - IMMUTABLE:
         if (kind := KINDS[cls]) is ATOM:
             continue
-        same = values if len(classes) == 1 else [each for each in values if type(each) is cls]
+        same: Collection[Any] = values if len(classes) == 1 else [each for each in values if type(each) is cls]
         if kind is FROZEN_SET and as_keys:
             inside = list(chain.from_iterable(same))
         elif isinstance(kind, Layout) and kind.is_frozen:

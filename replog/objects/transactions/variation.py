@@ -14,13 +14,12 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final, NamedTuple, TypeVar
 
 from replog.errors import LocalFailure
-from replog.objects.code_search import Alias
 from replog.objects.moments import REPLACEMENTS, NoClock, current
 from replog.objects.muting import muted_logging
 from replog.objects.transactions.values import plain_copy
 from replog.objects.transactions.workspace import Effect, Workspace
 from replog.system.forced_randomness import forced_randomness
-from replog.system.shifted_clocks import following_modules, shifted_clocks
+from replog.system.shifted_clocks import Alias, following_modules, shifted_clocks
 
 _R = TypeVar("_R")
 _unix_seconds: Final = time.time

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Sequence
-from contextlib import suppress
-from traceback import clear_frames
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
+from traceback import walk_tb
 from types import FrameType
 from typing import Any, Final, TypeVar
 
@@ -15,16 +16,17 @@ from replog.objects.encoding.converters import Mismatch
 from replog.objects.encoding.values import describe
 from replog.objects.hosted import Hosted
 from replog.objects.replicated import Replicated, set_state
-from replog.objects.transactions import sequences, sets  # noqa: F401 - they register their classes
+from replog.objects.transactions import mappings, sequences, sets  # noqa: F401 - they register their classes
 from replog.objects.transactions.annotations import UNCHECKED, Annotation, Attributes
 from replog.objects.transactions.commit import Commit
 from replog.objects.transactions.layouts import Layout
 from replog.objects.transactions.mappings import TrackedMapping
 from replog.objects.transactions.savepoints import Savepoint
-from replog.objects.transactions.tracking import UNSHARED, Context, Tracked, working_copy
+from replog.objects.transactions.tracking import TRACKED, UNSHARED, Context, Tracked
 from replog.objects.transactions.values import KINDS, is_same, plain_copy
 
 _R = TypeVar("_R")
+_RESUMABLE: Final = CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR
 _EXHAUSTION: Final = (RecursionError, MemoryError)
 
 
@@ -56,13 +58,26 @@ class Workspace(Context):
     def attributes(self, hosted: Hosted) -> TrackedMapping:
         """Return the working attributes of an object, for the running call."""
         if (root := self._roots.get(hosted)) is None:
-            root = self._roots[hosted] = working_copy(self._stored_of(hosted), self)
+            root = self._roots[hosted] = TRACKED[dict]._of(self._stored_of(hosted), self)
         self.used[hosted] = root
         return root
 
     def forget(self, hosted: Hosted) -> None:
         """Drop the working copy of an object, whose stored state has been replaced."""
         self._roots.pop(hosted, None)
+
+    @contextmanager
+    def untracked(self, is_wanted: bool) -> Iterator[None]:
+        """If `is_wanted`, give the calls in this block whole copies; see `Context.is_tracking`."""
+        if not is_wanted:
+            yield
+            return
+        kept, self._roots, self.is_tracking = self._roots, {}, False
+        try:
+            yield
+        finally:
+            current = {each: root for each, root in kept.items() if root._stored is vars(each.instance)}
+            self._roots, self.is_tracking = current, True
 
     # -- calls ------------------------------------------------------------------------------------
 
@@ -98,7 +113,7 @@ class Workspace(Context):
         except BaseException as error:
             problem = _problem(error, hosted) if isinstance(error, Mismatch | RecursionError) else None
             commit.writes.clear()
-            root = None  # type: ignore[assignment]  # it would count as an alias
+            root = None  # it would count as an alias
             _detach(error)
             self.discard(is_damaged=not isinstance(error, Mismatch))
             if problem is None:
@@ -150,7 +165,7 @@ class Workspace(Context):
         return ""
 
     def discard(self, *, is_damaged: bool = False) -> None:
-        """Undo the running call. After `is_damaged`, the records of the containers are not trusted."""
+        """Undo the running call. `is_damaged` says that it may have ended inside a container."""
         for hosted in self.used:
             hosted.handle._replog_cache = None
         if is_damaged:
@@ -266,8 +281,11 @@ def _detach(error: BaseException) -> None:
     each: BaseException | None = error
     while each is not None and id(each) not in seen:
         seen.add(id(each))
-        if each.__traceback__ is not None:  # this also ends generators, whose `finally` may change the state
-            clear_frames(each.__traceback__.tb_next)
+        # This also ends the generators in their variables, whose `finally` may change the state.
+        for frame, _ in walk_tb(each.__traceback__ and each.__traceback__.tb_next):
+            if not frame.f_code.co_flags & _RESUMABLE:
+                with suppress(RuntimeError):  # it is still running
+                    frame.clear()
         each = each.__context__
     with suppress(Exception):  # the application's exception may fail in many ways
         if not IMMUTABLE.issuperset(map(type, error.args)):

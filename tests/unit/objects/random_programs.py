@@ -7,6 +7,7 @@ import copy
 import dataclasses
 import heapq
 import json
+import operator
 import random
 from collections import Counter, OrderedDict, defaultdict, deque
 from decimal import Decimal
@@ -99,7 +100,7 @@ RECORDS = {
     Typed: (list, int),
     Box: (list, int),
 }
-"""The kind of each record's `items`. A kind is a class, or a container class and the kind of its items."""
+"""The kind of each record's `items`: a class, or a container class and the kind of its items."""
 KINDS = {
     "number": int,
     "amount": Decimal,
@@ -274,7 +275,7 @@ class Program:
         draw.choice(
             [
                 lambda: members.add(draw.randrange(99)),
-                lambda: members.discard(draw.randrange(9)),
+                lambda: members.discard(draw.choice([int, float])(draw.randrange(9))),
                 lambda: members.update(other),
                 lambda: members.__isub__(other),
                 lambda: members.__ixor__(other),
@@ -320,6 +321,7 @@ class Program:
             steps += [lambda: mapping.move_to_end(key, draw.random() < 0.7), lambda: mapping.popitem(last=False)] * 3
         if isinstance(mapping, Counter):
             steps += [lambda: mapping.update([key, 1, key]), lambda: mapping.subtract({key: 1})] * 3
+            steps += [lambda: self.seen.append(Counter({key: 4}) | mapping)] * 3
         draw.choice(steps)()
 
     def use_sequence(self, items, kind):
@@ -359,6 +361,8 @@ class Program:
             steps += [
                 lambda: items.sort(key=lambda each: repr(shown(each)), reverse=draw.random() < 0.5),
                 lambda: self.use_some(items[at:], kind),
+                lambda: self.use_some(operator.iadd([], items), kind),
+                lambda: self.use_some(Model(items=items).items, kind) if kind is Flat else None,
                 lambda: self.use_some([*items], kind),
                 lambda: items.__setitem__(slice(at, other), [self.value(kind)]),
                 lambda: items.__setitem__(slice(None, None, -2), items[::-2][::-1]),
@@ -394,7 +398,7 @@ def shown(value):
     if isinstance(value, list | tuple | deque):
         return name, getattr(value, "maxlen", None), [shown(each) for each in value]
     if isinstance(value, set):
-        return name, sorted(value)
+        return name, repr(sorted(value))
     fields = [shown(getattr(value, each)) for each in ("n", "items") if hasattr(value, each)]
     return name, fields, sorted(getattr(value, "model_fields_set", ()))
 

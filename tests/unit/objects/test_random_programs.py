@@ -88,6 +88,5 @@ def test_a_hosted_object_equals_its_model(first):
 
 
 def test_the_programs_find_the_defects_of_the_old_rules():
-    with pytest.raises((AssertionError, TypeError)):
-        for seed in range(10):
-            run_against_model(seed, VERSION_16)
+    with pytest.raises(AssertionError):
+        run_against_model(1, VERSION_16)

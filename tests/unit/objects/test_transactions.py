@@ -46,6 +46,10 @@ class Model(pydantic.BaseModel, extra="allow"):
     _seen: int = pydantic.PrivateAttr(default=0)
 
 
+class Page(pydantic.BaseModel):
+    jobs: list[Job]
+
+
 class Color(StrEnum):
     RED = "red"
 
@@ -132,7 +136,7 @@ class Node:
 
 
 def run(source):
-    return lambda self: exec(source, globals(), {"self": self})
+    return lambda self: exec(source, globals(), {"self": self, "NEW_YEAR": datetime(2030, 1, 1, tzinfo=UTC)})
 
 
 @pytest.fixture
@@ -252,6 +256,74 @@ def test_a_command_s_change_is_stored_and_spares_an_earlier_snapshot(node, chang
     assert node.snapshot(pending) == before != node.snapshot()
 
 
+def test_adding_a_list_of_the_state_to_another_one_is_in_place(node):
+    def step(self):
+        self.done.append(Job("a"))
+        found = alias = []
+        found += self.done
+        return len(alias)
+
+    assert node.do(step) == 1
+
+
+@pytest.mark.parametrize("validate", [lambda jobs: Page(jobs=jobs), lambda jobs: Page.model_validate({"jobs": jobs})])
+def test_a_change_through_a_model_that_has_taken_a_list_is_part_of_the_call(node, validate):
+    node.do(lambda self: self.done.extend(self.jobs.values()))
+
+    with pytest.raises(ZeroDivisionError):
+        node.do(lambda self: (validate(self.done).jobs[-1].tags.append("lost"), 1 / 0))
+    node.do(lambda self: validate(self.done).jobs[-1].tags.append("kept"))
+
+    assert node.store.done[-1].tags == ["kept"]
+
+
+BYPASSES = [list.append]
+
+
+class Unbound(Store):
+    @replog.command
+    def rearrange(self, fails: bool) -> str:
+        list.reverse(self.done)
+        dict.pop(self.jobs, "job 1").tags.append("popped")
+        set.add(self.seats, "a")
+        BYPASSES[0](self.rooms["hall"], "ann")
+        assert not fails
+        return self.seats.pop()
+
+    @replog.query
+    def first(self) -> Job:
+        list.reverse(self.done)
+        return self.done[0]
+
+
+def test_a_change_through_a_function_of_the_plain_class_is_part_of_the_call(caplog):
+    node = Node(Unbound(100))
+    node.do(lambda self: self.done.extend(self.jobs.values()))
+    before = node.snapshot()
+
+    with pytest.raises(AssertionError):
+        node.call(node.store.rearrange, True)
+    with pytest.raises(RuntimeError, match=r"would change Unbound\.done"):
+        node.store.first()
+    assert node.snapshot() == before
+    assert node.call(node.store.rearrange, False) == "a"
+
+    assert (node.store.done[0].name, len(node.store), node.store.rooms) == ("job 99", 99, {"hall": ["ann"]})
+    assert node.ask(lambda self: (self.done[0].name, len(self.jobs))) == ("job 99", 99)
+    assert "Unbound.rearrange can call dict.pop directly" in caplog.text
+
+
+@pytest.mark.parametrize(
+    "change", ["set.add(self.seats, 'a')", "dict.pop(self.jobs, 'job 1')", "list.append(self.few, 1)"]
+)
+def test_such_a_change_that_no_search_finds_is_stored_if_the_length_shows_it(node, change):
+    before = node.snapshot()
+
+    node.do(run(change))
+
+    assert node.snapshot() != before
+
+
 def test_a_query_may_read_a_missing_key_and_undo_its_own_change(node):
     assert node.ask(lambda self: len(self.rooms["hall"])) == 0
     assert node.ask(lambda self: (self.done.append(Job("a")), self.done.pop().name)[1]) == "a"
@@ -352,7 +424,7 @@ def test_sets_have_the_order_of_their_members(node):
     assert node.do(lambda self: [self.seats.pop(), self.seats.add("a"), self.seats.pop()]) == ["seat 0", None, "a"]
     assert node.do(lambda self: (self.seats - {"seat 1"}).pop()) == "seat 10"
     assert node.do(lambda self: list({"z"} | self.fixed)[:0] + list(self.fixed & self.seats)) == ordered[1:]
-    node.do(run("self.anything = {(2, 'a'), 'b', 10, 9.5, None, (1, 'z'), datetime(2030, 1, 1, tzinfo=UTC)}"))
+    node.do(run("self.anything = {(2, 'a'), 'b', 10, 9.5, None, (1, 'z'), NEW_YEAR}"))
     assert node.ask(lambda self: list(self.anything))[:5] == [9.5, 10, "b", (1, "z"), (2, "a")]
 
 

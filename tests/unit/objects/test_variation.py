@@ -2,14 +2,8 @@
 
 import dataclasses
 import datetime as dt
-import logging
-import os
 import random
-import secrets
 import time
-import uuid
-from random import random as coin
-from time import time as unix_time
 
 import pytest
 
@@ -41,7 +35,7 @@ class Clock(replog.Replicated):
 
     @replog.command
     def read(self) -> None:
-        self.value = str(dt.date.today())
+        self.value = str(dt.datetime.now(dt.UTC).date())
 
 
 class Base(replog.Replicated):
@@ -51,6 +45,7 @@ class Base(replog.Replicated):
         self.stamp = Stamped(0.0)
 
 
+IMPORTS = "import logging, os, secrets, uuid; from random import random as coin; from time import time as unix_time"
 SOURCES = [
     "uuid.uuid4()",
     "os.urandom(8)",
@@ -78,6 +73,7 @@ SOURCES = [
 
 def node_with(body):
     names = dict(globals())
+    exec(IMPORTS, names)
     source = (
         f"class Shop(Base):\n @replog.command\n def order(self, is_used: bool) -> str:\n  {body}\n  return self.value"
     )

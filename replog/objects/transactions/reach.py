@@ -1,0 +1,153 @@
+"""Finds what the code of a method can reach, to select the calls that need a costlier way to run.
+
+The search follows names, so it finds more than a call really uses. That costs only time.
+"""
+
+from __future__ import annotations
+
+import dis
+import gc
+import sys
+from collections import OrderedDict, defaultdict, deque
+from collections.abc import Callable, Collection, Iterable, Iterator
+from functools import lru_cache, partial
+from itertools import pairwise
+from random import Random, SystemRandom, choice
+from types import (
+    BuiltinFunctionType,
+    CodeType,
+    FunctionType,
+    MethodDescriptorType,
+    MethodType,
+    ModuleType,
+    WrapperDescriptorType,
+)
+from typing import Any, Final, NamedTuple
+
+from replog.objects.code_search import (
+    WRITERS,
+    attribute_names,
+    functions_behind,
+    is_application,
+    is_source,
+    named_values,
+    own_members,
+)
+from replog.objects.encoding import records
+from replog.system.shifted_clocks import Alias
+from replog.text.source import nested_code
+
+_CONTAINERS: Final = {cls.__name__: cls for cls in (list, dict, set, deque, OrderedDict, defaultdict)}
+_OTHER_WRITERS: Final = frozenset(
+    {"__delitem__", "__iadd__", "__imul__", "__ior__", "__iand__", "__isub__", "__ixor__"}
+)
+_OTHER_CLOCKS: Final = ("gmtime", "localtime", "ctime", "strftime", "monotonic_ns", "perf_counter_ns", "process_time")
+_STAND_INS: Final = ("replog.system.shifted_clocks", "replog.system.forced_randomness")
+"""Another thread, or a test cluster, may have put their functions in place of the sources."""
+_FILLERS: Final = ("PRECALL", "PUSH_NULL", "EXTENDED_ARG")
+_ATTRIBUTE_LOADS: Final = ("LOAD_ATTR", "LOAD_METHOD")
+_TABLE_ITEMS_MAX: Final = 1_000
+"""A larger container holds data, and is no table of functions."""
+
+
+class Reach(NamedTuple):
+    may_vary: bool
+    """The code can read a clock, or draw a random value."""
+    aliases: list[Alias]
+    """The global variables through which it can."""
+    bypass: str
+    """A function such as `list.sort` that it can call, which a working copy would not notice."""
+
+
+def reach_of(function: object, classes: Collection[type]) -> Reach:
+    """An attribute in the code may stand for a member of any of the `classes`."""
+    members = defaultdict[str, list[Any]](list)
+    for name, member in (item for cls in classes for item in own_members(cls).items()):
+        members[name].append(member)
+    packages = {cls.__module__.partition(".")[0] for cls in classes}
+
+    def is_own(names: dict[str, Any]) -> bool:
+        """A library calls such functions for its own containers, as in a subclass of `dict`."""
+        package, file = names.get("__name__", "").partition(".")[0], str(names.get("__file__"))
+        return package in packages or not ("site-packages" in file or "dist-packages" in file)
+
+    values, aliases = _search(function, members, lambda _: True)
+    own = _search(function, members, is_own)[0] if any(map(_is_bypass, values)) else ()
+    bypass = min((each.__qualname__ for each in own if _is_bypass(each)), default="")
+    return Reach(any(map(_is_any_source, values)), aliases, bypass)
+
+
+def _search(
+    function: object, members: dict[str, list[Any]], enters: Callable[[dict[str, Any]], bool]
+) -> tuple[list[Any], list[Alias]]:
+    """Return all that `function` reaches through the modules whose globals it `enters`."""
+    pending: list[Any] = [function]
+    seen, aliases = dict[int, Any](), list[Alias]()
+    while pending:
+        if id(each := pending.pop()) in seen:
+            continue
+        seen[id(each)] = each
+        pending += _parts(each)
+        for inner in functions_behind(each):
+            if is_application(inner.__globals__.get("__name__", "")) and enters(inner.__globals__):
+                names = {name for code in nested_code(inner.__code__) for name in code.co_names}
+                pending += _values_of(inner)
+                pending += (member for name in names & members.keys() for member in members[name])
+                aliases += _aliases_in(inner.__globals__, names)
+    return list(seen.values()), aliases
+
+
+def _parts(value: Any) -> Iterable[Any]:
+    kind = type(value)
+    if issubclass(kind, type) and is_application(value.__module__):
+        defaults = records.defaults_of(value).values() if records.is_record(value) else ()
+        return [*own_members(value).values(), *(each.factory for each in defaults)]
+    if kind in (list, tuple, dict) and len(value) <= _TABLE_ITEMS_MAX:
+        return list(value.values() if kind is dict else value)
+    return [value.func] if kind is partial else [value.__func__] if kind is MethodType else []
+
+
+def _values_of(function: FunctionType) -> Iterator[Any]:
+    """What `function` may reach, apart from the members of classes."""
+    yield from named_values(function, {}, tells_attributes=True)
+    yield from (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values())
+    enclosed = [it for cell in function.__closure__ or () for it in gc.get_referents(cell)]
+    imports, used = _in_bytecode(function.__code__)
+    yield from (*enclosed, *used)
+    for module in (each for each in (*enclosed, *map(sys.modules.get, imports)) if type(each) is ModuleType):
+        yield from (vars(module)[name] for name in attribute_names(function.__code__) if name in vars(module))
+
+
+@lru_cache(maxsize=4096)
+def _in_bytecode(code: CodeType) -> tuple[list[str], list[Any]]:
+    """The modules that `code` imports, and what it uses of the standard classes."""
+    steps = [it for each in nested_code(code) for it in dis.get_instructions(each) if it.opname not in _FILLERS]
+    used: list[Any] = []
+    for one, following in pairwise(steps):
+        if one.argval == "Random" and (following.opname, following.arg) == ("CALL", 0):
+            used.append(SystemRandom)  # it has no seed
+        elif one.opname == "LOAD_GLOBAL" and one.argval in _CONTAINERS and following.opname in _ATTRIBUTE_LOADS:
+            used.append(getattr(_CONTAINERS[one.argval], following.argval, None))
+    return [each.argval for each in steps if each.opname == "IMPORT_NAME"], used
+
+
+def _is_any_source(value: Any) -> bool:
+    if type(value) in (staticmethod, FunctionType) and value.__module__ in _STAND_INS:
+        return True
+    is_clock = type(value) is BuiltinFunctionType and value.__module__ == "time" and value.__name__ in _OTHER_CLOCKS
+    return is_clock or value is SystemRandom or is_source(value)
+
+
+def _is_bypass(value: Any) -> bool:
+    if type(value) is BuiltinFunctionType:
+        return value.__module__ == "_heapq"  # it is held where `heaps` has not replaced it
+    is_unbound = type(value) in (MethodDescriptorType, WrapperDescriptorType)
+    return is_unbound and value.__objclass__ in _CONTAINERS.values() and value.__name__ in WRITERS | _OTHER_WRITERS
+
+
+def _aliases_in(namespace: dict[str, Any], names: set[str]) -> Iterator[Alias]:
+    for name in names & namespace.keys():
+        if type(value := namespace[name]) is BuiltinFunctionType and _is_any_source(value):
+            module = "random" if isinstance(value.__self__, Random) else value.__module__
+            if module == "time" or value.__self__ is getattr(choice, "__self__", None):
+                yield Alias(namespace, name, module, value.__name__)
