@@ -164,17 +164,15 @@ class ShadowCopy:
             else:
                 self._run(instance, step)  # type: ignore[arg-type]  # the lines above narrow it
 
-    def rerun(
-        self, step: bytes, encode_result: Callable[[Any], bytes], *, reorder_sets: bool
-    ) -> tuple[dict[str, Any], bytes]:
-        """Run the command `step` on a copy of the shadow copy; return its state and result.
+    def rerun(self, step: bytes, encode_result: Callable[[Any], bytes], *, reorder_sets: bool) -> dict[str, Any]:
+        """Run the command `step` on a copy of the shadow copy, and return its state.
 
-        Exceptions propagate. `reorder_sets` simulates another node.
+        Exceptions propagate, also those of `encode_result`. `reorder_sets` simulates another node.
         """
         copy = self._copy(SetReorderer() if reorder_sets else Copier())
         with muted_logging, at(self.moment):
-            result = encode_result(self._isolate(lambda each: self._run(each, step), copy))
-        return vars(copy), result
+            encode_result(self._isolate(lambda each: self._run(each, step), copy))
+        return vars(copy)
 
     def _copy(self, copier: Copier) -> Replicated:
         return with_state(self.original, _copy_state(self.instance, copier))
@@ -279,16 +277,6 @@ class SetReorderer(Copier):
         found |= others
         for other in others:
             found.remove(other)  # `found -= others` would make the table smaller
-        return found
-
-
-class SetScrambler(SetReorderer):
-    """Also changes the member that `pop` takes from a set of consecutive integers."""
-
-    def one(self, value: Any) -> Any:
-        found = super().one(value)
-        if type(value) is set:
-            found.update([found.pop() for _ in range(len(found) // 2)])  # `pop` continues behind them
         return found
 
 

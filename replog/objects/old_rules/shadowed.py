@@ -178,9 +178,9 @@ class Shadowed:
         try:
             encode_result = method.result_encoder(type(self._decode(payload)), self._by.cluster_version)
             # The values of an earlier call must not count against this one.
-            first = shadow.rerun(payload, encode_result, reorder_sets=False)[0] if shadow.may_differ else None
+            first = shadow.rerun(payload, encode_result, reorder_sets=False) if shadow.may_differ else None
             runs = [shadow.rerun(payload, encode_result, reorder_sets=each) for each in reorderings]
-            found = next(filter(None, (self.difference(state, first) for state, _ in runs)), "")
+            found = next(filter(None, (self.difference(state, first) for state in runs)), "")
         except Exception as error:  # noqa: BLE001 - it did not raise before
             found = f"it has raised {type(error).__name__}: {error}"
         if found:
@@ -260,7 +260,7 @@ class Shadowed:
             elif method is None:
                 self.roll_back(self.shadow, lambda each: each.advance(time), self.shadow.undo)
             elif not self.shadow.may_differ and self.is_copy_faster(seconds):
-                # A dry run would take as long as the call.
+                # `undo_call` would take as long as the call.
                 self.roll_back(self.shadow, partial(self.run, payload=payload), self.shadow.undo)
             else:
                 attempt = partial(self.run, payload=payload)
