@@ -10,6 +10,7 @@ from io import BytesIO
 from typing import Any, ParamSpec
 
 import replog
+from replog.cluster_version import NEWEST_VERSION, VERSION_16
 from replog.objects.binding import method_of
 from replog.objects.machine import ObjectMachine, Objects
 from replog.statemachine import CommandError
@@ -114,6 +115,18 @@ class Accounts(replog.Replicated):
 def alone(objects: Objects) -> ObjectMachine:
     """A machine whose commands may be used at once."""
     return ObjectMachine(objects, announced=True)
+
+
+def hosting(objects: Objects, version: int = NEWEST_VERSION) -> ObjectMachine:
+    """Like `alone`, which stays at cluster version 2, but at `version`."""
+    machine = alone(objects)
+    machine.set_cluster_version(version)
+    return machine
+
+
+def under_old_rules(objects: Objects) -> ObjectMachine:
+    """A machine at the last cluster version that undoes a command from a shadow copy."""
+    return hosting(objects, VERSION_16)
 
 
 def encoded(method: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> bytes:

@@ -11,9 +11,10 @@ import pytest
 
 import replog
 from replog.cluster_version import VERSION_11, VERSION_16
-from replog.objects.hosted import REPEATED_CALLS
+from replog.objects.old_rules.shadowed import REPEATED_CALLS
 from replog.system.shifted_clocks import shifted_clocks
-from tests.unit.objects.samples import alone, apply, encoded
+from tests.support.object_states import shadowed
+from tests.unit.objects.samples import alone, apply
 
 
 @dataclass
@@ -101,10 +102,6 @@ class Tickets(replog.Replicated):
             if tag % 48 == 32:
                 raise ValueError
 
-    @replog.query
-    def peek(self) -> None:
-        self.counts[-1] = 0
-
     def advance(self, time: int) -> None:
         self.ticks += 1
         raise ValueError
@@ -123,7 +120,7 @@ def state_of(tickets):
 
 @pytest.mark.parametrize(
     ("how", "size"),
-    [("spoil", 50), *((how, size) for how in ("fail", "gamble", "peek", "advance") for size in (50, 11_000))],
+    [("spoil", 50), *((how, size) for how in ("fail", "gamble", "advance") for size in (50, 11_000))],
 )
 def test_each_kind_of_rollback_keeps_the_values_that_have_escaped_the_checks(how, size):
     tickets, machine = with_random_ids(size)
@@ -132,11 +129,6 @@ def test_each_kind_of_rollback_keeps_the_values_that_have_escaped_the_checks(how
     if how == "advance":
         with pytest.raises(ValueError, match=r"^$"):
             machine.advance(1)
-    elif how == "peek" and size > 50:
-        machine.query(encoded(tickets.peek))
-    elif how == "peek":
-        with pytest.raises(TypeError, match="must not change"):
-            machine.query(encoded(tickets.peek))
     else:
         assert apply(machine, getattr(tickets, how)).kind
 
@@ -165,7 +157,7 @@ def test_a_loop_over_a_set_is_rolled_back_wherever_it_fails():
     apply(machine, tickets.issue, False)
     tickets.tags = set(range(624, -1, -16))  # equal, but in another order than in the shadow copy
     if machine.cluster_version >= VERSION_16:  # both get the same order whenever one is copied
-        machine.hosted["Tickets"].shadow.reset()
+        shadowed(machine.hosted["Tickets"]).shadow.reset()
         apply(machine, tickets.issue, False)
     before = state_of(tickets)
 

@@ -11,8 +11,9 @@ from msgspec.msgpack import encode
 
 import replog
 from replog.cluster_version import VERSION_4, VERSION_5
-from replog.objects.hosted import CHECKED_CALLS
+from replog.objects.old_rules.shadowed import CHECKED_CALLS
 from replog.statemachine import CommandError
+from tests.support.object_states import shadowed
 from tests.unit.objects.samples import alone, apply
 
 
@@ -134,5 +135,5 @@ def test_the_default_of_an_added_field_is_evaluated_once_and_stored_in_each_reco
 
     assert len(drawn) == 50
     assert all(vars(row).keys() == {"number", "note", "id"} for row in table.rows.values())
-    assert hosted.shadow.instance.rows == table.rows
-    assert hosted.shadow.instance.rows[0] is not table.rows[0]
+    assert shadowed(hosted).shadow.instance.rows == table.rows
+    assert shadowed(hosted).shadow.instance.rows[0] is not table.rows[0]

@@ -3,6 +3,7 @@
 from collections import defaultdict, deque
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from io import BytesIO
 from typing import Any, NamedTuple
 
 import msgspec
@@ -15,6 +16,8 @@ from replog.objects.encoding import tags
 from replog.objects.evolution.versions import Announcement
 from replog.objects.machine import ObjectMachine
 from replog.statemachine.digests import finish
+from tests.support.object_states import overwrite
+from tests.unit.objects.samples import apply
 
 
 @dataclass
@@ -47,9 +50,9 @@ def hosting(hint, recorded=None):
         def __init__(self) -> None:
             self.value, self.other = None, 0
 
-        @replog.query
-        def get(self) -> int:
-            return 0
+        @replog.command
+        def clear(self) -> None:
+            self.value.clear()
 
     Holder.__annotations__ = {"value": hint | None if hint is not Any else Any}
     machine = ObjectMachine(Holder())
@@ -60,7 +63,7 @@ def hosting(hint, recorded=None):
 
 
 def parts_with(machine, **attributes):
-    vars(machine.own_objects[0]).update(attributes)
+    overwrite(machine.hosted["Holder"], **attributes)
     return finish(machine._replog_digest(0)).parts
 
 
@@ -71,7 +74,7 @@ def digest(hint, value, recorded=None):
 
 def whole_parts(hint, value, recorded=None):
     machine = hosting(hint, recorded)
-    machine.own_objects[0].value = value
+    overwrite(machine.hosted["Holder"], value=value)
     return finish(machine._replog_whole_digest()).parts
 
 
@@ -150,11 +153,11 @@ def test_different_states_have_different_digests(hint, one, other):
 
 def test_a_large_state_is_captured_at_once_and_digested_in_steps():
     machine = hosting(dict[int, int])
-    state = machine.own_objects[0].value = dict.fromkeys(MANY, 1)
+    overwrite(machine.hosted["Holder"], value=dict.fromkeys(MANY, 1))
     expected = finish(machine._replog_digest(0)).parts
     steps = machine._replog_digest(0)
     next(steps)
-    state.clear()
+    assert apply(machine, machine.own_objects[0].clear) is None
     for _ in range(50):
         next(steps)
     assert finish(steps).parts == expected
@@ -207,7 +210,7 @@ def test_values_that_change_places_change_the_digest():
 )
 def test_a_large_value_is_decoded_in_slices_with_the_same_result(hint, make, monkeypatch):
     machine, sizes, parse = hosting(hint), [], tags.parse
-    machine.own_objects[0].value = make(range(8_000))
+    overwrite(machine.hosted["Holder"], value=make(range(8_000)))
     monkeypatch.setattr(tags, "parse", lambda data: sizes.append(len(data)) or parse(data))
 
     in_slices = finish(machine._replog_digest(0)).parts
@@ -221,8 +224,13 @@ def test_a_large_value_is_decoded_in_slices_with_the_same_result(hint, make, mon
 @pytest.mark.parametrize("recorded", [None, list[int]])
 def test_the_digest_of_a_snapshot_does_not_encode_the_state_again(recorded, monkeypatch):
     machine = hosting(list[float], recorded)
-    machine.own_objects[0].value = [1, 2]
+    overwrite(machine.hosted["Holder"], value=[1, 2])
     expected, writer = finish(machine._replog_digest(0)), machine.snapshot()
-    monkeypatch.setattr(machine.hosted["Holder"].state, "encode", lambda _: {})
+    state, encodings = machine.hosted["Holder"].state, []
+    encode_in_steps = state.encode_in_steps
+    monkeypatch.setattr(state, "encode_in_steps", lambda values: encodings.append(values) or encode_in_steps(values))
 
-    assert finish(machine._replog_snapshot_digest(0, writer)) == expected != finish(machine._replog_digest(0))
+    assert finish(machine._replog_snapshot_digest(0, writer)) == expected
+    writer.write(BytesIO())
+
+    assert len(encodings) == 1

@@ -1,11 +1,10 @@
-"""A rollback does not copy back a shadow copy that has drifted, whatever has made it drift."""
+"""A rollback at cluster version 16 does not copy back a shadow copy that has drifted."""
 
 from __future__ import annotations
 
 import copy
 import itertools
 import time
-import uuid
 from dataclasses import dataclass, field
 from io import BytesIO
 from random import Random
@@ -15,10 +14,10 @@ import pytest
 
 import replog
 from replog.objects import Dict
-from replog.objects.hosted import CHECKED_CALLS
 from replog.objects.copying import Copier
-from tests.unit.objects.samples import apply, snapshot
-from tests.unit.objects.test_several_objects import hosting
+from replog.objects.old_rules.shadowed import CHECKED_CALLS
+from tests.support.object_states import shadowed
+from tests.unit.objects.samples import apply, snapshot, under_old_rules
 
 OUTSIDE = {}
 """Stands for a source of values that no search of the code recognizes."""
@@ -67,8 +66,8 @@ class Hall(replog.Replicated):
 @pytest.mark.parametrize("is_nested", [False, True])
 @pytest.mark.parametrize("kind", [int, str])
 @pytest.mark.parametrize("size", [2_000, 12_000])
-def test_a_command_that_takes_any_member_of_a_set_is_rolled_back_exactly(size, kind, is_nested, caplog):
-    machine, told = hosting(hall := Hall()), {}
+def test_a_command_that_takes_any_member_of_a_set_is_rolled_back_exactly(size, kind, is_nested):
+    machine, told = under_old_rules(hall := Hall()), {}
     apply(machine, hall.open, list(map(kind, range(size))), is_nested)
     for number in range(200):
         told[number] = apply(machine, hall.book, number)
@@ -82,12 +81,10 @@ def test_a_command_that_takes_any_member_of_a_set_is_rolled_back_exactly(size, k
             machine.restore(BytesIO(snapshot(machine)))
 
     assert sorted([*hall.free, *hall.rows[0].free, *told.values()]) == sorted(map(kind, range(size)))
-    assert caplog.text.count("Hall.book does not do the same on every node") == 1
-    assert "Hall.cancel" not in caplog.text
 
 
 def test_a_seat_that_was_drawn_at_random_is_not_sold_again(caplog):
-    machine, told = hosting(hall := Hall()), {}
+    machine, told = under_old_rules(hall := Hall()), {}
     apply(machine, hall.open, list(range(1_200)), False)
     for number in range(600):
         told[number] = apply(machine, hall.draw, number)
@@ -96,7 +93,7 @@ def test_a_seat_that_was_drawn_at_random_is_not_sold_again(caplog):
 
     assert hall.seats == told
     assert hall.free.isdisjoint(told.values())
-    assert "Hall.draw does not do the same on every node" in caplog.text
+    assert "Hall.free differs when the same commands run again" in caplog.text
 
 
 @dataclass
@@ -146,7 +143,7 @@ class Desk(replog.Replicated):
 
 def with_drift(size, *, is_shared=False):
     desk = Desk(size, codes := Dict[int, int]())
-    machine = hosting([desk, codes])
+    machine = under_old_rules([desk, codes])
     for key in range(CHECKED_CALLS + 5):
         assert apply(machine, desk.issue, key, key >= CHECKED_CALLS, is_shared) is None
     return machine, desk, codes
@@ -164,8 +161,7 @@ def test_a_failure_keeps_values_from_an_unrecognized_source(key, size, is_shared
     assert apply(machine, desk.fail, key, is_shared).kind == "ValueError"
 
     assert [vars(desk), vars(codes)] == acknowledged
-    assert "Desk.issue does not do the same on every node" in caplog.text
-    assert "Desk.lottery" not in caplog.text
+    assert "Desk.tickets differs when the same commands run again" in caplog.text
 
 
 class Till(replog.Replicated):
@@ -177,17 +173,13 @@ class Till(replog.Replicated):
         self.paid[key] = int(time.time()) if key else 0
 
     @replog.command
-    def tag(self, key: int) -> None:
-        self.paid[key] = uuid.uuid4().time_low if key else 0
-
-    @replog.command
     def cancel(self, key: int) -> None:
         del self.paid[key]
         raise ValueError
 
 
 def test_a_failure_brings_back_the_second_that_an_earlier_command_has_stored(monkeypatch):
-    machine = hosting(till := Till())
+    machine = under_old_rules(till := Till())
     for _ in range(CHECKED_CALLS):
         apply(machine, till.pay, 0)
     monkeypatch.setattr(time, "time", lambda: 1000.5)
@@ -197,16 +189,6 @@ def test_a_failure_brings_back_the_second_that_an_earlier_command_has_stored(mon
     assert apply(machine, till.cancel, 7).kind == "ValueError"
 
     assert till.paid[7] == 1000
-
-
-def test_a_failure_that_removes_the_only_random_value_names_its_command(caplog):
-    machine = hosting(till := Till())
-    for key in [0] * CHECKED_CALLS + [7]:
-        apply(machine, till.tag, key)
-
-    apply(machine, till.cancel, 7)
-
-    assert "Till.tag does not do the same on every node" in caplog.text
 
 
 def test_a_refused_call_keeps_values_from_an_unrecognized_source():
@@ -221,7 +203,7 @@ def test_a_refused_call_keeps_values_from_an_unrecognized_source():
 def test_a_slow_failure_keeps_values_from_an_unrecognized_source():
     machine, desk, _ = with_drift(1)
     acknowledged = copy.deepcopy(vars(desk))
-    machine.hosted["Desk"].is_copy_faster = lambda _: True
+    shadowed(machine.hosted["Desk"]).is_copy_faster = lambda _: True
 
     apply(machine, desk.fail, 0)
 
@@ -231,7 +213,7 @@ def test_a_slow_failure_keeps_values_from_an_unrecognized_source():
 @pytest.mark.parametrize("kind", [Ticket, Model])
 def test_the_verification_copies_only_the_record_that_has_changed(kind, monkeypatch, caplog):
     desk = Desk(12_000, codes := Dict[int, int](), kind)
-    machine, copied, one = hosting([desk, codes]), [], Copier.one
+    machine, copied, one = under_old_rules([desk, codes]), [], Copier.one
     apply(machine, desk.issue, 0, False)
     acknowledged = copy.deepcopy(vars(desk))
     monkeypatch.setattr(Copier, "one", lambda self, value: copied.append(type(value)) or one(self, value))
@@ -280,7 +262,7 @@ class Pool(replog.Replicated):
 
 @pytest.mark.parametrize("place", ["list", "dict", "attribute", "overflow"])
 def test_a_later_rollback_does_not_bring_back_the_change_of_a_failed_command(place):
-    machine = hosting(pool := Pool(2_000))
+    machine = under_old_rules(pool := Pool(2_000))
     for _ in range(CHECKED_CALLS + 1):
         apply(machine, pool.succeed)
     acknowledged = copy.deepcopy(vars(pool))
@@ -306,7 +288,7 @@ class Tree(replog.Replicated):
 
 
 def test_a_recursion_that_overflows_at_another_depth_on_the_copy_is_rolled_back(caplog):
-    machine = hosting(tree := Tree())
+    machine = under_old_rules(tree := Tree())
     for _ in range(CHECKED_CALLS + 1):
         apply(machine, tree.walk, False)
 
@@ -341,13 +323,13 @@ class Board(replog.Replicated):
 
 
 def test_a_rollback_removes_an_undeclared_attribute_from_a_record_that_inherits_a_default():
-    machine = hosting(board := Board())
+    machine = under_old_rules(board := Board())
     apply(machine, board.mark)
     assert not hasattr(board.jobs[0], "is_marked")
 
 
 def test_a_rollback_separates_frozen_models_with_mutable_extra_fields():
-    machine = hosting(board := Board())
+    machine = under_old_rules(board := Board())
     apply(machine, board.share)
     assert board.labels[0].notes is not board.labels[1].notes
 
@@ -376,7 +358,7 @@ class Office(Archive):
 
 def test_a_failed_command_leaves_no_value_in_the_shadow_copies_of_two_objects(caplog):
     office = Office(archive := Archive())
-    machine = hosting([office, archive])
+    machine = under_old_rules([office, archive])
     for each in [office, archive] * (CHECKED_CALLS + 1):
         apply(machine, each.note, False)
     apply(machine, office.share)

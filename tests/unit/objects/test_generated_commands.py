@@ -21,17 +21,17 @@ import pydantic
 import pytest
 
 import replog
-from replog.cluster_version import NEWEST_VERSION
-from replog.objects import host, state
+from replog.cluster_version import NEWEST_VERSION, VERSION_16
+from replog.objects import state
 from replog.objects.calls import encode
 from replog.objects.encoding import converters
 from replog.objects.encoding.survey import survey
 from replog.objects.evolution.versions import Announcement
-from replog.objects.execution import commands
 from replog.objects.machine import ObjectMachine
-from replog.objects.rollback import comparison, saving
+from replog.objects.old_rules import comparison, executor, saving
 from replog.statemachine import CommandError
 from replog.statemachine.digests import finish
+from tests.support.object_states import shadowed
 from tests.unit.objects.samples import apply
 
 SEEDS = int(os.environ.get("COMMAND_SEEDS", "6"))
@@ -112,7 +112,7 @@ def change(stores: list[Any], numbers: list[int], fails: bool) -> None:
         store, other = pick(stores, draws), pick(stores, draws)
         name = pick(list(ITEMS), draws)
         items, others = getattr(store, name), getattr(other, name)
-        key, other_key = (pick(list(it) if type(it) is dict else range(len(it)), draws) for it in (items, others))
+        key, other_key = (pick(list(it) if isinstance(it, dict) else range(len(it)), draws) for it in (items, others))
         match next(draws) % (14 if fails else 10):
             case 0 | 1:
                 edit(items[key], draws)
@@ -122,11 +122,11 @@ def change(stores: list[Any], numbers: list[int], fails: bool) -> None:
             case 3 if len(items) > 2:
                 edit(items[key], draws)
                 del items[key]
-            case 4 if type(items) is dict:
+            case 4 if isinstance(items, dict):
                 items[key] = items.pop(key)
             case 4:
                 items.reverse()
-            case 5 if type(items) is dict:
+            case 5 if isinstance(items, dict):
                 items[max(items) + 1] = ITEMS[name]()
             case 5:
                 items.insert(key, ITEMS[name]())
@@ -152,9 +152,9 @@ def change(stores: list[Any], numbers: list[int], fails: bool) -> None:
 
 def edit(item: Any, draws: Iterator[int]) -> None:
     scalar, way = pick(SCALARS, draws), next(draws) % 7
-    if type(item) is list:
+    if isinstance(item, list):
         item[way % 2 :] = [scalar]
-    elif type(item) is dict:
+    elif isinstance(item, dict):
         item["ab"[way % 2]] = item.pop("ab"[way % 2]) if way < 4 else scalar
     elif way == 0 or type(item) is Frozen:
         edit(item.notes, draws)
@@ -188,7 +188,7 @@ def exact(value: Any) -> Any:
         content = exact(vars(value))
     else:
         content = sorted(value) if isinstance(value, set) else repr(value)
-    return type(value), content
+    return value.__class__, content
 
 
 def states(stores: list[Store]) -> list[Any]:
@@ -199,7 +199,7 @@ def new_stores(size: int) -> list[Store]:
     return [Front(size, back := Store(size)), back]
 
 
-def announced(stores: list[Store], version: int = NEWEST_VERSION) -> ObjectMachine:
+def announced(stores: list[Store], version: int) -> ObjectMachine:
     """Only objects with a recorded schema are digested."""
     machine = ObjectMachine(stores)
     machine.set_cluster_version(version)
@@ -219,13 +219,14 @@ def small_batches(monkeypatch):
     monkeypatch.setattr(state, "_SLICE_BYTES", 100)
 
 
+@pytest.mark.parametrize("version", [VERSION_16, NEWEST_VERSION])
 @pytest.mark.parametrize("seed", range(SEEDS))
-def test_objects_and_their_snapshots_equal_a_model_that_skips_failed_commands(seed, caplog, monkeypatch):
-    for module in commands, host:  # a checked call is slow, and renews a shadow copy that has drifted
-        monkeypatch.setattr(module, "CHECKED_CALLS", seed % 2)
+def test_objects_and_their_snapshots_equal_a_model_that_skips_failed_commands(seed, version, caplog, monkeypatch):
+    # A checked call is slow, and renews a shadow copy that has drifted.
+    monkeypatch.setattr(executor, "CHECKED_CALLS", seed % 2)
     random = Random(seed)
     size = random.choice([3, 9])
-    machine, model = announced(stores := new_stores(size)), new_stores(size)
+    machine, model = announced(stores := new_stores(size), version), new_stores(size)
     writer = captured = digest = None
     for _ in range(100):
         numbers, fails = [random.randrange(10**4) for _ in range(40)], random.random() < 0.5
@@ -238,8 +239,10 @@ def test_objects_and_their_snapshots_equal_a_model_that_skips_failed_commands(se
             change([model[at] for at in used], numbers, fails)
             continue
         assert states(stores) == states(model)
-        shadows = [each.shadow.instance for each in machine.hosted.values() if each.instance in stores]
-        survey("stores", {"all": list(map(vars, [*stores, *shadows]))})  # it raises for an alias
+        held = [each.instance for each in machine.own_hosted]
+        if version == VERSION_16:
+            held += [shadowed(each).shadow.instance for each in machine.own_hosted]
+        survey("stores", {"all": list(map(vars, held))})  # it raises for an alias
         if random.random() < 0.1 and writer is None:
             writer, captured = machine.snapshot(), copy.deepcopy(list(map(vars, model)))
             digest = finish(machine._replog_snapshot_digest(0, writer))

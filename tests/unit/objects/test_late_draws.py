@@ -1,4 +1,4 @@
-"""A command that does something else on each node is found, also if it begins so later."""
+"""The old rules log an attribute that differs between nodes, also if that begins late."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def run(machine: ObjectMachine, *calls: bytes) -> list[bytes | CommandError]:
 
 
 @pytest.mark.parametrize("how", ["clock", "random"])
-def test_a_command_that_later_draws_a_number_or_asks_a_clock_is_named(
+def test_a_command_that_later_draws_a_number_or_asks_a_clock_is_logged(
     how: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     watchdog = Watchdog()
@@ -53,19 +53,8 @@ def test_a_command_that_later_draws_a_number_or_asks_a_clock_is_named(
         run(machine, call)
 
     (record,) = caplog.records
-    assert "Watchdog.alarms became [" in record.getMessage()
+    assert "Watchdog.alarms differs when" in record.getMessage()
     assert watchdog.calls == 3 * CALLS, "nobody is stopped by it"
-
-
-def test_the_error_shows_where_long_values_differ(caplog: pytest.LogCaptureFixture) -> None:
-    watchdog = Watchdog()
-    watchdog.alarms = [0.5] * 40
-
-    run(alone(watchdog), encoded(watchdog.beat))
-
-    one, other = map(str, caplog.records[0].args[2:4])
-    assert one != other
-    assert len(one) < 110
 
 
 @pytest.mark.long

@@ -15,8 +15,7 @@ from replog.errors import IncompatibleSchema
 from replog.objects import Counter, Dict
 from replog.objects.binding import method_of
 from replog.objects.encoding.mistyped import AttributeCodec
-from tests.unit.objects.samples import apply, snapshot
-from tests.unit.objects.test_several_objects import hosting
+from tests.unit.objects.samples import apply, hosting, snapshot
 
 RULES = SimpleNamespace(rate=2, least=0, ids=None)
 

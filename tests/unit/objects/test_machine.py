@@ -21,7 +21,7 @@ from replog.errors import IncompatibleSchema, SnapshotCorrupt, WrongClass
 from replog.objects.binding import method_of
 from replog.objects.machine import ObjectMachine
 from replog.statemachine import CommandError
-from tests.unit.objects.samples import Accounts, Flags, Kind, Payment, alone, apply, snapshot
+from tests.unit.objects.samples import Accounts, Flags, Kind, Payment, alone, apply, hosting, snapshot
 
 
 def test_arguments_and_results_keep_their_types() -> None:
@@ -234,7 +234,7 @@ def test_an_object_that_cannot_say_when_to_wake_it_changes_nothing_and_keeps_no_
     how: str, said: str
 ) -> None:
     forgetful = Forgetful(how)
-    machine = alone([forgetful, Alarm()])
+    machine = hosting([forgetful, Alarm()])
 
     with pytest.raises((ZeroDivisionError, TypeError), match=said):  # the node's log has it, once
         machine.wakes_at()

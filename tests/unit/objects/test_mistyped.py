@@ -26,6 +26,7 @@ from replog.objects.machine import ObjectMachine
 from replog.statemachine.digests import finish
 from replog.testing.shell import run
 from tests import ROOT
+from tests.support.object_states import overwrite
 from tests.unit.objects.releases import Fleet
 from tests.unit.objects.samples import apply, snapshot
 
@@ -254,10 +255,6 @@ class Shop(replog.Replicated):
     def order(self, number: int, address: dict[str, str]) -> None:
         self.orders[number] = Order(119, address.get("city"))
 
-    @replog.command(undo=False)
-    def order_lazily(self, number: int) -> None:
-        self.orders[number] = Order(119, (each for each in "Oslo"))
-
 
 @replog.renamed_from("Shop")
 class MigratedShop(Shop):
@@ -272,14 +269,16 @@ def test_a_mistyped_value_is_reported_and_survives_a_migration(caplog):
     async def scenario():
         async with Fleet(Shop) as fleet:
             await fleet.advance(2)
-            await fleet.nodes["n1"].call(Shop().order, 7, {})
+            for node in fleet.nodes.values():  # as an earlier cluster version may have stored it
+                overwrite(node.state_machine.hosted["Shop"], orders={7: Order(200, None)})
+            await fleet.nodes["n1"].call(Shop().order, 8, {"city": "Oslo"})
             await fleet.advance(5)
             assert [node.status().mistyped_attributes for node in fleet.nodes.values()] == [("Shop.orders",)] * 3
             assert caplog.text.count("Expected `str`, got `NoneType` - in `$[7].city`") == 3
 
             await fleet.deploy(MigratedShop)
             await fleet.advance(5)
-            assert await fleet.state() == {"MigratedShop": {"orders": {7: Order(238, None)}}}
+            assert await fleet.state() == {"MigratedShop": {"orders": {7: Order(400, None), 8: Order(238, "Oslo")}}}
 
             await fleet.nodes["n1"].call(MigratedShop().order, 7, {"city": "Oslo"})
             await fleet.advance(5)
@@ -292,7 +291,9 @@ def test_a_value_without_an_encoding_is_reported_until_a_command_replaces_it():
     async def scenario():
         async with Fleet(Shop, count=1) as fleet:
             node = fleet.nodes["n1"]
-            await node.call(Shop().order_lazily, 7)
+            # An earlier cluster version may have stored it.
+            overwrite(node.state_machine.hosted["Shop"], orders={7: Order(1, (each for each in "a"))})
+            await node.call(Shop().order, 8, {"city": "Oslo"})
             await fleet.advance(5)
             assert node.status().mistyped_attributes == ("Shop.orders",)
             with pytest.raises(ReplogError, match=r"`generator` has no encoding; replace .*orders\[7\]\.city"):

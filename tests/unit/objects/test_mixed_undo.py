@@ -6,8 +6,7 @@ import pytest
 
 import replog
 from replog.cluster_version import VERSION_14, VERSION_15
-from tests.unit.objects.samples import apply, snapshot
-from tests.unit.objects.test_several_objects import hosting
+from tests.unit.objects.samples import apply, hosting, snapshot
 
 
 class Journal(replog.Replicated):

@@ -1,46 +1,42 @@
-"""A command that raises before it changes anything needs no rollback, and the result is exact."""
+"""A command that raises leaves no change. The old rules roll back only one that has made some."""
 
 from __future__ import annotations
 
 import copy
 import dataclasses
 import heapq
-import importlib
 import json
 import logging
 import re
 import threading
+import time
 from collections import Counter, OrderedDict, defaultdict, deque
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from datetime import datetime
 from decimal import Decimal
 from enum import Enum
 from functools import partial, wraps
-from ipaddress import IPv4Address
 from itertools import count
 from operator import attrgetter, itemgetter, setitem
-from pathlib import PurePosixPath
 from typing import NamedTuple
-from uuid import UUID
 
 import attrs
 import msgspec
 import pydantic
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
 import replog
-from replog.cluster_version import NEWEST_VERSION
-from replog.objects.rollback.dry_run import DryRun
+from replog.cluster_version import NEWEST_VERSION, VERSION_16
+from replog.objects.encoding.survey import survey
 from replog.objects.muting import muted_logging
 from replog.objects.old_rules.shadow import ShadowCopy
-from tests.unit.objects.samples import alone, apply
+from tests.support.object_states import shadowed
+from tests.unit.objects.samples import apply, hosting
 from tests.unit.objects.value_samples import exact
 
 log = logging.getLogger("shop")
 NAME = re.compile(r"\w+")
+ADD = set.add
 LIMITS = {"daily": [5]}
 
 
@@ -155,6 +151,8 @@ class Shop(replog.Replicated):
         self.numbers: list[int] = [2, 0, 1]
         self.ring: deque[int] = deque()
         self.seen: set[int] = {0, 1}
+        self.scattered: set[int] = {8, 1}
+        self.idle: list[list[int]] = [[], []]
         self.model: Model = Model(notes=[1])
         self.struct: Struct = Struct([1])
         self.defined: Defined = Defined([1])
@@ -178,6 +176,10 @@ class Shop(replog.Replicated):
         if not (order := self.orders[number]).is_open or number == 2:
             raise Refused(order)
         return order
+
+    @replog.query
+    def described(self) -> str:
+        return repr([sorted(each) if isinstance(each, set) else each for each in vars(self).values()])
 
     def lines(self):
         for order in self.orders.values():
@@ -317,6 +319,14 @@ def _loop_target(s, n):
         pass
 
 
+def _loop_over_a_set(s, n):
+    """In sorted order, this would raise before its first change."""
+    for each in s.scattered:
+        if each == 1:
+            raise ValueError
+        s.numbers.append(n)
+
+
 def _delete(s, n):
     del s.numbers[:1]
 
@@ -356,6 +366,10 @@ READS = {
     "getters": lambda s, n: (max(s.orders.values(), key=attrgetter("total", "status.name")), itemgetter(n)(s.orders)),
     "random": lambda s, n: (replog.random().sample(s.numbers, 2), replog.random().choice(s.numbers)),
     "operators": lambda s, n: ((s.numbers + [n]).pop(), (s.seen - {n}).add(9), "%s" % s.stock, "{0}".format(s.stock)),  # noqa: RUF005, UP030, UP031, UP032
+    "default by iteration": lambda s, n: [each[n + 5] for each in s.groups.values()],
+    "percent": lambda s, n: "%(missing)s" % s.credit,  # noqa: UP031
+    "percent in place": _format_in_place,
+    "format an item": lambda s, n: "{0[missing]}".format(s.credit),  # noqa: UP030, UP032
     "existing key": lambda s, n: s.stock.setdefault(0, n),
 }
 WRITES = {
@@ -372,7 +386,6 @@ WRITES = {
     "counter": lambda s, n: s.tally.update([n]),
     "counter in place": lambda s, n: s.tally.subtract([n]),
     "fill a default": lambda s, n: s.groups[0][n].append(n),
-    "default by iteration": lambda s, n: [each[n + 5] for each in s.groups.values()],
     "writing property": lambda s, n: s.orders[n].touched,
     "writing getattr": lambda s, n: hasattr(s.orders[n], "touched"),
     "writing item": lambda s, n: s.orders[n][-1],
@@ -400,11 +413,13 @@ WRITES = {
     "pattern": _pattern,
     "loop target": _loop_target,
     "slice": _delete,
-    "percent": lambda s, n: "%(missing)s" % s.credit,  # noqa: UP031
-    "percent in place": _format_in_place,
-    "format an item": lambda s, n: "{0[missing]}".format(s.credit),  # noqa: UP030, UP032
+    "loop over a set": _loop_over_a_set,
+    "by type": lambda s, n: type(s.stock) is dict and s.numbers.append(n),
+    "alias of an equal item": lambda s, n: setitem(s.idle, 0, s.idle[1]),
+    "alias of an equal field": lambda s, n: setattr(s.struct, "notes", s.defined.notes),
+    "method of the plain class": lambda s, n: ADD(s.seen, n + 5),
+    "reverted": lambda s, n: s.seen.add(s.seen.pop()),
     "format a property": lambda s, n: "{order.touched}".format(order=s.orders[n]),  # noqa: UP032
-    "log a default": lambda s, n: log.error("%(missing)s", s.credit),
     "writing getter": lambda s, n: attrgetter("touched")(s.orders[n]),
     "writing dump": lambda s, n: json.dumps(s.orders[n], default=lambda each: each.touched),
     "part of a copy": lambda s, n: copy.copy(s.orders[n]).lines.append(n),
@@ -419,10 +434,8 @@ WRITES = {
 WRITES = {f"write: {name}": each for name, each in WRITES.items()}
 
 
-def hosted(instance):
-    machine = alone(instance)
-    machine.set_cluster_version(NEWEST_VERSION)
-    return instance, machine
+def hosted(instance, version=VERSION_16):
+    return instance, hosting(instance, version)
 
 
 @pytest.fixture
@@ -433,7 +446,7 @@ def rollbacks(monkeypatch):
 
 
 def states(machine):
-    (each,) = machine.own_hosted
+    each = shadowed(*machine.own_hosted)
     assert each.shadow.catch_up()
     return [exact(copy.deepcopy(vars(instance))) for instance in (each.instance, each.shadow.instance)]
 
@@ -448,28 +461,19 @@ def test_the_state_is_unchanged_and_only_a_change_needs_a_rollback(name, rollbac
         assert apply(machine, shop.run, [(name, number)]).kind
         assert states(machine) == before
 
+    survey("Shop", vars(shop))  # it raises for an alias
     assert bool(rollbacks) == (name in WRITES)
 
 
-class AlwaysRollsBack(DryRun):
-    def obstacle(self, *_):
-        return "the reference"
+@pytest.mark.filterwarnings("error::pytest.PytestUnraisableExceptionWarning")
+@pytest.mark.parametrize("name", [*READS, *WRITES])
+def test_a_transaction_that_raises_leaves_neither_the_state_nor_its_working_copy_changed(name):
+    shop, machine = hosted(Shop(), NEWEST_VERSION)
 
-
-STEPS = st.lists(st.tuples(st.sampled_from([*READS] * 4 + [*WRITES]), st.integers(0, 2)), max_size=4)
-
-
-@pytest.mark.long
-@settings(max_examples=150, deadline=None)
-@given(st.lists(st.tuples(STEPS, st.booleans()), max_size=6))
-def test_any_history_gives_the_results_and_the_state_of_the_full_rollback(calls):
-    (shop, machine), (other, reference) = hosted(Shop()), hosted(Shop())
-    reference.hosted["Shop"]._dry_run = AlwaysRollsBack()
-
-    for steps, fails in calls:
-        results = apply(machine, shop.run, steps, fails=fails), apply(reference, other.run, steps, fails=fails)
-        assert len({each and (each.kind, each.message) for each in results}) == 1
-        assert states(machine) == states(reference)
+    for number in range(3):
+        assert apply(machine, shop.run, [(name, number)]).kind
+        assert exact(vars(shop)) == exact(vars(Shop()))
+        assert shop.described() == Shop().described()
 
 
 def test_a_special_method_that_changes_the_state_is_rolled_back():
@@ -544,75 +548,13 @@ def test_a_change_that_a_special_method_makes_indirectly_is_rolled_back(name):
     assert states(machine) == before
 
 
-def test_a_change_inside_a_library_is_blamed_on_the_line_that_called_it(monkeypatch, caplog):
-    monkeypatch.setattr("replog.objects.hosted._SLOW_ROLLBACK_SECONDS", 0)
-    shop, machine = hosted(Shop())
-
-    apply(machine, shop.run, [("write: counter", 0)])
-
-    assert f"{__file__}, line {WRITES['write: counter'].__code__.co_firstlineno}," in caplog.text
-
-
-@dataclass
-class Stamped:
-    id: UUID
-    at: datetime
-    price: Decimal
-    path: PurePosixPath
-    host: IPv4Address
-
-    def __str__(self):
-        parts = []
-        parts.append(self.id.hex)
-        return ", ".join(parts)
-
-
-def test_the_special_methods_of_standard_types_and_of_formatting_cause_no_rollback(rollbacks):
-    class Stamps(replog.Replicated):
-        def __init__(self) -> None:
-            self.stamps: dict[UUID, Stamped] = {}
-
-        @replog.command
-        def touch(self) -> None:
-            self.stamps[replog.uuid4()].at = replog.now()
-
-    stamps, machine = hosted(Stamps())
-    assert apply(machine, stamps.touch).kind == "KeyError"
-    assert not rollbacks
-
-
 def test_the_shadow_copy_does_not_save_up_slow_commands():
     shop, machine = hosted(Shop())
     machine._step_clock = partial(next, count(step=0.03))
 
     for _ in range(30):
         apply(machine, shop.require, 0)
-        assert len(machine.hosted["Shop"].shadow.steps) < 2
-
-
-def test_a_source_file_that_was_edited_after_the_import_is_not_trusted(tmp_path, monkeypatch):
-    source = (
-        "import replog\nclass Till(replog.Replicated):\n def __init__(self): self.total = 0\n"
-        " @replog.command\n def add(self):\n  self.total += 1\n  raise ValueError\n"
-    )
-    (tmp_path / "edited_till.py").write_text(source)
-    monkeypatch.syspath_prepend(tmp_path)
-    till, machine = hosted(importlib.import_module("edited_till").Till())
-    (tmp_path / "edited_till.py").write_text(source.replace("self.total += 1", "pass"))
-
-    assert apply(machine, till.add).kind == "ValueError"
-    assert till.total == 0
-
-
-def test_a_slow_rollback_is_logged_once_with_its_cause_and_the_remedy(monkeypatch, caplog):
-    monkeypatch.setattr("replog.objects.hosted._SLOW_ROLLBACK_SECONDS", 0)
-    shop, machine = hosted(Shop())
-
-    for name in ("lookup", "write: alias", "write: alias"):
-        apply(machine, shop.run, [(name, 0)])
-
-    (message,) = caplog.messages
-    assert f"{__file__}, line {_extend_alias.__code__.co_firstlineno + 2}, changes the state. Raise before" in message
+        assert len(shadowed(machine.hosted["Shop"]).shadow.steps) < 2
 
 
 def test_each_call_writes_its_log_lines_once(caplog):
@@ -645,3 +587,54 @@ def test_a_generator_of_the_program_survives_a_rejection():
         assert apply(machine, shop.require, 9).kind == "LookupError"
 
     assert next(numbers) == 1
+
+
+class Hall(replog.Replicated):
+    def __init__(self) -> None:
+        self.free: set[int] = set(range(20))
+        self.credit: defaultdict[str, int] = defaultdict(int)
+        self.orders: list[dict[str, defaultdict[str, int]]] = [{"ann": defaultdict(int)}]
+        self.seats: list[int] = []
+
+    @replog.command
+    def book(self) -> int:
+        self.seats.append(self.free.pop())
+        return self.seats[-1]
+
+    @replog.command
+    def book_timed(self) -> int:
+        log.debug("booked at %s", time.monotonic())
+        return self.book()
+
+    @replog.command
+    def cancel(self) -> None:
+        self.free.add(self.seats.pop(0))
+
+    @replog.command
+    def refuse(self, how: str) -> None:
+        if how == "default" and self.credit["ann"] < 5:
+            raise ValueError
+        if how == "nested default" and self.orders[0]["ann"]["tea"] < 5:
+            raise ValueError
+        if how == "loop" and max(self.free) < 100:
+            raise ValueError
+        if how == "reverted":
+            self.free.add(self.free.pop())
+        raise ValueError
+
+
+@pytest.mark.parametrize("book", ["book", "book_timed"])
+@pytest.mark.parametrize(
+    ("how", "seat"), [("at once", 2), ("default", 2), ("nested default", 2), ("loop", 2), ("reverted", 0)]
+)
+def test_after_a_rejection_a_set_gives_the_member_that_it_gave_in_0_18(how, seat, book, monkeypatch):
+    """`pop` continues behind the last member that it took, but starts over in a copy of the set."""
+    monkeypatch.setattr("replog.objects.old_rules.executor.CHECKED_CALLS", 0)  # a check copies the sets too
+    hall, machine = hosted(Hall())
+    for command in getattr(hall, book), getattr(hall, book), hall.cancel:
+        apply(machine, command)
+
+    assert apply(machine, hall.refuse, how).kind == "ValueError"
+
+    assert (hall.credit, hall.orders) == ({}, [{"ann": {}}])
+    assert apply(machine, hall.book) == seat

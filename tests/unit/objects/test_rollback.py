@@ -19,6 +19,7 @@ import replog
 from replog.cluster_version import VERSION_2, VERSION_3, VERSION_4, VERSION_5, VERSION_16
 from replog.objects.encoding.survey import survey
 from replog.statemachine import CommandError
+from tests.support.object_states import shadowed
 from tests.unit.objects.samples import alone, apply
 from tests.unit.objects.value_samples import exact
 
@@ -140,12 +141,12 @@ def hosted(size, version=VERSION_16):
 
 def check_rollback(store, machine, changes):
     before = exact(copy.deepcopy(vars(store)))
-    machine.hosted["Store"].shadow.is_proven = False  # as after any successful command
+    shadowed(machine.hosted["Store"]).shadow.is_proven = False  # as after any successful command
 
     assert isinstance(apply(machine, store.fail, changes), CommandError)
 
     assert exact(vars(store)) == before
-    shadow = machine.hosted["Store"].shadow.instance
+    shadow = shadowed(machine.hosted["Store"]).shadow.instance
     assert exact(vars(shadow)) == before
     survey("Store", {"live": vars(store), "shadow": vars(shadow)})  # raises for an alias
 

@@ -359,12 +359,22 @@ class Jobs(replog.Replicated):
         raise ValueError
 
 
-@pytest.mark.parametrize(("query", "count"), [("take", 2), ("remember", 2), ("fail", 2), ("remember", 20_000)])
-def test_a_query_that_changes_the_state_raises_and_changes_nothing(query: str, count: int) -> None:
+@pytest.mark.parametrize(
+    ("query", "count", "error", "says"),
+    [
+        ("take", 2, WrongClass, r"Jobs\.take is read-only, and must not change the state"),
+        ("take", 20_000, WrongClass, r"Jobs\.take is read-only, and must not change the state"),
+        ("remember", 2, TypeError, r"Jobs\.count was set .* not by __init__"),
+        ("fail", 2, ValueError, "^$"),
+    ],
+)
+def test_a_query_that_changes_the_state_raises_and_changes_nothing(
+    query: str, count: int, error: type[Exception], says: str
+) -> None:
     jobs = Jobs()
 
     with replog.testing.cluster(lambda: Jobs(count)) as cluster:
-        with pytest.raises(TypeError, match=rf"Jobs\.{query} is a query, and must not change the state"):
+        with pytest.raises(error, match=says):
             cluster.read(getattr(jobs, query))
 
         assert cluster.call(jobs.put, "b") == count + 1

@@ -9,12 +9,12 @@ import msgspec
 import pytest
 
 import replog
+from replog.objects.copying import Copier
 from replog.objects.encoding.values import ValueCodec
 from replog.objects.evolution.initial_values import InitialValue
-from replog.objects.copying import Copier
 from replog.statemachine import CommandError
 from replog.testing import check_state_machine, encode_call
-from tests.unit.objects.samples import alone, apply, encoded, snapshot
+from tests.unit.objects.samples import alone, apply, encoded, hosting, snapshot
 
 
 @dataclass(frozen=True)
@@ -132,21 +132,13 @@ def test_a_command_may_return_a_set_of_sets() -> None:
     assert len(found) == 55
 
 
-def test_a_command_that_returns_a_set_in_its_own_order_is_named_in_the_log(caplog: pytest.LogCaptureFixture) -> None:
-    """If it raised, that would depend on the order, and the nodes would have different states."""
-    listed = Listed()
-    machine = alone(listed)
+def test_a_command_that_lists_a_set_of_the_state_gets_it_sorted() -> None:
+    machine = hosting(listed := Listed())
     names = [f"name {number}" for number in range(30)]
 
     assert apply(machine, listed.add_sorted, names) == sorted(names)
     assert sorted(apply(machine, listed.add_all, names)) == sorted(names)
-    assert not caplog.messages
-
-    assert sorted(apply(machine, listed.add, ["one more"])) == sorted([*names, "one more"])
-    assert listed.names == {*names, "one more"}
-    (line,) = caplog.messages
-    assert "Listed.add does not return the same on every node" in line
-    assert "sort what comes out of a set" in line
+    assert apply(machine, listed.add, ["one more"]) == sorted([*names, "one more"])
 
 
 def test_a_copy_of_a_frozenset_of_immutable_values_keeps_its_order() -> None:

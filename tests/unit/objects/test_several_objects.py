@@ -6,6 +6,7 @@ import copy
 import threading
 import uuid
 from collections import defaultdict
+from contextlib import nullcontext
 from dataclasses import dataclass
 from io import BytesIO
 from random import Random
@@ -13,12 +14,13 @@ from random import Random
 import pytest
 
 import replog
-from replog.cluster_version import NEWEST_VERSION
+from replog.cluster_version import NEWEST_VERSION, VERSION_16
 from replog.errors import WrongClass
 from replog.objects import Dict, Queue, Set
 from replog.objects.old_rules.shadow import ShadowCopy
 from replog.statemachine import CommandError
-from tests.unit.objects.samples import alone, apply, encoded, snapshot
+from tests.support.object_states import shadowed
+from tests.unit.objects.samples import alone, apply, encoded, hosting, snapshot, under_old_rules
 
 WIRED = {}
 """Stands for the global variables of an application."""
@@ -134,12 +136,6 @@ def wired(named):
     return named
 
 
-def hosting(named, version=NEWEST_VERSION):
-    machine = alone(named)
-    machine.set_cluster_version(version)
-    return machine
-
-
 def states(named):
     left_out = ("stock", "mails", "__orig_class__")
     return {name: {key: it for key, it in vars(each).items() if key not in left_out} for name, each in named.items()}
@@ -154,10 +150,11 @@ def random_call(random):
     return *random.choice(calls).split("."), (number,)
 
 
+@pytest.mark.parametrize("version", [VERSION_16, NEWEST_VERSION])
 @pytest.mark.parametrize("seed", [*range(2), *(pytest.param(n, marks=pytest.mark.long) for n in range(2, 12))])
-def test_generated_commands_leave_what_plain_objects_have(seed, caplog):
+def test_generated_commands_leave_what_plain_objects_have(seed, version, caplog):
     random, model, live = Random(seed), objects(), objects()
-    machine = hosting(live)
+    machine = hosting(live, version)
     for time in range(1, 50):
         calls, failures = [random_call(random) for _ in range(random.randint(1, 6))], []
         for name, method, arguments in calls:
@@ -175,15 +172,16 @@ def test_generated_commands_leave_what_plain_objects_have(seed, caplog):
             for each in model.values():
                 each.advance(time)
         assert states(live) == states(model), calls
-        assert [type(each) for each in live.values()] == [type(each) for each in model.values()]
+        if version == VERSION_16:  # no guard is left
+            assert list(map(type, live.values())) == list(map(type, model.values()))
         if random.random() < 0.1:
-            stored, machine = snapshot(machine), hosting(live := objects())
+            stored, machine = snapshot(machine), hosting(live := objects(), version)
             machine.restore(BytesIO(stored))
     assert "ERROR" not in caplog.text
 
 
 def test_a_refusal_after_reading_other_objects_needs_no_rollback(monkeypatch):
-    machine, rollbacks = hosting(live := objects()), []
+    machine, rollbacks = under_old_rules(live := objects()), []
     monkeypatch.setattr(ShadowCopy, "undo", lambda *arguments: rollbacks.append(arguments))
 
     assert apply(machine, live["shop"].validate, 3).kind == "KeyError"
@@ -193,10 +191,10 @@ def test_a_refusal_after_reading_other_objects_needs_no_rollback(monkeypatch):
 
 
 def test_an_object_that_no_other_uses_gets_no_shadow_copy():
-    machine = hosting(live := objects())
+    machine = under_old_rules(live := objects())
     apply(machine, live["shop"].run, [1], 1)
 
-    assert machine.hosted["seen"].shadow is None
+    assert shadowed(machine.hosted["seen"]).shadow is None
 
 
 def test_a_rollback_keeps_the_random_values_that_another_object_was_given():
@@ -211,7 +209,7 @@ def test_a_rollback_keeps_the_random_values_that_another_object_was_given():
 
 
 def test_another_thread_reads_the_live_state_during_a_repeated_run(monkeypatch):
-    machine, sizes = hosting(live := objects()), []
+    machine, sizes = under_old_rules(live := objects()), []
 
     def read_elsewhere(*_):
         thread = threading.Thread(target=lambda: sizes.append(len(live["mails"])))
@@ -241,19 +239,20 @@ class Careless(replog.Replicated):
             self.index.set(0, values[mistake])
 
 
+@pytest.mark.parametrize("version", [VERSION_16, NEWEST_VERSION])
 @pytest.mark.parametrize(
     ("mistake", "size", "says"),
     [
         ("chance", 6_000, "does not do the same on every node"),
-        ("function", 0, "Dict.data cannot be encoded"),
+        ("function", 0, "Dict.data"),
         ("chance", 0, "does not do the same on every node"),
     ],
 )
-def test_a_mistake_fails_at_its_first_use_and_changes_nothing(mistake, size, says):
+def test_a_mistake_fails_at_its_first_use_and_changes_nothing(mistake, size, says, version):
     careless, WIRED["stub"] = Careless(index := Dict[int, Item]()), Dict()
     careless.items = [Item(0) for _ in range(size)]
 
-    assert says in apply(hosting([careless, index]), careless.add, mistake).message
+    assert says in apply(hosting([careless, index], version), careless.add, mistake).message
 
     assert (len(careless.items), len(index), len(WIRED["stub"])) == (size, 0, 0)
 
@@ -283,9 +282,9 @@ def test_a_log_of_version_16_replays_a_command_on_an_object_that_is_not_hosted()
     assert (len(careless.items), len(WIRED["stub"])) == (2, 1)
 
 
-def test_a_mistyped_value_for_another_object_is_stored_and_logged(caplog):
+def test_version_16_stores_and_logs_a_mistyped_value_for_another_object(caplog):
     careless = Careless(index := Dict[int, Item]())
-    machine = hosting([careless, index])
+    machine = under_old_rules([careless, index])
 
     assert apply(machine, careless.add, "type") is None
 
@@ -343,20 +342,22 @@ class Desk(replog.Replicated):
         return self.other.asked[1]
 
 
-def test_the_order_of_a_set_does_not_reach_another_object():
+def test_version_16_keeps_the_order_of_a_set_from_another_object():
     desk = Desk(mails := Queue[int]())
 
-    assert "does not do the same" in apply(hosting([desk, mails]), desk.notify_all).message
+    assert "does not do the same" in apply(under_old_rules([desk, mails]), desk.notify_all).message
 
 
+@pytest.mark.parametrize("version", [VERSION_16, NEWEST_VERSION])
 @pytest.mark.parametrize("moves", [0, 1])
-def test_a_query_leaves_the_other_objects_as_they_were(moves, caplog):
+def test_a_query_leaves_the_other_objects_as_they_were(moves, version):
     desk = Desk(stock := Stock())
+    is_refused = moves and version == NEWEST_VERSION
 
-    hosting([desk, stock]).query(encoded(desk.peek, moves))
+    with pytest.raises(WrongClass, match=r"has changed Stock\.moves") if is_refused else nullcontext():
+        hosting([desk, stock], version).query(encoded(desk.peek, moves))
 
     assert vars(stock) == vars(Stock())
-    assert ("The change was undone" in caplog.text) == bool(moves)
 
 
 def test_a_queue_takes_a_copy_of_the_item_that_another_object_puts():
@@ -371,8 +372,10 @@ def test_a_queue_takes_a_copy_of_the_item_that_another_object_puts():
 def test_the_first_call_that_uses_another_object_copies_no_large_state(monkeypatch):
     live, copies = objects(), []
     live["shop"].orders = list(range(11_000))
-    machine = hosting(live)
-    monkeypatch.setattr(machine.hosted["shop"].shadow.instance, "orders", _Watched(live["shop"].orders, copies))
+    machine = under_old_rules(live)
+    monkeypatch.setattr(
+        shadowed(machine.hosted["shop"]).shadow.instance, "orders", _Watched(live["shop"].orders, copies)
+    )
 
     assert apply(machine, live["shop"].run, [1], 1) == 11_000
 

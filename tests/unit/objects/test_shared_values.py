@@ -13,11 +13,13 @@ import pydantic
 import pytest
 
 import replog
-from replog.objects import Dict, joint, sharing
+from replog.cluster_version import NEWEST_VERSION, VERSION_16
+from replog.objects import Dict
 from replog.objects.encoding.survey import check_disjoint
+from replog.objects.old_rules import joint, sharing
 from replog.statemachine import CommandError
-from tests.unit.objects.samples import apply, snapshot
-from tests.unit.objects.test_several_objects import hosting
+from tests.support.object_states import shadowed
+from tests.unit.objects.samples import apply, hosting, snapshot, under_old_rules
 
 
 @dataclass
@@ -172,8 +174,10 @@ def run_plainly(model, way, key):
 
 def assert_separate(machine, live, model):
     assert states(live) == states(model)
-    check_disjoint(states(live))
-    shadows = {each.name: each.shadow for each in machine.own_hosted if each.shadow and each.shadow.catch_up()}
+    check_disjoint({each.name: vars(each.instance) for each in machine.own_hosted})
+    if machine.cluster_version > VERSION_16:
+        return
+    shadows = {each.name: it for each in machine.own_hosted if (it := shadowed(each).shadow) and it.catch_up()}
     check_disjoint(states(live) | {f"shadow of {name}": vars(each.instance) for name, each in shadows.items()})
     assert all(vars(each.instance) == vars(live[name]) for name, each in shadows.items())
 
@@ -187,10 +191,10 @@ def passes(monkeypatch):
     return found
 
 
-@pytest.mark.parametrize("size", [20, 4_000])
+@pytest.mark.parametrize(("size", "version"), [(20, VERSION_16), (4_000, VERSION_16), (20, NEWEST_VERSION)])
 @pytest.mark.parametrize("way", WAYS)
-def test_each_object_ends_with_its_own_copy(way, size):
-    machine, model = hosting(live := objects(size)), objects(size)
+def test_each_object_ends_with_its_own_copy(way, size, version):
+    machine, model = hosting(live := objects(size), version), objects(size)
 
     for key in 3, 8, 13, 18:
         assert apply(machine, live["shop"].run, way, key, Order([key])) is None
@@ -201,7 +205,7 @@ def test_each_object_ends_with_its_own_copy(way, size):
 
 @pytest.mark.parametrize("way", THROUGH_METHODS)
 def test_a_value_that_passes_through_a_method_needs_no_pass_over_the_state(way, passes):
-    machine = hosting(live := objects(300))
+    machine = under_old_rules(live := objects(300))
 
     for key in 30, 80, 130:
         assert apply(machine, live["shop"].run, way, key, Order([key])) is None
@@ -210,7 +214,7 @@ def test_a_value_that_passes_through_a_method_needs_no_pass_over_the_state(way, 
 
 
 def test_a_command_that_only_reads_a_large_attribute_is_searched_once(passes, caplog):
-    machine = hosting(live := objects(4_000))
+    machine = under_old_rules(live := objects(4_000))
 
     assert [apply(machine, live["shop"].count, key) for key in range(5)] == [1] * 5
 
@@ -218,20 +222,19 @@ def test_a_command_that_only_reads_a_large_attribute_is_searched_once(passes, ca
     assert not caplog.text
 
 
-def test_a_restarted_node_knows_which_commands_share_through_an_attribute(caplog):
-    machine = hosting(live := objects(4_000))
+def test_a_restarted_node_knows_which_commands_share_through_an_attribute():
+    machine = under_old_rules(live := objects(4_000))
     apply(machine, live["shop"].run, "read", 1, Order())
-    stored, machine = snapshot(machine), hosting(live := objects(0))
+    stored, machine = snapshot(machine), under_old_rules(live := objects(0))
     machine.restore(BytesIO(stored))
 
     apply(machine, live["shop"].run, "read", 2, Order())
 
     check_disjoint(states(live))
-    assert caplog.text.count("shop.run stores one value in two objects") == 1
 
 
 def test_a_reference_from_outside_the_state_changes_nothing():
-    machine, model = hosting(live := objects(300)), objects(300)
+    machine, model = under_old_rules(live := objects(300)), objects(300)
     held = live["shop"].orders[50]
 
     apply(machine, live["shop"].run, "keyword", 50, Order())
@@ -242,7 +245,7 @@ def test_a_reference_from_outside_the_state_changes_nothing():
 
 
 def test_a_timer_shares_no_value():
-    machine = hosting(live := objects(20))
+    machine = under_old_rules(live := objects(20))
 
     machine.advance(5)
 
@@ -251,7 +254,7 @@ def test_a_timer_shares_no_value():
 
 
 def test_a_failed_command_that_replaced_a_value_by_an_equal_one_shares_nothing():
-    machine = hosting(live := objects(20))
+    machine = under_old_rules(live := objects(20))
 
     assert isinstance(apply(machine, live["shop"].run, "keyword", 0, Order(), fails=True), CommandError)
 
@@ -261,7 +264,7 @@ def test_a_failed_command_that_replaced_a_value_by_an_equal_one_shares_nothing()
 @pytest.mark.parametrize("seed", [*range(3), *(pytest.param(n, marks=pytest.mark.long) for n in range(3, 30))])
 def test_generated_commands_agree_with_the_rule_through_restarts(seed, caplog):
     random, size = Random(seed), 20 if seed % 2 else 150
-    machine, model = hosting(live := objects(size)), objects(size)
+    machine, model = under_old_rules(live := objects(size)), objects(size)
     apply(machine, live["shop"].run, "read", 1, Order())
     run_plainly(model, "read", 1)
     for _ in range(60):
@@ -275,7 +278,7 @@ def test_generated_commands_agree_with_the_rule_through_restarts(seed, caplog):
         model[name].mark(key)
         assert_separate(machine, live, model)
         if random.random() < 0.1:
-            stored, machine = snapshot(machine), hosting(live := objects(0))
+            stored, machine = snapshot(machine), under_old_rules(live := objects(0))
             machine.restore(BytesIO(stored))
     assert "ERROR" not in caplog.text
 
@@ -295,27 +298,3 @@ def test_an_earlier_version_takes_snapshots_and_the_upgrade_separates_its_values
         apply(each, named["shop"].mark, 1)
 
         assert_separate(each, named, model)
-
-
-class Flags(replog.Replicated):
-    def __init__(self, source) -> None:
-        self.source = source
-        self.flagged: list[list[int]] = []
-
-    @replog.command
-    def review(self, key: int, is_flagged: bool) -> None:
-        value = self.source.data[key]
-        if is_flagged:
-            self.flagged.append(value)
-
-
-def test_a_snapshot_names_a_value_that_a_rare_branch_has_shared(caplog):
-    machine = hosting([source := Dict[int, list[int]](), flags := Flags(source)])
-    for key in range(300):
-        apply(machine, source.set, key, [key])
-    for key in range(110):
-        apply(machine, flags.review, key, key == 109)
-
-    assert snapshot(machine)
-
-    assert all(each in caplog.text for each in ("Dict.data", "Flags.flagged"))

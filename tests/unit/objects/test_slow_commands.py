@@ -1,4 +1,4 @@
-"""A slow command runs once: neither the checks nor the shadow copy repeat it."""
+"""Under the old rules, a slow command runs once: no check and no shadow copy repeats it."""
 
 import random
 import time
@@ -7,8 +7,8 @@ import pytest
 
 import replog
 from replog.objects.machine import ObjectMachine
-from tests.unit.objects.samples import apply
-from tests.unit.objects.test_rejections import hosted
+from tests.support.object_states import shadowed
+from tests.unit.objects.samples import apply, under_old_rules
 
 RUNS = []
 """The duration of each run. Their sum is the machine's clock."""
@@ -45,7 +45,7 @@ class Ledger(replog.Replicated):
 @pytest.fixture
 def ledger():
     RUNS.clear()
-    instance, machine = hosted(Ledger())
+    machine = under_old_rules(instance := Ledger())
     machine._step_clock = lambda: sum(RUNS)
     return instance, machine
 
@@ -59,15 +59,6 @@ def test_a_slow_command_runs_once_and_survives_a_later_rollback(ledger, name, ch
 
     assert len(RUNS) == 121 + checks
     assert instance.rows == list(range(120))
-
-
-def test_a_slow_failure_gets_no_dry_run(ledger):
-    instance, machine = ledger
-    machine.hosted["Ledger"]._dry_run = None
-
-    apply(machine, instance.close, 3.0, True)
-
-    assert instance.rows == []
 
 
 @pytest.mark.parametrize("seconds", [0.001, 3.0])
@@ -87,5 +78,5 @@ def test_a_quick_command_is_still_checked(ledger):
 def test_the_name_of_the_time_module_counts_as_a_clock_only_before_version_14(version, suspects):
     machine = ObjectMachine(Ledger())
     machine.set_cluster_version(version)
-    found = {name.rpartition(".")[2] for name in machine.hosted["Ledger"].suspects}
+    found = {name.rpartition(".")[2] for name in shadowed(machine.hosted["Ledger"]).suspects}
     assert found == {"close_timed", "close_randomly"} | suspects

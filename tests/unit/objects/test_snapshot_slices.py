@@ -14,8 +14,8 @@ import pytest
 
 from replog.objects import state
 from replog.objects.encoding.mistyped import AttributeCodec
-from tests.unit.objects.samples import snapshot
-from tests.unit.objects.test_several_objects import hosting
+from tests.support.object_states import overwrite
+from tests.unit.objects.samples import hosting, snapshot
 from tests.unit.objects.value_samples import Cell, exact, holder
 
 NUMBERS = range(1_000)
@@ -37,7 +37,7 @@ def holding(hint, value, initial=None):
     cls.__annotations__ = {"values": hint}
     cls.__init__ = lambda self: setattr(self, "values", initial or type(value)())
     machine = hosting(instance := cls())
-    instance.values = value
+    overwrite(machine.own_hosted[0], values=value)
     return machine, instance
 
 

@@ -16,6 +16,7 @@ from replog.errors import IncompatibleSchema
 from replog.objects import Counter
 from replog.objects.evolution.lineage import Generation
 from replog.objects.machine import ObjectMachine
+from tests.support.object_states import overwrite
 from tests.unit.objects.samples import apply, snapshot
 
 
@@ -60,7 +61,7 @@ def deployed(*arguments):
 
 def holding(instance, **values):
     machine = deployed(instance)
-    vars(instance).update(values)
+    overwrite(machine.own_hosted[0], **values)
     return machine
 
 
@@ -91,11 +92,11 @@ def test_a_field_that_is_added_in_place_has_the_value_that_a_conversion_gives_it
     before = holding(shop(orders=dict[int, list[old | None]]), orders={1: [old(net=1), None]})
     for is_in_place in (kind not in ("frozen", "hook"), False):
         machine = started(instance := shop(orders=dict[int, list[new | None]]), before)
-        (orders := instance.orders)[2] = [new(net=2, tax=7)]  # a provisional value
-        machine.hosted["Shop"].shadow.reset()
+        hosted = machine.hosted["Shop"]
+        overwrite(hosted, orders=(orders := instance.orders | {2: [new(net=2, tax=7)]}))  # a provisional value
 
         found.append(snapshot(switched(machine)))
-        assert (instance.orders is orders) == is_in_place
+        assert (hosted.instance.orders is orders) == is_in_place
         apply(machine, instance.fail)
         found.append(snapshot(machine))
 
@@ -183,7 +184,7 @@ def test_a_migration_sees_no_provisional_value_of_another_object_and_may_have_mo
     before = deployed({"sales": shop(orders=dict[int, old]), "books": shop()})
     sales, books = shop(orders=dict[int, new]), shop(totals=NUMBERS, migrate=add_up)
     machine = started({"sales": sales, "books": books}, before)
-    sales.orders[1] = new(100, 20)
+    overwrite(machine.hosted["sales"], orders={1: new(100, 20)})
 
     switched(machine)
 

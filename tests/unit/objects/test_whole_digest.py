@@ -11,6 +11,7 @@ import pytest
 
 import replog
 from replog.statemachine.digests import finish
+from tests.support.object_states import overwrite
 from tests.unit.objects.test_digest import MANY, ONE, OTHER, Item, Route, hosting, whole_digest, whole_parts
 
 
@@ -54,7 +55,8 @@ def test_the_order_of_a_list_without_annotation_counts():
 
 def test_a_read_between_steps_may_add_to_a_defaultdict():
     machine = hosting(defaultdict[int, int])
-    state = machine.own_objects[0].value = defaultdict(int, enumerate(MANY))
+    state = defaultdict(int, enumerate(MANY))
+    overwrite(machine.hosted["Holder"], value=state)
     expected, steps = finish(machine._replog_whole_digest()), machine._replog_whole_digest()
     for missing in range(-20, 0):
         next(steps)
@@ -84,7 +86,7 @@ def test_a_state_that_is_not_covered_has_no_parts():
 
 def strict_parts(hint, value):
     machine = hosting(hint)
-    machine.own_objects[0].value = value
+    overwrite(machine.hosted["Holder"], value=value)
     return finish(machine._replog_whole_digest()).strict_parts
 
 
