@@ -265,13 +265,13 @@ def state_of(instance):
     return shown({**vars(instance), "padding": len(instance.padding)})
 
 
-def write(seed):
+def write(seed, version=NEWEST_VERSION):
     cls, arguments = generate_program(seed)
-    machine = hosted(instance := cls())
+    machine = hosted(instance := cls(), version)
     log = [encoded(instance.run, *each).hex() for each in arguments]
     apply(machine, log[:15])
     machine.snapshot().write(body := io.BytesIO())
-    return {"seed": seed, "version": NEWEST_VERSION, "log": log, "snapshot": body.getvalue().hex()}
+    return {"seed": seed, "version": version, "log": log, "snapshot": body.getvalue().hex()}
 
 
 def read(written):

@@ -8,6 +8,7 @@ from functools import cache
 
 import pytest
 
+from replog.cluster_version import NEWEST_VERSION, VERSION_16
 from tests.compat import generated_objects as generated
 from tests.compat.releases import RELEASES, extract
 from tests.support.sweeps import exhaustive
@@ -64,6 +65,7 @@ def test_the_log_and_snapshot_of_a_release_give_the_state_that_it_reads_from_the
     assert compared >= 5
 
 
+@pytest.mark.parametrize("version", [VERSION_16, NEWEST_VERSION])
 @pytest.mark.parametrize("seed", range(12))
-def test_a_generated_program_ends_as_if_its_failed_commands_had_not_run(seed):
-    assert generated.read(generated.write(seed)) == generated.expected(seed)
+def test_a_generated_program_ends_as_if_its_failed_commands_had_not_run(seed, version):
+    assert generated.read(generated.write(seed, version)) == generated.expected(seed)
