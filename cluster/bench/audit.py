@@ -89,10 +89,10 @@ async def digest_overhead(where: str, *, seconds: float, pairs: int) -> Lines:
 
 def digest_object(make: Callable[[int], replog.Replicated], size: int) -> tuple[float, float, float]:
     """The seconds of the longest step and of all, and the share of the state that they cover."""
-    machine = ObjectMachine(make(0))
+    machine = ObjectMachine(instance := make(0))
+    vars(instance).update(vars(make(size)))
     machine.set_cluster_version(NEWEST_VERSION)
     machine.announce(encode(Announcement(["n1"], {"n1": machine.commands}, {"n1": machine.code.schema})))
-    vars(machine.own_objects[0]).update(vars(make(size)))
     times = [time.thread_time()]
     times += (time.thread_time() for _ in machine._replog_digest(0))  # noqa: SLF001 - as a node does
     times.append(time.thread_time())

@@ -1,13 +1,11 @@
-"""The CPU time of a command that raises and of a query, in a small and in a large state.
+"""The CPU time of commands and queries, in a small and in a large state.
 
-For the first table, calls go to the state machine directly, so the log and the network do not hide
-the cost. The second has whole calls of a single node, for each kind of value.
+Calls go to the state machine directly, so the log and the network do not hide the cost.
 """
 
 from __future__ import annotations
 
 import time
-from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
@@ -15,9 +13,8 @@ from typing import Any, Final, NamedTuple
 import replog
 from cluster.bench.tables import Lines, header
 from replog.cluster_version import NEWEST_VERSION
-from replog.objects import Queue, Set
+from replog.objects import Queue
 from replog.objects.binding import method_of
-from replog.objects.hosted import CHECKED_CALLS
 from replog.objects.machine import ObjectMachine
 
 SMALL_ITEMS: Final = 10
@@ -48,14 +45,22 @@ class Prices(replog.Replicated):
     def get(self, key: str) -> int:
         return self.prices[key]
 
+    @replog.query
+    def count(self, limit: int) -> int:
+        return sum(each > limit for each in self.prices.values())
+
 
 class Journal(replog.Replicated):
     def __init__(self, size: int) -> None:
-        self.lines: list[str] = [f"key{each}" for each in range(size)]
+        self.lines: list[Account] = [Account(each) for each in range(size)]
+
+    @replog.command
+    def add(self, key: str) -> None:
+        self.lines.append(Account(len(key)))
 
     @replog.command
     def change(self, key: str) -> None:
-        self.lines.append(key)
+        self.lines.append(Account(len(key)))
         raise ValueError("full")
 
 
@@ -69,28 +74,16 @@ class Bank(replog.Replicated):
         raise ValueError("overdrawn")
 
     @replog.command
-    def check(self, key: str) -> None:
-        if key in self.accounts:
-            raise ValueError("exists")
+    def pay(self, key: str) -> None:
+        self.accounts[key].balance += 1
 
     @replog.query
     def get(self, key: str) -> int:
         return self.accounts[key].balance
 
-
-class Votes(replog.Replicated):
-    def __init__(self, size: int) -> None:
-        self.votes: dict[str, defaultdict[str, int]] = {f"key{each}": defaultdict(int) for each in range(size)}
-
     @replog.query
-    def get(self, key: str) -> int:
-        return self.votes[key]["yes"]
-
-
-def _set(size: int) -> Set[str]:
-    made = Set[str]()
-    made.update([f"other{each}" for each in range(size)])
-    return made
+    def count(self, limit: int) -> int:
+        return sum(each.balance > limit for each in self.accounts.values())
 
 
 def _queue(size: int) -> Queue[int]:
@@ -108,16 +101,17 @@ class Case(NamedTuple):
 
 
 CASES: Final = (
-    Case("`dict`: succeeds", Prices, "put", fails=False),
+    Case("`dict`: assigns", Prices, "put", fails=False),
     Case("`dict`: assigns, then raises", Prices, "change"),
-    Case("`list`: appends, then raises", Journal, "change"),
-    Case("`dict` of dataclasses: raises", Bank, "check"),
+    Case("`dict`: a query reads a number", Prices, "get", fails=False),
+    Case("`dict`: a query scans the numbers", Prices, "count", 5, fails=False),
+    Case("`dict` of dataclasses: assigns a field", Bank, "pay", fails=False),
     Case("`dict` of dataclasses: assigns a field, then raises", Bank, "change"),
-    Case("`Set.remove` raises", _set, "remove"),
-    Case("`Queue.get` raises", _queue, "get", 0),
-    Case("Query of a `dict`", Prices, "get", fails=False),
-    Case("Query of a `dict` of dataclasses", Bank, "get", fails=False),
-    Case("Query of a `dict` of `defaultdict`s", Votes, "get", fails=False),
+    Case("`dict` of dataclasses: a query reads one", Bank, "get", fails=False),
+    Case("`dict` of dataclasses: a query scans them", Bank, "count", 5, fails=False),
+    Case("`list` of dataclasses: appends", Journal, "add", fails=False),
+    Case("`list` of dataclasses: appends, then raises", Journal, "change"),
+    Case("`Queue.put`", _queue, "put", 1, fails=False),
 )
 
 
@@ -142,14 +136,13 @@ def _microseconds(machine: ObjectMachine, case: Case) -> float:
     """The lowest CPU time per call of several rounds."""
     method = method_of(getattr(machine.own_objects[0], case.method))
     payload = method.encode_exact(case.argument)
-    batch = [payload] * (1 if case.fails or method.kind == "query" else 10 * CHECKED_CALLS)
+    batch = [payload] * (1 if case.fails or method.kind == "query" else 100)
 
     def run() -> None:
         result = machine.query(payload) if method.kind == "query" else machine.apply_batch(1, 1, 0, batch)[0]
         assert isinstance(result, bytes) != case.fails, result
 
-    for _ in range(CHECKED_CALLS if method.kind == "query" else 1):  # passes the checks of the first calls
-        run()
+    run()  # the first call creates the working copy
     rounds = []
     for _ in range(_ROUNDS):
         count, started = 0, time.process_time()
