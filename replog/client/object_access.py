@@ -75,8 +75,9 @@ class ObjectAccess(Requests):
         the state is unchanged and the exception is re-raised here. It keeps its class, arguments
         and attributes. If the caller has not imported its class, it becomes `CommandFailed`.
 
-        Also raises `TypeError` for an argument that does not fit its annotation, `UpgradePending`,
-        and the errors of `propose`.
+        Also raises `UpgradePending`, the errors of `propose`, and `TypeError`: for an argument, a
+        result or a stored value that does not fit its annotation, or for an effect that depends on
+        the machine's clock or randomness.
         """
         return self._caller.call(method, *args, **kwargs)
 
@@ -84,7 +85,8 @@ class ObjectAccess(Requests):
         """Run a linearizable query: `await node.read(flags.get, "dark")`.
 
         The result reflects every command acknowledged before the call. Exceptions of the method are
-        re-raised as in `call`. Also raises the errors of `query`.
+        re-raised as in `call`. Also raises the errors of `query`, and `WrongClass` if the method
+        changes the state.
         """
         return self._caller.read(method, *args, **kwargs)
 
@@ -111,6 +113,8 @@ class ObjectAccess(Requests):
 
         `objects` selects whose calls are reported. By default a node reports the calls of all its
         objects, while a client or a node with a `StateMachine` reports every command as bytes.
+        Another object's command or `advance` is reported too if it has changed one of `objects`, so
+        check `Change.name`.
 
         A slow or disconnected consumer misses nothing as long as any member's log has the entries.
         Iteration raises:

@@ -17,7 +17,9 @@
             return self.flags.get(name, False)
 
 Without a cluster it is an ordinary object: `Flags().put("dark", True)`. Once a node hosts it, its
-commands run only through `Node.call`. A direct call raises, because it would change one replica.
+commands run only through `Node.call`. Calling one directly, or setting an attribute, raises,
+because it would change one replica. Reading an attribute gives a copy.
+
 An instance that a client has used holds no state, so any direct use of it raises too.
 """
 
@@ -114,8 +116,9 @@ class Replicated:
     `replog.objects.state` lists the supported types. The object passed to a node is the initial
     state, so every node must construct it identically.
 
-    An attribute may also refer to another object of the same node. A command that uses it takes
-    effect in both objects or in neither.
+    Each call is a transaction: a command takes effect whole or not at all, and stores copies of its
+    values. An attribute may also refer to another object of the same node. A command that uses it
+    takes effect in both objects or in neither.
     """
 
     __slots__ = ("_replog", "_replog_cache", "_replog_is_scratch", "_replog_references")
@@ -191,13 +194,15 @@ def command(*, since: int = 1, undo: bool = True, frees_space: bool = False) -> 
 def command(function: Any = None, /, *, since: int = 1, undo: bool = True, frees_space: bool = False) -> Any:
     """Mark a method that changes the state. It runs on every node, in the same order.
 
-    The method must be deterministic: no clocks, randomness or external input.
-    If it raises, its changes are rolled back and the caller receives the exception.
+    If the method raises, its changes are rolled back and the caller receives the exception. It must
+    be deterministic. A call fails with `TypeError` if its effect depends on the machine's clock or
+    randomness, or if it would store a value that does not fit its annotation.
 
     `since` is the application version that introduced the command. Calls fail with `UpgradePending`
     until every member of the cluster runs that version.
 
-    `undo=False` matters only for logs of 0.18.0 and earlier, in which it has disabled the rollback.
+    `undo=False` has no effect on new calls. It turns the rollback off for the entries of cluster
+    versions up to 16, so that the logs of 0.18.0 and earlier releases replay as they ran.
 
     `frees_space=True` marks a command that shrinks the state. It is accepted even while the disks
     are nearly full, when other commands fail with `DiskFull`.
@@ -236,7 +241,10 @@ def command(function: Any = None, /, *, since: int = 1, undo: bool = True, frees
 
 
 def query(function: _F, /) -> _F:
-    """Mark a method that reads the state without changing it. Call it with `Node.read`."""
+    """Mark a method that reads the state without changing it. Call it with `Node.read`.
+
+    If it does change the state, the change is undone, and the call raises `WrongClass`.
+    """
     _check_method("query", function)
     setattr(function, MARK, Exported("query", function))
     return function

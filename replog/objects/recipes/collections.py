@@ -1,7 +1,10 @@
 """`Counter`, `Dict` and `Set`. Method names follow PySyncObj and Python's builtins.
 
-No command changes anything before it raises. Direct reads, such as `"a" in prices`, use the local
-replica and may be stale. `Node.read` is linearizable.
+Direct reads, such as `"a" in prices`, use the local replica, may be stale, and return copies.
+`Node.read` is linearizable.
+
+The commands have `undo=False` for the logs of cluster versions up to 16, so none of them may change
+anything before it raises.
 """
 
 from __future__ import annotations
