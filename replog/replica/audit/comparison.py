@@ -27,6 +27,7 @@ from msgspec import structs
 
 from replog.replica.audit.rules import may_replace
 from replog.replica.messages import Doubt, Point
+from replog.replica.sessions.tally import CHANGES
 from replog.types import INDEX_MAX, Index, NodeId
 
 POINTS_KEPT: Final = 128
@@ -58,9 +59,23 @@ class PartVerdict:
     """Whether `right` includes a majority of the voters."""
 
 
-def dispute_name(part: str) -> str:
-    """Name the subject of a dispute about `part`. Each window of results continues the last."""
+def is_of_changes(part: str) -> bool:
+    """Whether `part` covers what one command has changed in one window."""
+    return part.startswith(f"{CHANGES} after ")
+
+
+def subject_of(part: str) -> str:
+    """Return the name of `part` without its window."""
     return part.partition(" after ")[0]
+
+
+def dispute_name(part: str) -> str:
+    """Name the dispute about `part`. Each window of results continues the last.
+
+    Agreement on the changes of another command or window says nothing about a difference in the
+    state, so each part of that kind is a dispute of its own.
+    """
+    return part if is_of_changes(part) else subject_of(part)
 
 
 def _rank(point: Point) -> int:
@@ -131,8 +146,10 @@ class Comparison:
             )
 
     def differences(self, index: Index, voters: Collection[NodeId]) -> list[PartVerdict]:
+        """Return the parts that differ. Those that name a command come first, to be reported."""
         parts = {part: 0 for each in self.at(index).values() for part in each.parts}
-        return [each for each in self.verdicts(index, parts, voters) if each.wrong]
+        found = [each for each in self.verdicts(index, parts, voters) if each.wrong]
+        return sorted(found, key=lambda each: not is_of_changes(each.part))
 
     def majority(self, differences: Sequence[PartVerdict], voters: Collection[NodeId]) -> PartVerdict | None:
         """The verdict on all parts that differ at one index, if it justifies a repair.
@@ -176,13 +193,20 @@ class Disputes:
     def __bool__(self) -> bool:
         return bool(self._open) or self.since is not None
 
-    def __contains__(self, name: str) -> bool:
-        return name in self._open
+    @property
+    def concerns_changes(self) -> bool:
+        return any(map(is_of_changes, self._open))
 
-    def end(self, name: str, index: Index) -> None:
-        """Close the dispute `name`, unless the nodes have differed on it after `index`."""
-        if name in self._open and self._open[name].verdict.index <= index:
-            del self._open[name]
+    def has_other_than(self, verdicts: Sequence[PartVerdict]) -> bool:
+        """Whether a part that `verdicts` do not cover was already disputed before their index."""
+        names = {dispute_name(each.part) for each in verdicts}
+        return any(each.since_index < verdicts[0].index for name, each in self._open.items() if name not in names)
+
+    def end_changes(self, index: Index) -> None:
+        """Close the disputes about the changes of commands up to `index`."""
+        self._open = {
+            name: each for name, each in self._open.items() if not is_of_changes(name) or each.verdict.index > index
+        }
 
     def note(self, verdict: PartVerdict, now_ticks: int, *, is_complete: bool) -> None:
         """Open, update or close the dispute about the part that `verdict` concerns.
@@ -198,7 +222,8 @@ class Disputes:
         parties = {*known.verdict.right, *known.verdict.wrong} if known is not None else set()
         if verdict.has_majority or (not verdict.wrong and parties.issubset(verdict.right)):
             self._open.pop(name, None)
-        elif verdict.wrong and (known is not None or len(self._open) < _PARTS_MAX):
+        elif verdict.wrong and (known is not None or len(self._open) < _PARTS_MAX // (1 + is_of_changes(name))):
+            # Changes get half of the room, so that the digests' parts can succeed them.
             due = now_ticks + (0 if is_complete else SETTLING_MS // self._tick_ms)
             since = known.since_index if known is not None else verdict.index
             self._open[name] = _Dispute(verdict, since, min(due, known.due_tick if known else due), now_ticks)

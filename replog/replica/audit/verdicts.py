@@ -6,14 +6,13 @@ from dataclasses import replace
 from itertools import chain
 
 from replog.cluster_version import VERSION_17
-from replog.replica.audit.comparison import Comparison, Disputes, PartVerdict, dispute_name
+from replog.replica.audit.comparison import Comparison, Disputes, PartVerdict, is_of_changes
 from replog.replica.audit.digester import Digester
 from replog.replica.audit.records import AuditRecords
 from replog.replica.audit.trust import StateTrust
 from replog.replica.context import ReplicaContext
 from replog.replica.effects import StateDiverged
 from replog.replica.messages import Point
-from replog.replica.sessions.tally import CHANGES
 from replog.types import INDEX_MAX, Index, NodeId
 
 
@@ -33,9 +32,12 @@ class Verdicts:
         self._digester = digester
         self._outvoted: tuple[tuple[NodeId, ...], Index] = ((), 0)
         """The outvoted nodes and the index of the last divergence that was reported."""
+        self._digested: Index = 0
+        """Digests have taken over the disputes about the changes of commands up to this index."""
 
     def reset(self) -> None:
         self.comparison, self.disputes = Comparison(), Disputes(self._cluster.tick_ms)
+        self._digested = 0
 
     def tick(self, now_ticks: int) -> None:
         if self.disputes and (verdict := self.disputes.tick(now_ticks)) is not None:
@@ -61,15 +63,17 @@ class Verdicts:
         # To end a doubt, the earlier points at this index must agree too.
         checked = comparison.at(point.index).values() if verification.doubt or verification.late_from else (point,)
         if not all(comparison.agree(point.index, each.parts) for each in checked):
-            verdicts = self._decide(comparison.differences(point.index, voters))
+            found = comparison.differences(point.index, voters)
+            # Nodes repeat their recent points, which must not reopen what digests have settled.
+            verdicts = self._decide([it for it in found if it.index > self._digested or not is_of_changes(it.part)])
         if self.disputes or self._yielding:
             for verdict in comparison.verdicts(point.index, point.parts, voters):
-                if not verdict.wrong and dispute_name(verdict.part) != CHANGES:
+                if not verdict.wrong:
                     self.disputes.note(verdict, verification.now_ticks, is_complete=True)
                     self._take_side(verdict)
             if self._yielding and node == self._node_id and point.is_digest:
                 more = verification.all_parts() if verification.all_parts is not None else ()
-                self._yielding.keep_only(chain(point.parts, more, [CHANGES]), point.index)
+                self._yielding.keep_only(chain(point.parts, more), point.index)
             self._hand_over_changes(point.index)
         if verification.late_from or verification.doubt:
             verification.compared(comparison.at(point.index), verdicts)
@@ -83,18 +87,40 @@ class Verdicts:
         points, verification = self.comparison.at(index), self._verification
         voters = self._core.membership.all_voters
         present = {node for node in voters if verification.takes_part(node) is not None} | {self._node_id}
-        if len(present) > 1 and all(node in points and points[node].is_digest for node in present):
-            self.disputes.end(CHANGES, index)
-            self._yielding.agrees(CHANGES, index)
+        has_quorum = len(present & voters) > len(voters) // 2
+        if has_quorum and all(node in points and points[node].is_digest for node in present):
+            self._end_changes(index)
+
+    def _end_changes(self, index: Index) -> None:
+        self._digested = max(self._digested, index)
+        self.disputes.end_changes(index)
+        self._yielding.end_changes(index)
 
     @property
     def awaits_digests(self) -> bool:
-        return CHANGES in self.disputes
+        """Whether a command has differed, and no digests have shown yet whether the states do."""
+        return self.disputes.concerns_changes or self._yielding.concerns_changes
+
+    def _have_digests(self, verdict: PartVerdict) -> bool:
+        """Whether a majority of the voters is right in `verdict`, and has digests there."""
+        points, voters = self.comparison.at(verdict.index), self._core.membership.all_voters
+        return sum(points[node].is_digest for node in verdict.right if node in voters) > len(voters) // 2
+
+    def _majority(self, verdicts: list[PartVerdict]) -> PartVerdict | None:
+        """The verdict that justifies a repair; see `Comparison.majority`.
+
+        Two followers that differ from each other may still agree on a later command. That must not
+        cost the leader the only state that has the results which it has returned.
+        """
+        majority = self.comparison.majority(verdicts, self._core.membership.all_voters)
+        if majority is not None and not self._have_digests(majority) and self.disputes.has_other_than(verdicts):
+            return None
+        return majority
 
     def _decide(self, verdicts: list[PartVerdict]) -> list[PartVerdict]:
         """Act on the parts that differ at one index. Returns those that no majority has decided."""
         voters, verification = self._core.membership.all_voters, self._verification
-        majority = self.comparison.majority(verdicts, voters)
+        majority = self._majority(verdicts)
         if majority is None:
             held = {node for node, each in verification.reports().items() if not each.verified_index}
             held |= {self._node_id} if verification.is_held else set()
@@ -113,6 +139,10 @@ class Verdicts:
             if self._node_id in majority.right:
                 self._yielding.agrees(each.part, each.index)
         index, wrong = majority.index, majority.wrong
+        if self._have_digests(majority):  # the outvoted nodes send no more until they are repaired
+            self.disputes.end_changes(index)
+            if self._node_id in majority.right:
+                self._end_changes(index)
         # A held node repeats its points, which must not report the same divergence again.
         if wrong != self._outvoted[0] or index > self._outvoted[1]:
             self._outvoted = wrong, index
@@ -135,9 +165,10 @@ class Verdicts:
         allies = {node for node in deciders if points[node].parts[part] == points[self._node_id].parts[part]}
         missing = self._core.membership.all_voters - nodes
         is_complete = all(self._verification.takes_part(node) is None for node in missing)
-        if not verdict.wrong and verdict.has_majority and is_complete:
+        if not verdict.wrong and verdict.has_majority and (is_complete or is_of_changes(part)):
             yielding.agrees(part, verdict.index)
-            yielding.undisputed(part)
+            if not is_of_changes(part):  # the nodes may still differ in other commands
+                yielding.undisputed(part)
         elif allies - {self._node_id}:
             yielding.agrees(part, verdict.index)
             if verdict.wrong:
