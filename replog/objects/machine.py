@@ -369,8 +369,8 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         return self.__foreign.take_skipped()
 
     def _admit(self) -> None:
-        self.__effects.window = None
         self._host_active()
+        self.__effects.review(self.code.lineages.values(), self.versions)
         self.__commands.admit(self.__methods)
         self.__timers.select(self.hosted.values(), self.versions, self.cluster_version)
 
@@ -383,7 +383,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
     # -- effects ----------------------------------------------------------------------------------
 
     def _replog_begin_window(self) -> None:
-        self.__effects.window = {}
+        self.__effects.begin_window()
 
     def _replog_window_effects(self) -> Mapping[str, int]:
         return self.__effects.window or {}

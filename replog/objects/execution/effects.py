@@ -7,6 +7,8 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from replog.objects.evolution.lineage import ObjectLineage
+from replog.objects.evolution.versions import Versions
 from replog.objects.hosted import Hosted
 from replog.objects.position import Position
 from replog.objects.transactions.workspace import Effect
@@ -24,10 +26,28 @@ class Effects:
 
         It is None if this process has not applied the whole window with one code and one schema.
         """
+        self.is_comparable = True
+        """Whether other nodes get the same checksums for the same changes; see `review`."""
         self.timer_index: Index = 0
         """The entry whose time the objects are about to reach."""
         self._position = position
         self._indirect: dict[tuple[str, str], array[int]] = {}
+
+    def review(self, lineages: Iterable[ObjectLineage], versions: Versions) -> None:
+        """End the window, because the schemas or the classes that hold the state may have changed.
+
+        A checksum covers values as this node's classes encode them. Until the cluster has recorded
+        those classes, a peer may lack a field, or have a provisional value of its own in it.
+        """
+        self.window = None
+        self.is_comparable = not versions.recorded or all(
+            (stored := versions.stored(each.names)) is not None and stored.state == each.active.state
+            for each in lineages
+            if not each.active.hosted.is_internal
+        )
+
+    def begin_window(self) -> None:
+        self.window = {} if self.is_comparable else None
 
     def note(self, hosted: Hosted, name: str, effect: Effect, *, is_timer: bool = False) -> None:
         """The method `name` of `hosted` has succeeded."""
