@@ -116,6 +116,8 @@ class LogIndex(int):
     history_id: str
     """The id of the cluster's history, as in `NodeStatus`; empty if it is unknown."""
 
+    _place = ""
+
     def __new__(cls, index: int, history_id: str = "") -> Self:
         made = super().__new__(cls, index)
         made.history_id = history_id
@@ -124,7 +126,17 @@ class LogIndex(int):
     @property
     def position(self) -> str:
         """What to save, so that `changes(since=position)` resumes after this index."""
-        return f"{self.history_id}:{self}"
+        return f"{self.history_id}:{self._place or self}"
+
+
+def after_timer(index: LogIndex, entry: Index, timer: str) -> LogIndex:
+    """Return `index` with a position inside `entry`: after the `advance` of the object `timer`.
+
+    The timers of later objects and the entry's command follow it.
+    """
+    made = LogIndex(index, index.history_id)
+    made._place = f"{entry}:{timer}"
+    return made
 
 
 class PageOfEpoch(Page):

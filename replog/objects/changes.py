@@ -24,11 +24,12 @@ from replog.objects.evolution.lineage import CallReader, former_names
 from replog.objects.evolution.versions import VERSIONS_QUERY, Tag, Versions, name_of, object_of
 from replog.objects.replicated import Replicated
 from replog.objects.stubs import make_stub
-from replog.types import INDEX_MAX, Applied, Index, LogIndex, Page, PageOfEpoch, Time
+from replog.types import INDEX_MAX, Applied, Index, LogIndex, Page, PageOfEpoch, Time, after_timer
 from replog.validation.arguments import WrongArgument, check_number
 
 _T = TypeVar("_T")
-_POSITION: Final = re.compile(r"([0-9a-f]{32})?:([0-9]{1,19})")
+_POSITION: Final = re.compile(r"([0-9a-f]{32})?:([0-9]{1,19})(?::(.+))?")
+"""The history, the index and, inside an entry, the last object whose `advance` was delivered."""
 _RETRY_SECONDS: Final = 0.2
 
 
@@ -37,7 +38,7 @@ class Change:
     """A command that was applied."""
 
     index: Index
-    """The command's log index."""
+    """The command's log index. The runs of `advance` before a command have its index too."""
     time: Time
     """The cluster time, in milliseconds since the first entry."""
     command: bytes
@@ -59,7 +60,7 @@ class Change:
 
         A cluster that was recreated, recovered or restored since then refuses it.
         """
-        return f"{self.history_id}:{self.index}"
+        return self.index.position if isinstance(self.index, LogIndex) else f"{self.history_id}:{self.index}"
 
     def __str__(self) -> str:
         given = ", ".join(f"{name}={value!r}" for name, value in self.arguments.items())
@@ -88,13 +89,14 @@ class Changes:
         """
         self._index: Index | None = None
         self._begin: asyncio.Future[Index] | None = None
+        self._timer = ""
+        """The last object whose `advance` in the entry after `_index` has been delivered."""
         self._history_id = ""
         self._reconnects = reconnect
         if isinstance(since, asyncio.Future):
             self._begin = since
         else:
-            start = _start_of(since)
-            self._index, self._history_id = int(start), start.history_id
+            self._history_id, self._index, self._timer = _start_of(since)
         self._follow = follow
         self._calls = _Calls(objects, query) if objects is not None else None
         self._names = tuple(self._calls.names) if self._calls is not None else ()
@@ -106,7 +108,10 @@ class Changes:
     @property
     def index(self) -> LogIndex | None:
         """All changes up to this index have been delivered. May be None before the first step."""
-        return None if self._index is None else LogIndex(self._index, self._history_id)
+        if self._index is None:
+            return None
+        index = LogIndex(self._index, self._history_id)
+        return after_timer(index, index + 1, self._timer) if self._timer else index
 
     def _check_epoch(self, page: Page) -> None:
         """After a recovery the indexes that were followed may belong to other commands."""
@@ -147,20 +152,25 @@ class Changes:
                         self._page = iter([item, *self._page])  # the wait may be cancelled
                         await self._patiently(partial(self._calls.learn, unknown.args[0]))
                         break
-                    self._index = item.done_upto
+                    index = LogIndex(item.command.index, self._history_id)
+                    self._index, self._timer = index - bool(item.timer), item.timer
                     if change is not None:
                         object.__setattr__(change, "history_id", self._history_id)  # no one has seen it yet
-                        object.__setattr__(change, "index", self.index)
+                        object.__setattr__(
+                            change, "index", after_timer(index, index, item.timer) if item.timer else index
+                        )
                         return change
                 else:
-                    self._index = self._upto
+                    if self._index != self._upto:
+                        self._index, self._timer = self._upto, ""
                     try:
                         page = await self._patiently(partial(self._follow, self._upto, self._names))
                     except HistoryCompacted as error:
                         error.oldest = LogIndex(error.oldest, self._history_id)
                         raise
                     self._check_epoch(page)
-                    self._page, self._upto = iter(_items_of(page, self._calls)), page.upto
+                    items = _items_of(page, self._calls, delivered=(self._upto + 1, self._timer))
+                    self._page, self._upto = iter(items), page.upto
         finally:
             self._is_waiting = False
 
@@ -169,28 +179,34 @@ class _Item(NamedTuple):
     """A command, or a run of `advance` that has changed another object."""
 
     command: Applied
-    done_upto: Index
-    """Once it is delivered, so is everything up to this index."""
     is_indirect: bool = False
     """It has changed a followed object, although it may belong to another."""
     timer: str = ""
 
 
-def _items_of(page: Page, calls: _Calls | None) -> list[_Item]:
+def _items_of(page: Page, calls: _Calls | None, delivered: tuple[Index, str]) -> list[_Item]:
+    """`delivered` is the index and the object of the last `advance` that the reader has had."""
     indirect = [each for each in PageOfEpoch.indirect_of(page) if calls is not None and calls.follows(each.changed)]
     indexes = {each.index for each in indirect if not each.timer}
-    items = [_Item(each, each.index, each.index in indexes) for each in page.commands]
+    items = [_Item(each, each.index in indexes) for each in page.commands]
     if timers := {(each.index, each.timer): each.time for each in indirect if each.timer}:
-        # A timer runs before its entry's command. A reader that resumes after it may get it again.
-        items += (_Item(Applied(index, time, b""), index - 1, True, name) for (index, name), time in timers.items())
-        items.sort(key=lambda each: (each.command.index, not each.timer))
+        due = ((index, name, time) for (index, name), time in timers.items() if (index, name) > delivered)
+        items += (_Item(Applied(index, time, b""), True, name) for index, name, time in due)
+        items.sort(key=lambda each: (each.command.index, not each.timer, each.timer))  # timers run first
     return items
 
 
-def _start_of(since: Index | str) -> LogIndex:
-    """A plain index is refused, since in a recreated cluster it would skip that many changes."""
+def _start_of(since: Index | str) -> tuple[str, Index, str]:
+    """Return the history, the last complete index, and the last timer delivered of the next entry.
+
+    A plain index is refused, since in a recreated cluster it would skip that many changes.
+    """
+    timer = ""
     if isinstance(since, str) and (found := _POSITION.fullmatch(since.strip())) is not None:
-        since = LogIndex(int(found[2]), found[1] or "")
+        timer = found[3] or ""
+        since = LogIndex(int(found[2]) - bool(timer), found[1] or "")
+    elif isinstance(since, LogIndex) and since.position.count(":") > 1:
+        return _start_of(since.position)
     if not (isinstance(since, LogIndex) or (type(since) is int and since == 0)):
         raise WrongArgument(
             "since",
@@ -199,7 +215,7 @@ def _start_of(since: Index | str) -> LogIndex:
             " does not say which cluster it is from",
         )
     check_number("since", int(since), 0, INDEX_MAX)
-    return since if isinstance(since, LogIndex) else LogIndex(0)
+    return since.history_id if isinstance(since, LogIndex) else "", int(since), timer
 
 
 _ANY: Final = ValueCodec("an argument", Any)
@@ -228,7 +244,7 @@ class _Calls:
         return name in self._objects
 
     def read(self, item: _Item) -> Change | None:
-        """Returns None for a call that has changed only other objects. Raises `_UnknownSignature`."""
+        """Returns None for a call that changed only other objects. Raises `_UnknownSignature`."""
         command = item.command
         if item.timer:
             return Change(command.index, command.time, b"", f"{item.timer}.advance", {"time": command.time})

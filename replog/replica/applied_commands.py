@@ -34,9 +34,13 @@ class AppliedCommands:
 
     def forget_compacted(self) -> None:
         """Bound the records of what the commands have done by the log. Call it periodically."""
-        self._applier.sessions.without_effect.forget_upto(self._storage.first_index - 1)
-        if (objects := self._applier.application.versioned) is not None:
-            objects._replog_forget_changes(self._storage.first_index - 1)
+        upto, without_effect = self._storage.first_index - 1, self._applier.sessions.without_effect
+        without_effect.forget_upto(upto)
+        objects = self._applier.application.versioned
+        if objects is not None and (last := max(objects._replog_indirect_changes(0, upto), default=None)):
+            # The cache, or a peer that restores this node's snapshot, may still have those entries.
+            without_effect.complete_from = max(without_effect.complete_from, last[0])
+            objects._replog_forget_changes(upto)
 
     def recent(self, since: Index) -> Page | None:
         """The page after `since`, if it is cached. Safe to call while a write is in progress."""

@@ -337,7 +337,7 @@ class Applier:
             elif payload.startswith(CLOCK_RECORD):
                 self.application.set_wall_clock(*decode_clock_record(payload), index)
             elif payload.startswith(VERSIONS):
-                if self.application.announce(payload[len(VERSIONS) :]):
+                if self.application.announce(payload[len(VERSIONS) :], index):
                     self.last_command = index
                     self.audit.after_conversion(index)
             else:

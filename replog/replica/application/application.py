@@ -20,9 +20,9 @@ from replog.replica.application.snapshot_digest import (
     DigestBudget,
 )
 from replog.replica.application.start_progress import StartProgress
-from replog.replica.sessions.tally import CHANGES
 from replog.replica.sessions.format import Table
 from replog.replica.sessions.table import Sessions
+from replog.replica.sessions.tally import CHANGES
 from replog.statemachine import (
     DiskStateMachine,
     HasMetrics,
@@ -92,8 +92,10 @@ class Application:
 
     # -- entries other than commands --------------------------------------------------------------
 
-    def announce(self, versions: bytes) -> bool:
-        """See `ObjectHooks.announce`."""
+    def announce(self, versions: bytes, index: Index) -> bool:
+        """See `ObjectHooks.announce`. A migrated object gets its first `advance` at `index`."""
+        if self.versioned is not None:
+            self.versioned._replog_before_advance(index)
         has_converted = self.versioned is not None and self.versioned.announce(versions, self.sessions.time)
         self.code.review()
         return has_converted
