@@ -16,7 +16,9 @@ _CALL_THE_STATE_MACHINE: Final = (
     "replog.objects.machine",
     "replog.objects.execution.",
     "replog.objects.hosted",
-    "replog.objects.rollback.",
+    "replog.objects.old_rules.",
+    "replog.objects.transactions.executor",
+    "replog.objects.transactions.workspace",
     "replog.objects.evolution.",
     "replog.node.long_polls",
 )

@@ -24,8 +24,6 @@ from replog.service.query_deadline import SIGNAL, QueryOverdue, run_query
 from replog.sqlite import SQLiteStateMachine
 from replog.system.stacks import stack_of
 from tests.integration.served_node import until
-from tests.unit.objects.samples import apply
-from tests.unit.objects.test_rejections import hosted
 
 IN_SPIN = r"interrupted after .* in spin \(test_endless_queries.py:\d+\), called from "
 runs = []
@@ -258,20 +256,6 @@ def test_a_query_is_not_interrupted_where_it_would_leak_the_lock_of_a_log_handle
             handler.acquire, lambda thread: stack_of(thread)[0][0].f_code.co_name == "acquire"
         )
     handler.createLock()
-
-
-class Replayed(replog.Replicated):
-    @replog.command
-    def add(self) -> None:
-        if threading.get_ident() in query_deadline.running:
-            runs.append("replayed")
-            released.wait(20)
-
-
-def test_a_command_that_is_replayed_to_undo_a_query_is_not_interrupted():
-    instance, machine = hosted(Replayed())
-    apply(machine, instance.add)
-    assert not can_be_interrupted(machine.hosted["Replayed"].shadow.catch_up, lambda _: runs)
 
 
 squares = {}

@@ -72,25 +72,17 @@ def test_an_older_log_replays_with_its_eleventh_call_accepted():
     assert [apply(machine, users.register, "ann") is None for _ in range(11)] == [False] * 10 + [True]
 
 
-@pytest.mark.long
-def test_the_refusal_survives_a_restart_and_ends_with_a_change_of_code():
-    deployed, stub = [Users], Users()
-    with cluster(lambda: {"Users": deployed[-1]()}) as nodes:
+def test_a_cluster_refuses_only_the_calls_that_vary_and_a_replay_does_the_same():
+    stub = Users()
+    with cluster(Users) as nodes:
+        for name in ("ann", "bob"):
+            with pytest.raises(TypeError, match="does not do the same on every node"):
+                nodes.call(stub.register, "carl")
+            nodes.call(stub.register, name, False)
+            nodes.restart("n1")
+            nodes.advance(2)
 
-        def deploy(cls):
-            deployed.append(cls)
-            for name in ("n1", "n2", "n3"):
-                nodes.run(nodes.virtual.stop(name))
-                nodes.restart(name)
-                nodes.advance(5)
-
-        with pytest.raises(TypeError, match="run again"):
-            nodes.call(stub.register, "ann")
-        deploy(Users)
-        with pytest.raises(TypeError, match="until the code changes"):
-            nodes.call(stub.register, "ann", False)
-        deploy(FixedUsers)
-        nodes.call(stub.register, "ann")
+        assert [list(node.state_machine.own_objects[0].users) for node in nodes.nodes.values()] == [["ann", "bob"]] * 3
 
 
 def test_a_rollback_keeps_the_values_that_have_escaped_the_checks(caplog):
@@ -121,7 +113,8 @@ def test_a_test_cluster_exposes_a_coarse_clock(read, is_initial):
             self.since += str(is_initial or read())
 
     real = time.time, vars(datetime)["now"]
-    with pytest.raises(StateMachineFault, match=r"Members\.since.*replog\.now"), cluster(Members) as nodes:
+    error, culprit = (StateMachineFault, "since") if is_initial else (TypeError, "join")
+    with pytest.raises(error, match=rf"Members\.{culprit}.*replog\.now"), cluster(Members) as nodes:
         nodes.call(Members().join)
 
     assert (time.time, vars(datetime)["now"]) == real

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from inspect import isawaitable
 from math import inf, nan
 from typing import Any
@@ -150,9 +151,11 @@ async def test_a_query_that_changes_the_state_does_so_in_no_way_to_call_it() -> 
     visits = Visits()
     async with VirtualCluster(lambda: [Visits()]) as cluster:
         node = cluster.nodes["n1"]
-        for call in (node.read(visits.is_new), node.wait_for(5, visits.is_new)):
-            with pytest.raises(WrongClass, match=r"Visits\.is_new is a query, and must not change the state"):
-                await call
+        await cluster.leader()
+        await cluster.advance(1)  # a new cluster first agrees on its version
+        for call in (node.read, partial(node.wait_for, 5)):
+            with pytest.raises(WrongClass, match=r"Visits\.is_new is read-only, and must not change the state"):
+                await call(visits.is_new)
 
 
 @pytest.mark.long

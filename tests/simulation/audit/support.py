@@ -13,6 +13,7 @@ from replog.sqlite import SQLiteStateMachine
 from replog.testing.shell import VirtualCluster
 from replog.testing.shell.hosts import HOST
 from tests.simulation.disks.support import FAST
+from tests.support.object_states import overwrite
 
 
 def same(amount):
@@ -134,7 +135,7 @@ class Counters(VirtualCluster):
     def tamper(self, name, total):
         machine = self.nodes[name].state_machine
         if self.kind is as_object:
-            machine.own_objects[0].total = total
+            overwrite(machine.own_hosted[0], total=total)
         elif self.kind is as_custom:
             machine.total = total
         else:
