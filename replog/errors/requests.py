@@ -254,7 +254,9 @@ class WrongService(CommandFailed, QueryFailed, UnknownCall, TypeError):
 
 
 class WrongClass(CallerError, TypeError):
-    """A `Replicated` class has an invalid definition, such as a type that cannot be encoded."""
+    """A `Replicated` class has a type that cannot be encoded, a query that changes the state, or
+    another mistake.
+    """
 
 
 class StateMachineFailed(CallerError):

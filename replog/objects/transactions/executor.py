@@ -174,7 +174,7 @@ class Transactions:
         if reach.bypass:
             logger.warning(
                 "%s can call %s directly, so each of its calls copies and compares the whole attributes that it uses."
-                " Call the method of the value instead, as in `items.sort()`, or the function as an attribute of heapq",
+                " Use the value's own methods instead, as in `items.sort()`, and replace a frozen record",
                 name,
                 reach.bypass,
             )

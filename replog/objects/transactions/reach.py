@@ -46,6 +46,11 @@ _STAND_INS: Final = ("replog.system.shifted_clocks", "replog.system.forced_rando
 """Another thread, or a test cluster, may have put their functions in place of the sources."""
 _FILLERS: Final = ("PRECALL", "PUSH_NULL", "EXTENDED_ARG")
 _ATTRIBUTE_LOADS: Final = ("LOAD_ATTR", "LOAD_METHOD")
+_THAWING: Final = object.__setattr__
+"""It can change a frozen record, which a call otherwise shares with the stored state."""
+_CONSTRUCTORS: Final = frozenset(
+    {"__new__", "__init__", "__post_init__", "__attrs_post_init__", "model_post_init", "__setstate__", "__setattr__"}
+)
 _TABLE_ITEMS_MAX: Final = 1_000
 """A larger container holds data, and is no table of functions."""
 
@@ -61,9 +66,6 @@ class Reach(NamedTuple):
 
 def reach_of(function: object, classes: Collection[type]) -> Reach:
     """An attribute in the code may stand for a member of any of the `classes`."""
-    members = defaultdict[str, list[Any]](list)
-    for name, member in (item for cls in classes for item in own_members(cls).items()):
-        members[name].append(member)
     packages = {cls.__module__.partition(".")[0] for cls in classes}
 
     def is_own(names: dict[str, Any]) -> bool:
@@ -71,37 +73,46 @@ def reach_of(function: object, classes: Collection[type]) -> Reach:
         package, file = names.get("__name__", "").partition(".")[0], str(names.get("__file__"))
         return package in packages or not ("site-packages" in file or "dist-packages" in file)
 
-    values, aliases = _search(function, members, lambda _: True)
-    own = _search(function, members, is_own)[0] if any(map(_is_bypass, values)) else ()
+    values, aliases = _search(function, classes, lambda _: True)
+    own = _search(function, classes, is_own)[0] if any(map(_is_bypass, values)) else ()
     bypass = min((each.__qualname__ for each in own if _is_bypass(each)), default="")
     return Reach(any(map(_is_any_source, values)), aliases, bypass)
 
 
 def _search(
-    function: object, members: dict[str, list[Any]], enters: Callable[[dict[str, Any]], bool]
+    function: object, classes: Iterable[type], enters: Callable[[dict[str, Any]], bool]
 ) -> tuple[list[Any], list[Alias]]:
     """Return all that `function` reaches through the modules whose globals it `enters`."""
     pending: list[Any] = [function]
-    seen, aliases = dict[int, Any](), list[Alias]()
+    seen, aliases, names = dict[int, Any](), list[Alias](), set[str]()
+    members = [item for cls in classes for item in own_members(cls).items()]
     while pending:
-        if id(each := pending.pop()) in seen:
-            continue
-        seen[id(each)] = each
-        pending += _parts(each)
-        for inner in functions_behind(each):
-            if is_application(inner.__globals__.get("__name__", "")) and enters(inner.__globals__):
-                names = {name for code in nested_code(inner.__code__) for name in code.co_names}
-                pending += _values_of(inner)
-                pending += (member for name in names & members.keys() for member in members[name])
-                aliases += _aliases_in(inner.__globals__, names)
+        while pending:
+            if id(each := pending.pop()) in seen:
+                continue
+            seen[id(each)] = each
+            if issubclass(type(each), type) and is_application(each.__module__):
+                members += own_members(each).items()
+                pending += _run_implicitly(each)
+            pending += _parts(each)
+            for inner in functions_behind(each):
+                if is_application(inner.__globals__.get("__name__", "")) and enters(inner.__globals__):
+                    names |= (own := {name for code in nested_code(inner.__code__) for name in code.co_names})
+                    pending += _values_of(inner)
+                    aliases += _aliases_in(inner.__globals__, own)
+        pending = [member for name, member in members if name in names and id(member) not in seen]
     return list(seen.values()), aliases
+
+
+def _run_implicitly(cls: type) -> Iterator[Any]:
+    """The members that may run although no code names them: hooks, validators and factories."""
+    has_validators = records.is_model(cls) or hasattr(cls, "__attrs_attrs__")
+    yield from (member for name, member in own_members(cls).items() if has_validators or name.startswith("__"))
+    yield from (each.factory for each in records.defaults_of(cls).values()) if records.is_record(cls) else ()
 
 
 def _parts(value: Any) -> Iterable[Any]:
     kind = type(value)
-    if issubclass(kind, type) and is_application(value.__module__):
-        defaults = records.defaults_of(value).values() if records.is_record(value) else ()
-        return [*own_members(value).values(), *(each.factory for each in defaults)]
     if kind in (list, tuple, dict) and len(value) <= _TABLE_ITEMS_MAX:
         return list(value.values() if kind is dict else value)
     return [value.func] if kind is partial else [value.__func__] if kind is MethodType else []
@@ -128,6 +139,8 @@ def _in_bytecode(code: CodeType) -> tuple[list[str], list[Any]]:
             used.append(SystemRandom)  # it has no seed
         elif one.opname == "LOAD_GLOBAL" and one.argval in _CONTAINERS and following.opname in _ATTRIBUTE_LOADS:
             used.append(getattr(_CONTAINERS[one.argval], following.argval, None))
+        elif following.argval == "force_setattr" or (one.argval, following.argval) == ("object", "__setattr__"):
+            used += [] if code.co_name in _CONSTRUCTORS else [_THAWING]
     return [each.argval for each in steps if each.opname == "IMPORT_NAME"], used
 
 
@@ -139,6 +152,8 @@ def _is_any_source(value: Any) -> bool:
 
 
 def _is_bypass(value: Any) -> bool:
+    if value is _THAWING:
+        return True
     if type(value) is BuiltinFunctionType:
         return value.__module__ == "_heapq"  # it is held where `heaps` has not replaced it
     is_unbound = type(value) in (MethodDescriptorType, WrapperDescriptorType)

@@ -133,6 +133,8 @@ def working_copy(stored: Any, context: Context) -> Any:
         return stored
     if isinstance(kind, Layout):
         parts = kind.read(stored)
+        if not context.is_tracking:
+            return kind.build(stored, [working_copy(each, context) for each in parts])
         if IMMUTABLE.issuperset(map(type, parts)):
             return stored if kind.is_frozen else kind.build(stored, parts)
         copies = [each if type(each) in IMMUTABLE else working_copy(each, context) for each in parts]

@@ -59,6 +59,8 @@ class Workspace(Context):
         """Return the working attributes of an object, for the running call."""
         if (root := self._roots.get(hosted)) is None:
             root = self._roots[hosted] = TRACKED[dict]._of(self._stored_of(hosted), self)
+            if not self.is_tracking:  # even a frozen record needs a copy
+                root._is_flat = root._is_copied = False
         self.used[hosted] = root
         return root
 

@@ -296,6 +296,43 @@ class Unbound(Store):
         return self.done[0]
 
 
+@dataclasses.dataclass(frozen=True)
+class Price:
+    cents: int
+
+    def __post_init__(self):
+        object.__setattr__(self, "cents", round(self.cents))
+
+    def thaw(self):
+        object.__setattr__(self, "cents", self.cents + 1)
+
+
+class Prices(replog.Replicated):
+    def __init__(self):
+        self.price: Price = Price(1)
+
+    @replog.command
+    def put(self, cents: int) -> None:
+        self.price = Price(cents)
+
+    @replog.command
+    def raise_price(self, fails: bool) -> None:
+        self.price.thaw()
+        assert not fails
+
+
+def test_a_change_of_a_frozen_record_is_part_of_the_call(caplog):
+    node = Node(Prices())
+    node.call(node.store.put, 5)
+    assert not caplog.records
+
+    with pytest.raises(AssertionError):
+        node.call(node.store.raise_price, True)
+    node.call(node.store.raise_price, False)
+
+    assert node.store.price == Price(6)
+
+
 def test_a_change_through_a_function_of_the_plain_class_is_part_of_the_call(caplog):
     node = Node(Unbound(100))
     node.do(lambda self: self.done.extend(self.jobs.values()))
