@@ -7,7 +7,7 @@ from typing import Any
 
 from replog.objects.encoding.survey import Survey
 from replog.objects.hosted import Hosted
-from replog.objects.state import Attributes
+from replog.objects.state import Encoded
 
 
 class Capture:
@@ -17,15 +17,15 @@ class Capture:
         """Under the old rules, this raises as `encode` does. `is_surveyed` is for a snapshot."""
         self.survey: Survey = {}
         self._codec = codec = hosted.state
-        self._encoded: Attributes | None = None
+        self._encoded: Encoded | None = None
         values = hosted.capture()
         self.values: dict[str, Any] = vars(hosted.instance) if values is None else values
         """Under the old rules, these change with the next command."""
         if values is None:
             self.survey = codec.survey(hosted.instance) if is_surveyed else {}
-            self._encoded = codec.encode(hosted.instance)
+            self._encoded = Encoded(codec.encode(hosted.instance), {})
 
-    def encode(self) -> Generator[None, None, Attributes]:
+    def encode(self) -> Generator[None, None, Encoded]:
         """Any thread may run these steps. Raises `TypeError`, which names an attribute."""
         if self._encoded is None:
             self._encoded = yield from self._codec.encode_in_steps(self.values)

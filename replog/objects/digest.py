@@ -11,7 +11,7 @@ Digests are sent to peers and recorded, so the cluster version selects their rul
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator, Mapping
+from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
 from functools import cached_property
@@ -233,6 +233,19 @@ def _normal_in_steps(raw: msgspec.Raw, layout: Layout, depth: int = 0) -> Genera
     return (total,)
 
 
+def _normal_of_slices(slices: Sequence[bytes], outer: Layout) -> Generator[None, None, Any]:
+    """`_normal` of the collection that `slices` form together."""
+    total = start = 0
+    for each in slices:
+        yield
+        some, layout = untagged(tags.parse(each), outer)
+        if type(some) is list:
+            total, start = total + _sum_items(some, layout, start), start + len(some)
+        else:
+            total += _sum_pairs(some.items(), layout)
+    return (total,)
+
+
 class _DigestPlan(NamedTuple):
     """The layouts of an object's attributes, and what they follow from."""
 
@@ -244,8 +257,13 @@ class _DigestPlan(NamedTuple):
     is_partial: bool
 
 
-_Part = tuple[str, msgspec.Raw, Layout]
-"""An attribute's name in the digest, its encoding and its layout."""
+class _Part(NamedTuple):
+    """An attribute, under its name in the digest."""
+
+    name: str
+    raw: msgspec.Raw
+    slices: Sequence[bytes]
+    layout: Layout
 
 
 def _plan(record: RecordedState, generation: Generation, defaulting: frozenset[str], is_partial: bool) -> _DigestPlan:
@@ -311,11 +329,11 @@ class Digests:
             captured += (yield from steps) or ()
         found, strict = Parts(), Parts()
         while captured:
-            name, raw, layout = captured.pop(0)
+            name, raw, slices, layout = captured.pop(0)
             if versions.rules.has_strict_digest and not layout.declares_sets and not name.endswith(_DEFAULTDICT):
                 strict[name] = crc32(raw)
-            steps = _normal_in_steps(raw, layout)
-            del raw
+            steps = _normal_of_slices(slices, layout) if slices else _normal_in_steps(raw, layout)
+            del raw, slices
             try:
                 found[name] = crc32(_encode((yield from steps)))
             except (RecursionError, TypeError, ValueError, OverflowError):
@@ -336,6 +354,7 @@ class Digests:
         if plan is None or plan.record is not record or plan[2:] != basis:
             plan = self._plans[stored.name] = _plan(record, *basis)
         attributes: Attributes | None = None
+        slices: Mapping[str, Sequence[bytes]] = {}
         try:
             capture = capture or Capture(active.hosted)
         except Exception:  # noqa: BLE001 - encoding may call the application; a snapshot reports it
@@ -343,7 +362,9 @@ class Digests:
         yield
         if capture is not None:
             try:
-                attributes = active.downgraded((yield from capture.encode()), stored.state)
+                encoded = yield from capture.encode()
+                attributes = active.downgraded(encoded.attributes, stored.state)
+                slices = encoded.slices if attributes is encoded.attributes else {}
             except Exception:  # noqa: BLE001 - as above
                 attributes = {} if is_partial else _one_by_one(active, capture.values, stored.state)
         state, found = active.hosted.state, list[_Part]()
@@ -351,5 +372,6 @@ class Digests:
             if attributes and name in attributes:
                 # A corrected annotation may encode the value differently, without a divergence.
                 is_apart = state.mistyped and state.stores_mistyped() and has_mistyped_object(attributes[name])
-                found.append((f"{stored.name}.{part}{' (mistyped)' if is_apart else ''}", attributes[name], layout))
+                path = f"{stored.name}.{part}{' (mistyped)' if is_apart else ''}"
+                found.append(_Part(path, attributes[name], slices.get(name, ()), layout))
         return found

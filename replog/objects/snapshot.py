@@ -164,8 +164,8 @@ class Writer:
         versions, keeps = self._versions, never if self._versions.rules.keeps_ints else None
         objects: dict[str, Attributes] = {}
         for names, (generation, capture) in zip(self._names, self.captures.items(), strict=True):
-            attributes = finish(capture.encode())
-            generation.hosted.state.check_snapshot(capture.survey, attributes)
+            generation.hosted.state.check_snapshot(capture.survey, encoded := finish(capture.encode()))
+            attributes = encoded.attributes
             stored = versions.stored(names)
             if stored is not None:
                 objects[stored.name] = generation.downgraded(attributes, stored.state, keeps)

@@ -14,16 +14,17 @@ from __future__ import annotations
 import gc
 import sys
 from collections import defaultdict
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any, Final, get_args
+from typing import Any, Final, NamedTuple, get_args
 
 import msgspec
 
 from replog.cluster_version import VERSION_4
 from replog.errors import SnapshotCorrupt, WrongClass
 from replog.objects.calls import ObjectMethod, encode
+from replog.objects.encoding import slicing
 from replog.objects.encoding.annotations import attribute_types, check_constants, classes_in, type_variables
 from replog.objects.encoding.canonical import comparable, round_trips, round_trips_tagged
 from replog.objects.encoding.converters import Items, Map, Mismatch
@@ -43,9 +44,14 @@ SMALL: Final = 10_000
 """The number of values that can be verified in a few milliseconds, or 50 with pydantic models."""
 TINY: Final = 1_000
 """The number of values that can be copied in a millisecond or two."""
-_SLICE_BYTES: Final = 64 * 1024
 
 logger = named_logger("replog")
+
+
+class Encoded(NamedTuple):
+    attributes: dict[str, msgspec.Raw]
+    slices: dict[str, Sequence[bytes]]
+    """See `StoredValue.slices`. Cutting a large encoding into slices would block all threads."""
 
 
 class StateCodec:
@@ -125,27 +131,29 @@ class StateCodec:
         `strictly` also refuses mistyped values, for callers that can still reject their cause.
         """
         reports = instance is self.instance and not strictly
-        return finish(self._encode(vars(instance), reports, lambda codec, value: self._whole(codec, value, strictly)))
+        return finish(
+            self._encode(vars(instance), reports, lambda codec, value: self._whole(codec, value, strictly))
+        ).attributes
 
-    def encode_in_steps(self, attributes: Mapping[str, Any]) -> Generator[None, None, dict[str, msgspec.Raw]]:
+    def encode_in_steps(self, attributes: Mapping[str, Any]) -> Generator[None, None, Encoded]:
         """Like `encode`, for a captured state. No step encodes much of a large collection."""
         return self._encode(attributes, True, store_in_slices)
 
     def _encode(
         self, attributes: Mapping[str, Any], reports: bool, store: Callable[[AttributeCodec, Any], Storing]
-    ) -> Generator[None, None, dict[str, msgspec.Raw]]:
-        encoded, mismatches = {}, dict[str, str]()
+    ) -> Generator[None, None, Encoded]:
+        encoded, mismatches = Encoded({}, {}), dict[str, str]()
         for name, value in sorted(attributes.items()):
             if name not in self.codecs:
                 raise TypeError(self.unknown_attribute(name))
             try:
-                data, mismatch = yield from store(self.codecs[name], value)
+                data, mismatch, encoded.slices[name] = yield from store(self.codecs[name], value)
             except (TypeError, ValueError, OverflowError, RecursionError) as error:
                 reason = describe(error, name) if isinstance(error, Mismatch) else error
                 if reports:
                     self._report({**mismatches, name: f"{reason}. No snapshot can be taken while it is there"})
                 raise TypeError(f"{self._class}.{name} cannot be encoded: {reason}") from error
-            encoded[name] = msgspec.Raw(data)
+            encoded.attributes[name] = msgspec.Raw(data)
             if mismatch:
                 mismatches[name] = f"{mismatch}. It is stored unchanged; correct the annotation or the value"
         if reports:
@@ -244,21 +252,23 @@ class StateCodec:
                 )
                 raise TypeError(f"{self._class}.{name} would have another value after a restart. {cause}")
 
-    def check_snapshot(self, now: Survey, encoded: Attributes) -> None:
+    def check_snapshot(self, now: Survey, state: Encoded) -> None:
         """Like `check_restored`, for a thread beside the event loop.
 
         The decoder blocks all threads until it returns, so a large container is checked in slices.
         One that fails is checked again as a whole, which decides, and gives the error its position.
         """
+        encoded = state.attributes
         if self.stores_mistyped() and not now:  # earlier versions check a container's length only here
-            encoded = {name: raw for name, raw in encoded.items() if not self._restores_in_slices(name, raw)}
+            encoded = {name: raw for name, raw in encoded.items() if not self._restores_in_slices(name, state)}
         self.check_restored(now, encoded)
 
-    def _restores_in_slices(self, name: str, raw: msgspec.Raw) -> bool:
-        if len(raw) <= _SLICE_BYTES or not isinstance(self.codecs[name].model.root, Items | Map):
+    def _restores_in_slices(self, name: str, state: Encoded) -> bool:
+        raw, known = state.attributes[name], state.slices.get(name)
+        if len(raw) <= slicing.SLICE_BYTES or not isinstance(self.codecs[name].model.root, Items | Map):
             return False
         keys, has_slices = set[Any](), False
-        for part in slices(raw, _SLICE_BYTES):
+        for part in map(msgspec.Raw, known) if known else slices(raw, slicing.SLICE_BYTES):
             try:
                 value = self._decode_given({name: part})[name]
             except SnapshotCorrupt:

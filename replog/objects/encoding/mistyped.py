@@ -13,7 +13,7 @@ conversions between schemas leave it alone.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
 from enum import Enum
@@ -98,6 +98,8 @@ class StoredValue(NamedTuple):
     data: bytes
     mismatch: str = ""
     """Describes the first part that contradicts the annotation; empty if there is none."""
+    slices: Sequence[bytes] = ()
+    """If it is a collection that was encoded in slices: the encoding of each, in order."""
 
 
 class AttributeCodec(ValueCodec):

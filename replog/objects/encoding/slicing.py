@@ -15,7 +15,7 @@ from replog.objects.encoding.mistyped import AttributeCodec, StoredValue
 
 Storing = Generator[None, None, StoredValue]
 _ITEMS_MIN: Final = 16
-_SLICE_BYTES: Final = 32 * 1024
+SLICE_BYTES: Final = 12 * 1024
 _MAP_32, _ARRAY_32 = b"\xdf", b"\xdd"
 _HEADER_BYTES: Final = {0xDC: 3, 0xDD: 5, 0xDE: 3, 0xDF: 5}
 """By the first byte of a map or an array. All others have a header of one byte."""
@@ -29,8 +29,9 @@ def store_in_slices(codec: AttributeCodec, value: Any) -> Storing:
     if not is_divisible or cls not in (*MAPPINGS, list, deque, set) or len(value) <= _ITEMS_MIN or _has_limits(member):
         return codec.store(value)
     is_map = isinstance(value, dict)
-    items, count, mismatch, tag = iter(value.items() if is_map else value), _ITEMS_MIN, "", None
+    items, count, mismatch, tag = iter(value.items() if is_map else value), 1, "", None
     parts: list[bytes | memoryview] = [(_MAP_32 if is_map else _ARRAY_32) + len(value).to_bytes(4)]
+    slices = []
     while some := (dict if is_map else list)(islice(items, count)):
         stored = codec.store(_like(value, some))
         content = opened = tags.open_tags(msgspec.Raw(stored.data))
@@ -40,13 +41,13 @@ def store_in_slices(codec: AttributeCodec, value: Any) -> Storing:
             tag, content = opened, opened.content
         body = memoryview(content)  # type: ignore[arg-type]  # a collection has at most one tag
         parts.append(body[_HEADER_BYTES.get(body[0], 1) :])
+        slices.append(stored.data)
         mismatch = mismatch or stored.mismatch
-        count = max(1, min(2 * count, count * _SLICE_BYTES // len(body)))
+        count = max(1, min(2 * count, count * SLICE_BYTES // len(body)))
         yield
     data = b"".join(parts)
-    return StoredValue(
-        data if tag is None else tags.write(tags.Tagged(tag.name, msgspec.Raw(data), *tag.details)), mismatch
-    )
+    data = data if tag is None else tags.write(tags.Tagged(tag.name, msgspec.Raw(data), *tag.details))
+    return StoredValue(data, mismatch, slices)
 
 
 def _has_limits(converter: Any) -> bool:

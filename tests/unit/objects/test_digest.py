@@ -158,7 +158,7 @@ def test_a_large_state_is_captured_at_once_and_digested_in_steps():
     steps = machine._replog_digest(0)
     next(steps)
     assert apply(machine, machine.own_objects[0].clear) is None
-    for _ in range(50):
+    for _ in range(10):
         next(steps)
     assert finish(steps).parts == expected
 
@@ -217,6 +217,7 @@ def test_a_large_value_is_decoded_in_slices_with_the_same_result(hint, make, mon
 
     assert max(sizes) < 16 * 1024
     monkeypatch.setattr("replog.objects.digest._STEP_BYTES_MIN", 2**30)
+    monkeypatch.setattr("replog.objects.encoding.slicing._ITEMS_MIN", 2**30)
     assert [*finish(machine._replog_digest(0)).parts.values()] == [*in_slices.values()]
     assert any(name.startswith("Holder.value") for name in in_slices)
 

@@ -12,7 +12,7 @@ import msgspec
 import pydantic
 import pytest
 
-from replog.objects import state
+from replog.objects.encoding import slicing
 from replog.objects.encoding.mistyped import AttributeCodec
 from tests.support.object_states import overwrite
 from tests.unit.objects.samples import hosting, snapshot
@@ -24,7 +24,7 @@ SLICE_BYTES = 200
 
 @pytest.fixture(autouse=True)
 def small_slices(monkeypatch):
-    monkeypatch.setattr(state, "_SLICE_BYTES", SLICE_BYTES)
+    monkeypatch.setattr(slicing, "SLICE_BYTES", SLICE_BYTES)
 
 
 class Model(pydantic.BaseModel):
