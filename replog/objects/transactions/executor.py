@@ -150,6 +150,7 @@ class Transactions:
         if hosted.is_internal:
             self._run_directly(function, hosted.instance)
         else:
+            self._workspace.only_assigns = False
             self._workspace.run(function, [hosted.handle], bool)
             self._workspace.commit()
 
@@ -162,6 +163,7 @@ class Transactions:
     ) -> tuple[_R, Effect]:
         """Run `function`, the method `name`, as one transaction."""
         reach, workspace = self._reaches.get(function) or self._search(name, function), self._workspace
+        workspace.only_assigns = reach.only_assigns
         if not (reach.may_vary or reach.bypass):
             return workspace.run(function, arguments, finish), workspace.commit()
         with workspace.untracked(bool(reach.bypass)):
@@ -191,7 +193,7 @@ class Transactions:
     ) -> _R:
         reach = self._reaches.get(function) or self._search(name, function)
         function = partial(function, **kwargs) if kwargs else function
-        outer, step.workspace = step.workspace, workspace
+        outer, step.workspace, workspace.only_assigns = step.workspace, workspace, reach.only_assigns
         try:
             if not reach.bypass:
                 return workspace.read(function, arguments, finish)

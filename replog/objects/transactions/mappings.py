@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 from replog.objects.copying import IMMUTABLE
 from replog.objects.encoding.converters import Mismatch
 from replog.objects.transactions.annotations import Annotation
+from replog.objects.transactions.assignments import assigned_or_held, watch_if_flat
 from replog.objects.transactions.commit import Commit
 from replog.objects.transactions.tracking import (
     ABSENT,
@@ -28,7 +29,18 @@ from replog.objects.transactions.tracking import (
 )
 from replog.objects.transactions.values import are_immutable, empty_like, have_same_options, plain_copy
 
-_SLOTS: Final = ("_context", "_epoch", "_is_copied", "_is_flat", "_is_scanned", "_removed", "_stored", "_touched")
+_SLOTS: Final = (
+    "_context",
+    "_epoch",
+    "_is_copied",
+    "_is_flat",
+    "_is_scanned",
+    "_removed",
+    "_is_watched",
+    "_can_watch",
+    "_stored",
+    "_touched",
+)
 _get: Final = dict.get
 _item: Final = dict.__getitem__
 _set: Final = dict.__setitem__
@@ -56,6 +68,10 @@ class TrackedMapping(Tracked, _Base):
     _removed: set[Any] | None
     _is_scanned: bool
     """All values count as touched."""
+    _is_watched: bool
+    """The call has scanned its records, which count as touched if `assignments` has noted them."""
+    _can_watch: bool | None
+    """Whether all stored values are flat records or immutable; None until a scan needs to know."""
     _is_flat: bool
     """All stored values are immutable."""
     _is_copied: bool
@@ -72,6 +88,7 @@ class TrackedMapping(Tracked, _Base):
         made._context, made._stored, made._epoch, made._touched, made._removed = context, stored, 0, None, None
         made._is_flat = made._is_copied = are_immutable(stored.values())
         made._is_scanned = False
+        made._is_watched, made._can_watch = False, None
         return made
 
     # -- reading ----------------------------------------------------------------------------------
@@ -108,7 +125,14 @@ class TrackedMapping(Tracked, _Base):
             copies = working_copies(dict.values(self), map(self._stored.get, dict.keys(self)), self._context)
             dict.update(self, zip(list(dict.keys(self)), copies, strict=True))
             self._is_copied = True
-        self._is_scanned = not self._is_flat
+        if not self._is_flat:
+            may_watch = len(self) > SINGLE_ITEMS and self._context.only_assigns
+            if may_watch and self._can_watch is None:
+                self._can_watch = watch_if_flat(self._stored.values())
+            if may_watch and self._can_watch:
+                self._is_watched = True
+            else:
+                self._is_scanned = True
         if self._context.savepoint is not None:
             self._context.savepoint.keep(dict.values(self))
 
@@ -232,6 +256,12 @@ class TrackedMapping(Tracked, _Base):
         return not added or 0 < added <= len(self._touched or ())
 
     def _is_clean(self) -> bool:
+        if self._is_watched:
+            self._is_watched = False
+            self._touched = {
+                *(self._touched or ()),
+                *assigned_or_held(dict.keys(self), dict.values(self), self._context.assigned),
+            }
         stored, touched = self._stored, self._touched
         if self._is_scanned:
             self._is_scanned = False
@@ -248,7 +278,7 @@ class TrackedMapping(Tracked, _Base):
         return self._is_intact()
 
     def _settle(self, commit: Commit, annotation: Annotation, depth: int) -> Any:
-        if self._is_scanned:
+        if self._is_scanned or self._is_watched:
             self._is_clean()
         stored, touched = self._stored, self._touched
         removed: Sequence[Any] = ()
@@ -284,6 +314,8 @@ class TrackedMapping(Tracked, _Base):
     def _write(self, target: Any, removed: Sequence[Any], added: Sequence[Any], changed: dict[Any, Any]) -> None:
         if self._is_flat and not are_immutable(changed.values()):
             self._is_flat = self._is_copied = False
+        if self._can_watch and not watch_if_flat(changed.values()):
+            self._can_watch = False
         moved = {key: target.pop(key) for key in removed} if removed else _NOTHING
         for key in added:
             target[key] = moved.get(key)
@@ -294,7 +326,7 @@ class TrackedMapping(Tracked, _Base):
         self._stored, self._epoch, self._removed = target, self._context.epoch, None
 
     def _renew(self) -> None:
-        if self._is_scanned:
+        if self._is_scanned or self._is_watched:
             self._is_clean()
         stored = self._stored
         if self._removed is not None:  # the call has failed

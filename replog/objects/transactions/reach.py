@@ -10,7 +10,9 @@ import gc
 import sys
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import suppress
 from functools import lru_cache, partial
+from inspect import getattr_static
 from itertools import pairwise
 from random import Random, SystemRandom, choice
 from types import (
@@ -46,6 +48,19 @@ _STAND_INS: Final = ("replog.system.shifted_clocks", "replog.system.forced_rando
 """Another thread, or a test cluster, may have put their functions in place of the sources."""
 _FILLERS: Final = ("PRECALL", "PUSH_NULL", "EXTENDED_ARG")
 _ATTRIBUTE_LOADS: Final = ("LOAD_ATTR", "LOAD_METHOD")
+_BEHIND_SETATTR: Final = frozenset(
+    {
+        "vars",
+        "__dict__",
+        "__setattr__",
+        "__delattr__",
+        "force_setattr",
+        "__setstate__",
+        "__pydantic_fields_set__",
+        "exec",
+        "eval",
+    }
+)
 _THAWING: Final = object.__setattr__
 """It can change a frozen record, which a call otherwise shares with the stored state."""
 _CONSTRUCTORS: Final = frozenset(
@@ -62,6 +77,8 @@ class Reach(NamedTuple):
     """The global variables through which it can."""
     bypass: str
     """A function such as `list.sort` that it can call, which a working copy would not notice."""
+    only_assigns: bool
+    """It names nothing, such as `vars`, with which it could change a record without assigning."""
 
 
 def reach_of(function: object, classes: Collection[type]) -> Reach:
@@ -73,15 +90,15 @@ def reach_of(function: object, classes: Collection[type]) -> Reach:
         package, file = names.get("__name__", "").partition(".")[0], str(names.get("__file__"))
         return package in packages or not ("site-packages" in file or "dist-packages" in file)
 
-    values, aliases = _search(function, classes, lambda _: True)
+    values, aliases, names = _search(function, classes, lambda _: True)
     own = _search(function, classes, is_own)[0] if any(map(_is_bypass, values)) else ()
     bypass = min((each.__qualname__ for each in own if _is_bypass(each)), default="")
-    return Reach(any(map(_is_any_source, values)), aliases, bypass)
+    return Reach(any(map(_is_any_source, values)), aliases, bypass, names.isdisjoint(_BEHIND_SETATTR))
 
 
 def _search(
     function: object, classes: Iterable[type], enters: Callable[[dict[str, Any]], bool]
-) -> tuple[list[Any], list[Alias]]:
+) -> tuple[list[Any], list[Alias], set[str]]:
     """Return all that `function` reaches through the modules whose globals it `enters`."""
     pending: list[Any] = [function]
     seen, aliases, names = dict[int, Any](), list[Alias](), set[str]()
@@ -91,17 +108,21 @@ def _search(
             if id(each := pending.pop()) in seen:
                 continue
             seen[id(each)] = each
-            if issubclass(type(each), type) and is_application(each.__module__):
-                members += own_members(each).items()
-                pending += _run_implicitly(each)
-            pending += _parts(each)
-            for inner in functions_behind(each):
-                if is_application(inner.__globals__.get("__name__", "")) and enters(inner.__globals__):
-                    names |= (own := {name for code in nested_code(inner.__code__) for name in code.co_names})
-                    pending += _values_of(inner)
-                    aliases += _aliases_in(inner.__globals__, own)
+            with suppress(Exception):  # a proxy or a metaclass may fail on the lookup of any attribute
+                if issubclass(type(each), type) and is_application(each.__module__):
+                    members += own_members(each).items()
+                    pending += _run_implicitly(each)
+                elif is_application(type(each).__module__ or ""):
+                    members += own_members(type(each)).items()
+                    pending.append(getattr_static(type(each), "__call__", None))
+                pending += _parts(each)
+                for inner in functions_behind(each):
+                    if is_application(inner.__globals__.get("__name__", "")) and enters(inner.__globals__):
+                        names |= (own := {name for code in nested_code(inner.__code__) for name in code.co_names})
+                        pending += _values_of(inner)
+                        aliases += _aliases_in(inner.__globals__, own)
         pending = [member for name, member in members if name in names and id(member) not in seen]
-    return list(seen.values()), aliases
+    return list(seen.values()), aliases, names
 
 
 def _run_implicitly(cls: type) -> Iterator[Any]:
@@ -145,7 +166,7 @@ def _in_bytecode(code: CodeType) -> tuple[list[str], list[Any]]:
 
 
 def _is_any_source(value: Any) -> bool:
-    if type(value) in (staticmethod, FunctionType) and value.__module__ in _STAND_INS:
+    if type(value) in (staticmethod, FunctionType) and getattr(value, "__module__", "") in _STAND_INS:
         return True
     is_clock = type(value) is BuiltinFunctionType and value.__module__ == "time" and value.__name__ in _OTHER_CLOCKS
     return is_clock or value is SystemRandom or is_source(value)

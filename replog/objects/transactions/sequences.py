@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, SupportsIndex
 from replog.objects.copying import IMMUTABLE
 from replog.objects.encoding.converters import Mismatch
 from replog.objects.transactions.annotations import UNCHECKED, Annotation
+from replog.objects.transactions.assignments import assigned_or_held, watch_if_flat
 from replog.objects.transactions.commit import Commit
 from replog.objects.transactions.tracking import (
     ABSENT,
@@ -29,7 +30,7 @@ from replog.objects.transactions.values import are_immutable, empty_like
 
 _SLOTS: Final = (
     *("_context", "_edits", "_epoch", "_is_copied", "_is_flat"),
-    *("_is_scanned", "_stored", "_touched", "_twins"),
+    *("_is_scanned", "_is_watched", "_can_watch", "_stored", "_touched", "_twins"),
 )
 _NEW: Final = (ABSENT,)
 Places = slice | Sequence[int]
@@ -96,6 +97,10 @@ class TrackedSequence(Tracked, _Base):
     _touched: set[int] | None
     _is_scanned: bool
     """All items count as touched."""
+    _is_watched: bool
+    """The call has scanned its records, which count as touched if `assignments` has noted them."""
+    _can_watch: bool | None
+    """Whether all stored values are flat records or immutable; None until a scan needs to know."""
     _is_flat: bool
     """All stored items are immutable."""
     _is_copied: bool
@@ -109,6 +114,7 @@ class TrackedSequence(Tracked, _Base):
         made._context, made._stored, made._twins, made._epoch = context, stored, stored, 0
         made._is_flat = made._is_copied = are_immutable(stored)
         made._edits, made._touched, made._is_scanned = None, None, False
+        made._is_watched, made._can_watch = False, None
         return made
 
     def __init__(self, *_: Any) -> None:
@@ -142,7 +148,14 @@ class TrackedSequence(Tracked, _Base):
             copies = working_copies(list(_Raw(self)), self._twins, self._context)
             self._overwrite(copies)
             self._is_copied = True
-        self._is_scanned = self._is_scanned or not self._is_flat
+        if not self._is_flat:
+            may_watch = len(self) > SINGLE_ITEMS and self._context.only_assigns
+            if may_watch and self._can_watch is None:
+                self._can_watch = watch_if_flat(self._stored)
+            if may_watch and self._can_watch:
+                self._is_watched = True
+            else:
+                self._is_scanned = True
         if self._context.savepoint is not None:
             self._context.savepoint.keep(_Raw(self))
 
@@ -325,6 +338,12 @@ class TrackedSequence(Tracked, _Base):
         return len(self) == len(self._twins)
 
     def _is_clean(self) -> bool:
+        if self._is_watched:
+            self._is_watched = False
+            self._touched = {
+                *(self._touched or ()),
+                *assigned_or_held(range(len(self)), _Raw(self), self._context.assigned),
+            }
         touched, twins, item = self._touched, self._twins, self._replog_plain.__getitem__
         if self._is_scanned:
             self._is_scanned = False
@@ -339,8 +358,9 @@ class TrackedSequence(Tracked, _Base):
         return len(self) == len(twins)
 
     def _settle(self, commit: Commit, annotation: Annotation, depth: int) -> Any:
-        if self._is_scanned or len(self._touched or ()) > SINGLE_ITEMS + len(self) // 4:
+        if len(self._touched or ()) > SINGLE_ITEMS + len(self) // 4:
             self._is_scanned = True
+        if self._is_scanned or self._is_watched:
             self._is_clean()
         stored, twins, item, changed = self._stored, self._twins, self._replog_plain.__getitem__, {}
         is_reordered = False
@@ -367,6 +387,8 @@ class TrackedSequence(Tracked, _Base):
         cls = self._replog_plain
         if self._is_flat and not are_immutable(changed.values()):
             self._is_flat = self._is_copied = False
+        if self._can_watch and not watch_if_flat(changed.values()):
+            self._can_watch = False
         for places, twins, _, _ in self._edits or ():
             _put(cls, target, places, twins)
         if self._twins is self._stored:
@@ -380,7 +402,7 @@ class TrackedSequence(Tracked, _Base):
     def _renew(self) -> None:
         while self._edits:  # the call has failed
             self._undo_edit()
-        if self._is_scanned:
+        if self._is_scanned or self._is_watched:
             self._is_clean()
         cls, context = self._replog_plain, self._context
         for at in self._touched or ():

@@ -52,7 +52,7 @@ class Journal(Protocol):
 class Context:
     """What the containers of a working copy know of the running call."""
 
-    __slots__ = ("epoch", "is_reading", "is_tracking", "savepoint")
+    __slots__ = ("assigned", "epoch", "is_reading", "is_tracking", "only_assigns", "savepoint")
 
     def __init__(self) -> None:
         self.epoch = 1
@@ -60,6 +60,10 @@ class Context:
         self.is_reading = False
         self.is_tracking = True
         """If not, a call gets whole copies with plain containers, apart from the order of sets."""
+        self.only_assigns = False
+        """The call's code changes a record only in ways that `assignments` notes."""
+        self.assigned: set[int] = set()
+        """The `id` of each record that it has noted in this call."""
         self.savepoint: Journal | None = None
 
 

@@ -184,7 +184,8 @@ def are_same(values: Collection[Any], stored: Collection[Any]) -> bool:
             with suppress(AttributeError):  # `is_same` names the deleted field
                 getters = map(attrgetter, kind.names(None))
                 columns = (are_same(list(map(each, values)), list(map(each, stored))) for each in getters)
-                if not (cls.__dictoffset__ and any(map(kind.others, chain(values, stored)))):
+                sizes = {*map(len, map(vars, chain(values, stored)))} if cls.__dictoffset__ else set()
+                if len(sizes) <= 1 and not kind.others(next(iter(values))):
                     return all(columns)
     return all(map(is_same, values, stored))
 

@@ -157,7 +157,9 @@ class Workspace(Context):
     def first_change(self) -> str:
         """Name an attribute that the running call has changed; empty if it has changed none."""
         for hosted, root in self.used.items():
-            for name in sorted({*(root if root._is_scanned else root._touched or ()), *(root._removed or ())}):
+            for name in sorted(
+                {*(root if root._is_scanned or root._is_watched else root._touched or ()), *(root._removed or ())}
+            ):
                 with suppress(Mismatch, RecursionError, KeyError):
                     working, stored, trial = dict.__getitem__(root, name), root._stored[name], Commit(self)
                     trial.settle(name, working, stored, UNCHECKED, 0)
@@ -190,6 +192,7 @@ class Workspace(Context):
         for hosted in self.used:
             self.forget(hosted)
         self.used.clear()
+        self.assigned.clear()
         self.savepoint = None
 
     def _end(self) -> None:
@@ -198,6 +201,7 @@ class Workspace(Context):
             if sys.getrefcount(used[hosted]) > UNSHARED + 1:  # the program has kept `vars(self)`
                 del roots[hosted]
         used.clear()
+        self.assigned.clear()
 
     # -- inner commands ---------------------------------------------------------------------------
 

@@ -11,6 +11,7 @@ import operator
 import random
 from collections import Counter, OrderedDict, defaultdict, deque
 from decimal import Decimal
+from functools import partial
 from heapq import heappushpop
 from typing import Any, NamedTuple, TypedDict
 
@@ -147,6 +148,8 @@ class Refused(Exception):
     pass
 
 
+WRITERS = []
+"""Further ways to set a field. A node runs the programs in another way if it finds one here."""
 HELD = []
 """The parts of the state that programs have kept beyond their call."""
 
@@ -260,7 +263,7 @@ class Program:
         get = record.__getitem__ if kind is Typed else lambda name: getattr(record, name)
         puts = [record.__setitem__] if kind is Typed else [lambda name, value: setattr(record, name, value)]
         if kind in (Flat, Ranked):
-            puts += [vars(record).__setitem__, lambda name, value: object.__setattr__(record, name, value)]
+            puts += [partial(each, record) for each in WRITERS]
         if kind in (Frozen, Constant, Pair, Box) or (inside and draw.random() < 0.5):
             if inside:
                 self.use(get("items"), inside)

@@ -11,7 +11,7 @@ from replog.errors import WrongClass
 from replog.objects.binding import method_of
 from replog.objects.machine import ObjectMachine
 from replog.statemachine import CommandError
-from tests.unit.objects.random_programs import HELD, KINDS, Everything, Program, Refused, without_aliases
+from tests.unit.objects.random_programs import HELD, KINDS, WRITERS, Everything, Program, Refused, without_aliases
 
 
 class Node:
@@ -38,6 +38,14 @@ class Node:
         return other
 
 
+def through_vars(record, name, value):
+    vars(record)[name] = value
+
+
+def through_object(record, name, value):
+    object.__setattr__(record, name, value)
+
+
 def copy_of(model):
     made = Everything(0, 1)
     vars(made).update(without_aliases(vars(model)))
@@ -54,6 +62,7 @@ def run_against_model(seed, version=NEWEST_VERSION, calls=60):
     node.machine.hosted["Everything"].replace(node.machine.hosted["Everything"].state.encode(model))()
     pending = None
     HELD.clear()
+    WRITERS[:] = [[], [through_vars], [], [through_vars], [through_object]][seed % 5]
     for _ in range(calls):
         action, program = draw.random(), draw.randrange(2**32)
         if action < 0.5:
@@ -81,10 +90,12 @@ def run_against_model(seed, version=NEWEST_VERSION, calls=60):
             assert node.read(node.state.show) == model.show()
 
 
-@pytest.mark.parametrize("first", range(0, 40, 10))
-def test_a_hosted_object_equals_its_model(first):
+@pytest.mark.parametrize("first", [0, 10, *(pytest.param(each, marks=pytest.mark.long) for each in range(20, 80, 10))])
+def test_a_hosted_object_equals_its_model(first, caplog):
     for seed in range(first, first + 10):
+        caplog.clear()
         run_against_model(seed)
+        assert ("whole attributes" in caplog.text) == (through_object in WRITERS)
 
 
 def test_the_programs_find_the_defects_of_the_old_rules():

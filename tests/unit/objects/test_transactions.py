@@ -361,6 +361,84 @@ def test_such_a_change_that_no_search_finds_is_stored_if_the_length_shows_it(nod
     assert node.snapshot() != before
 
 
+@dataclasses.dataclass
+class Ticket:
+    state: Any = "new"
+
+
+@dataclasses.dataclass(slots=True)
+class SlottedTicket:
+    state: Any = "new"
+
+
+class StructTicket(msgspec.Struct):
+    state: Any = "new"
+
+
+class ModelTicket(pydantic.BaseModel):
+    state: Any = "new"
+
+
+KEPT = []
+
+
+def scheduler_of(record, container):
+    class Scheduler(replog.Replicated):
+        tickets: dict[int, record] if container is dict else list[record]
+
+        def __init__(self):
+            self.tickets = {n: record() for n in range(200)} if container is dict else [record() for _ in range(200)]
+
+        def last(self):
+            return list(self.tickets.values() if container is dict else self.tickets)[-1]
+
+        @replog.command
+        def put(self, state: Any, fails: bool) -> None:
+            self.last().state = state
+            assert not fails
+
+        @replog.command
+        def extend(self) -> None:
+            self.last().state.append(1)
+
+        @replog.command
+        def put_directly(self) -> None:
+            vars(self.last()).update(state="direct")
+
+        @replog.query
+        def keep(self) -> Any:
+            KEPT.append(self.last())
+            return self.last().state
+
+        @replog.query
+        def meddle(self) -> None:
+            del self.last().state
+
+    return Scheduler()
+
+
+@pytest.mark.parametrize("container", [dict, list])
+@pytest.mark.parametrize("record", [Ticket, SlottedTicket, StructTicket, ModelTicket])
+def test_a_scan_of_flat_records_misses_no_change(record, container):
+    node = Node(scheduler := scheduler_of(record, container))
+
+    node.call(scheduler.put, "due", False)
+    with pytest.raises(AssertionError):
+        node.call(scheduler.put, "lost", True)
+    with pytest.raises(RuntimeError, match="would change"):
+        scheduler.meddle()
+    assert scheduler.keep() == "due"
+    KEPT.pop().state = "outside"
+    assert scheduler.keep() == scheduler.tickets[199].state == "due"
+    if record in (Ticket, ModelTicket):
+        node.call(scheduler.put_directly)
+        assert scheduler.tickets[199].state == "direct"
+    node.call(scheduler.put, [], False)
+    node.call(scheduler.extend)
+
+    assert scheduler.tickets[199].state == [1]
+
+
 def test_a_query_may_read_a_missing_key_and_undo_its_own_change(node):
     assert node.ask(lambda self: len(self.rooms["hall"])) == 0
     assert node.ask(lambda self: (self.done.append(Job("a")), self.done.pop().name)[1]) == "a"

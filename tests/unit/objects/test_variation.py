@@ -114,6 +114,22 @@ def test_a_command_that_may_read_a_clock_keeps_its_own_exception():
     assert node.store.value == ""
 
 
+class Unconfigured:
+    """Like the lazy settings of a framework."""
+
+    def __getattribute__(self, name):
+        raise RuntimeError("not configured")
+
+
+SETTINGS = Unconfigured()
+
+
+def test_a_global_that_fails_on_any_lookup_does_not_fail_the_command():
+    node = node_with("self.value = SETTINGS.name if is_used else 'fixed'")
+
+    assert node.call(node.store.order, False) == "fixed"
+
+
 def test_the_sources_are_left_as_they_were():
     def sources():
         return [time.time, vars(dt.datetime)["now"], random.random, dict(vars(random.choice.__self__))]
