@@ -21,7 +21,7 @@ from replog.objects.copying import IMMUTABLE
 from replog.objects.encoding import records
 from replog.objects.transactions.annotations import Annotation
 from replog.objects.transactions.layouts import IsClean, Layout, RecordLayout
-from replog.objects.transactions.values import ATOM, FROZEN_SET, KINDS, OPAQUE, plain_copy
+from replog.objects.transactions.values import ATOM, FROZEN_SET, KINDS, OPAQUE, are_immutable, plain_copy
 
 SINGLE_ITEMS: Final = 64
 """A loop gets this many items one by one. Beyond them, it touches the whole container."""
@@ -101,6 +101,8 @@ class Tracked:
     @classmethod
     def _untracked(cls, stored: Any, context: Context) -> Any:
         """Return a whole copy of `stored`; see `Context.is_tracking`."""
+        if isinstance(stored, dict) and not are_immutable(stored, as_keys=True):
+            return plain_copy(stored)
         made = stored.copy()
         for key in list(made) if isinstance(made, dict) else range(len(made)):
             made[key] = working_copy(made[key], context)
