@@ -29,7 +29,7 @@ class Shop(replog.Replicated):
 
     @replog.query
     def view(self) -> str:
-        found = {{name: repr(sorted(each) if type(each) is set else each) for name, each in vars(self).items()}}
+        found = {{name: repr(sorted(each) if isinstance(each, set) else each) for name, each in vars(self).items()}}
         found["orders"] = repr(list(self.orders))
         for number, order in self.orders.items():
             found |= {{f"{{name}} of {{number}}": repr(each) for name, each in vars(order).items()}}
