@@ -1,4 +1,4 @@
-"""A rollback that cannot copy the state in the usual way affects no other command."""
+"""Up to version 16, a rollback that cannot copy the state affects no other command."""
 
 import asyncio
 from typing import Any
@@ -31,7 +31,8 @@ class Account(replog.Replicated):
 
 
 async def fail_beside_a_deposit(depth):
-    async with VirtualCluster(lambda: [Chain(), Account()], count=1) as cluster, cluster.client() as client:
+    cluster = VirtualCluster(lambda: [Chain(), Account()], count=1, node_options={"cluster_version_max": 16})
+    async with cluster, cluster.client() as client:
         chain, account = Chain(), Account()
         await asyncio.gather(*(client.call(chain.push, number) for number in range(depth)))
         with pytest.raises(ValueError, match="negative"):

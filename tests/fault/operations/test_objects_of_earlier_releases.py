@@ -170,7 +170,8 @@ async def test_a_mistyped_value_of_0_15_is_kept_by_upgrading_replog_and_then_the
 
 async def test_a_state_that_cannot_be_stored_is_rebuilt_by_accepting_the_corrected_code(shop, tmp_path):
     shop.write_text(SHOP.format(price="{1: 2}.values()"))
-    with LocalCluster.create(str(tmp_path / "cluster"), 3, node={"preallocate": False}) as cluster:
+    node = {"preallocate": False, "cluster_version_max": 16}  # later versions refuse the command
+    with LocalCluster.create(str(tmp_path / "cluster"), 3, node=node) as cluster:
         cluster.command = (*SERVE, "shop:Shop")
         cluster.start_all()
         await cluster.wait_serving()

@@ -160,7 +160,9 @@ async def a_dispute_between_the_others(busy):
         leader, late, _ = await whole(cluster)
         await asyncio.sleep(1)
         busy.add(late)
-        await cluster.add(7)
+        await cluster.add(1)
+        for number, name in enumerate(cluster.names):  # only a digest shows what no command has done
+            cluster.tamper(name, 10 * number)
         await asyncio.sleep(8)
 
         cluster.kill(leader)

@@ -22,6 +22,7 @@ from enum import Enum, auto
 from random import Random
 from typing import NamedTuple
 
+from replog.cluster_version import NEWEST_VERSION, VERSION_16
 from replog.errors import ApplicationOutdated, DeadlineExceeded, LocalFailure, NodeStopped, ReplayDiverged, Unavailable
 from replog.testing.shell import VirtualCluster, run
 from replog.testing.shell.hosts import HOST
@@ -173,11 +174,14 @@ class Deployment:
     def __init__(self, case, plan, random):
         self._case, self._plan, self._random = case, plan, random
         self._upgraded = set()
+        # No snapshot can be taken meanwhile, so a cluster could not repair its nodes.
+        self._has_misfit = case.may_misfit and len(plan.order) == 1 and not plan.snapshots
+        version = VERSION_16 if self._has_misfit else NEWEST_VERSION  # later ones refuse the value
         self._cluster = VirtualCluster(
             lambda: case.machine(is_new=HOST.get().name in self._upgraded),
             count=len(plan.order),
             cluster_options={**_TIMERS, "state_digest_entries": plan.digest_entries},
-            node_options={"code_version": "unchanged"},
+            node_options={"code_version": "unchanged", "cluster_version_max": version},
         )
         self._state = case.initial(is_new=False)
         self._readable = [case.shared(self._state)]
@@ -189,8 +193,6 @@ class Deployment:
         self._start_errors = {}
         self._divergences = 0
         self._wrong_reads = []
-        # No snapshot can be taken meanwhile, so a cluster could not repair its nodes.
-        self._has_misfit = case.may_misfit and len(plan.order) == 1 and not plan.snapshots
 
     async def run(self):
         readers = []

@@ -19,6 +19,7 @@ from replog.raft.rules.membership import AddLearner, RemoveNode, UpdateMember
 from replog.storage.quorum_recovery import execute_lost_quorum_recovery, plan_lost_quorum_recovery
 from replog.testing.shell.cluster import VirtualCluster
 from tests.simulation.disks.support import until
+from tests.support.object_states import overwrite
 
 KEY = b"precious"
 COUNTER = Counter()
@@ -181,7 +182,7 @@ async def diverged(scene):
     if scene.is_store:
         machine.versions.sum += 1
     else:
-        vars(machine.own_objects[0])["value"] += 1
+        overwrite(machine.own_hosted[0], value=machine.own_objects[0].value + 1)
     await scene.write(40)
     await until(lambda: scene.node.status().diverged_since)
 

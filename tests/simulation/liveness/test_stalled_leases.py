@@ -22,7 +22,7 @@ pytestmark = pytest.mark.long
 
 
 class Work(Queue[int]):
-    @replog.command(undo=False)
+    @replog.command
     def crunch(self, seconds: float) -> None:
         asyncio.get_running_loop().block(seconds)
 

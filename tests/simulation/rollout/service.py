@@ -147,6 +147,7 @@ class Service(VirtualCluster):
         await self.call(self.shop.order, self._random.randrange(8), {"city": self._random.choice("ABCDEFG")})
 
     async def store_a_mistyped_value(self):
+        """The cluster must be at version 16 or below, since later ones refuse the value."""
         for _ in range(100):  # these calls are checked
             await self.order()
         with suppress(TypeError):

@@ -7,7 +7,9 @@ from random import Random
 
 import pytest
 
+from replog.cluster_version import NEWEST_VERSION, VERSION_16
 from replog.testing.shell import run
+from tests.simulation.disks.support import until
 from tests.simulation.rollout.programs import CHANGES, Release, changed
 from tests.simulation.rollout.service import Service
 
@@ -76,9 +78,13 @@ async def generated_deployments(seed):
     release, count = Release(can_cancel=random.random() < 0.5), random.choice((1, 3, 3, 3, 3, 5))
     is_per_host, is_mistyped = random.random() < 0.25, random.random() < 0.25
     print(f"{count} nodes, {is_per_host=}, {is_mistyped=}")
-    async with Service(release, count, is_per_host=is_per_host) as service:
+    version = VERSION_16 if is_mistyped else NEWEST_VERSION
+    async with Service(release, count, is_per_host=is_per_host, cluster_version_max=version) as service:
         if is_mistyped:
             await service.store_a_mistyped_value()
+            service._node_options["cluster_version_max"] = NEWEST_VERSION
+            await service.roll(release, *service.names)
+            await until(lambda: all(it.status().cluster_version == NEWEST_VERSION for it in service.nodes.values()))
         for number in (1, 2, 3):
             changes = random.sample(sorted(CHANGES), random.choice((1, 1, 2, 3)))
             way, names = random.choice(WAYS if count > 1 else WAYS[:1]), random.sample(service.names, count)

@@ -225,12 +225,13 @@ async def test_if_no_node_has_a_logged_command_the_previous_code_on_one_unblocks
 async def test_an_added_attribute_leaves_the_others_in_place():
     async with Service() as service:
         new = changed(OLD, ["added attribute"])
+        await service.call(service.shop.order, -1, {"city": "A"})  # no later command changes it
         await service.roll(new, "n1")
-        shop = service.nodes["n1"].state_machine.own_objects[0]
-        orders = shop.orders
+        stored = service.nodes["n1"].state_machine.own_hosted[0].instance
+        order = stored.orders[-1]
         await service.roll(new, "n2", "n3")
         await service.check()
-        assert shop.orders is orders
+        assert stored.orders[-1] is order
 
 
 @pytest.mark.long
@@ -238,7 +239,7 @@ async def test_an_added_attribute_leaves_the_others_in_place():
 async def test_code_whose_fields_cannot_be_recorded_takes_no_command_and_the_old_code_returns():
     releases = OLD, changed(OLD, ["added id"])  # a constant default would need no conversion
     old, new = (each.source.replace('.get("city")', '.get("city", address.keys())') for each in releases)
-    async with Service(count=1) as service:
+    async with Service(count=1, cluster_version_max=16) as service:
         await service.roll(old, "n1")
         await service.store_a_mistyped_value()
         await service.deploy(new, "n1")
