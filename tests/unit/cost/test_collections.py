@@ -44,6 +44,7 @@ def test_pop_returns_the_oldest_item_whatever_came_between():
                 items.reset(generator.sample(range(12), 6))
             elif roll < 0.76:  # as a snapshot does
                 set_state(items, {"data": dict.fromkeys(generator.sample(range(12), 6))})
+                items._replog_cache = None
             elif len(items):
                 oldest = items.items()[0]
                 assert items.pop() == oldest

@@ -22,9 +22,8 @@ import pytest
 
 import replog
 from replog.cluster_version import NEWEST_VERSION, VERSION_16
-from replog.objects import state
 from replog.objects.calls import encode
-from replog.objects.encoding import converters
+from replog.objects.encoding import converters, slicing
 from replog.objects.encoding.survey import survey
 from replog.objects.evolution.versions import Announcement
 from replog.objects.machine import ObjectMachine
@@ -216,7 +215,7 @@ def small_batches(monkeypatch):
     monkeypatch.setattr(comparison, "_BATCH", 3)
     monkeypatch.setattr(converters, "_BATCH", 3)
     monkeypatch.setattr(converters, "_FEW", 2)
-    monkeypatch.setattr(state, "_SLICE_BYTES", 100)
+    monkeypatch.setattr(slicing, "SLICE_BYTES", 100)
 
 
 @pytest.mark.parametrize("version", [VERSION_16, NEWEST_VERSION])
