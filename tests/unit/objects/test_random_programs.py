@@ -22,6 +22,7 @@ class Node:
 
     def call(self, *arguments):
         method = method_of(self.state.run)
+        self.machine._replog_begin_window()
         (result,) = self.machine.apply_batch(1, 1, 0, [method.encode_exact(*arguments)])
         if isinstance(result, CommandError):
             raise result.cause
@@ -60,7 +61,7 @@ def run_against_model(seed, version=NEWEST_VERSION, calls=60):
         vars(model)[name] = vars(Everything(seed, 1))[name]
     node = Node(0, 1, version)
     node.machine.hosted["Everything"].replace(node.machine.hosted["Everything"].state.encode(model))()
-    pending = None
+    pending = peer = None
     HELD.clear()
     WRITERS[:] = [[], [through_vars], [], [through_vars], [through_object]][seed % 5]
     for _ in range(calls):
@@ -69,6 +70,9 @@ def run_against_model(seed, version=NEWEST_VERSION, calls=60):
             after = copy_of(model)
             assert node.call(program, names, False) == after.run(program, names, False)
             model = copy_of(after)
+            if peer is not None:  # its working copy has another history
+                peer.call(program, names, False)
+                assert peer.machine._replog_window_effects() == node.machine._replog_window_effects()
         elif action < 0.7:
             with pytest.raises(Refused):
                 node.call(program, names, True)
@@ -84,7 +88,8 @@ def run_against_model(seed, version=NEWEST_VERSION, calls=60):
         else:  # the snapshot is written after further commands
             restarted = node.restored(pending[0], version)
             assert restarted.state.show() == pending[1].show()
-            node, pending = node.restored(node.machine.snapshot(), version) if draw.random() < 0.5 else node, None
+            peer, pending = node.restored(node.machine.snapshot(), version), None
+            node, peer = (peer, node) if draw.random() < 0.5 else (node, peer)
         assert Everything.show(node.machine.hosted["Everything"].view()) == model.show()
         if draw.random() < 0.3:  # it touches everything, so that most calls must do without
             assert node.read(node.state.show) == model.show()
