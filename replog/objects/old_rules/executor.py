@@ -49,6 +49,7 @@ class OldRules:
         self.machine: Applying = machine
         self.router = Router(self._touch, lambda values: self._crossings.note(values))
         self._clock: Callable[[], float] = lambda: machine._step_clock()
+        self._versions: Callable[[], Versions] = lambda: machine.versions
         self._crossings = Crossings()
         self._shadowed: dict[Hosted, Shadowed] = {}
         self._by_instance: dict[int, Hosted] = {}
@@ -206,7 +207,14 @@ class OldRules:
         finish: Callable[[Any], _R],
     ) -> _R:
         objects = list(dict.fromkeys(self._by_instance.values()))
-        return run_query(self.router, objects, hosted, lambda it: _encoded(finish, function(it, *arguments)))
+        # A new cluster may get a query just before its first announcement, and its version.
+        return run_query(
+            self.router,
+            objects,
+            hosted,
+            lambda it: _encoded(finish, function(it, *arguments)),
+            may_copy_all=not self._versions().admitted,
+        )
 
     def wakes_at(self, hosted: Hosted) -> object:
         return hosted.instance.wakes_at()

@@ -439,6 +439,16 @@ def test_a_scan_of_flat_records_misses_no_change(record, container):
     assert scheduler.tickets[199].state == [1]
 
 
+def test_a_query_that_precedes_the_version_of_a_new_cluster_changes_nothing():
+    machine = ObjectMachine(store := Store(LARGE))
+    STEPS.append(run("self.jobs.clear()"))
+
+    machine.query(method_of(store.ask).encode_exact())
+    machine.set_cluster_version(NEWEST_VERSION)
+
+    assert len(store) == LARGE
+
+
 def test_a_query_may_read_a_missing_key_and_undo_its_own_change(node):
     assert node.ask(lambda self: len(self.rooms["hall"])) == 0
     assert node.ask(lambda self: (self.done.append(Job("a")), self.done.pop().name)[1]) == "a"
