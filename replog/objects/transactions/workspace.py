@@ -224,7 +224,7 @@ class Workspace(Context):
         try:
             return function(instance, *args, **kwargs)
         except BaseException as error:
-            _detach(error)
+            _clear_frames(error)
             self.savepoint = None
             self._failure = failure if savepoint.roll_back() else error
             for hosted in self.used:
@@ -283,17 +283,21 @@ def _problem(error: BaseException, hosted: Hosted) -> str:
 
 def _detach(error: BaseException) -> None:
     """Let an exception keep the values that it was raised with, and no part of the working copy."""
+    _clear_frames(error)
+    with suppress(Exception):  # the application's exception may fail in many ways
+        if not IMMUTABLE.issuperset(map(type, error.args)):
+            error.args = plain_copy(error.args)
+        vars(error).update(plain_copy(vars(error)))
+
+
+def _clear_frames(error: BaseException) -> None:
+    """Drop the variables of a failed call. That ends its generators, and runs their `finally`."""
     seen: set[int] = set()
     each: BaseException | None = error
     while each is not None and id(each) not in seen:
         seen.add(id(each))
-        # This also ends the generators in their variables, whose `finally` may change the state.
         for frame, _ in walk_tb(each.__traceback__ and each.__traceback__.tb_next):
             if not frame.f_code.co_flags & _RESUMABLE:
                 with suppress(RuntimeError):  # it is still running
                     frame.clear()
         each = each.__context__
-    with suppress(Exception):  # the application's exception may fail in many ways
-        if not IMMUTABLE.issuperset(map(type, error.args)):
-            error.args = plain_copy(error.args)
-        vars(error).update(plain_copy(vars(error)))

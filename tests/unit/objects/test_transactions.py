@@ -183,6 +183,18 @@ def test_a_caught_inner_command_is_undone_under_the_variables_of_the_outer_one(n
     assert (node.store.count, node.store.job("job 1").tags) == (5, ["kept"])
 
 
+def test_a_caught_exception_refers_to_the_same_values_as_the_outer_command(node):
+    def step(self):
+        try:
+            self.add_and_fail("new")
+        except ValueError as error:
+            error.args[1].append(Job("noted"))
+
+    node.do(step)
+
+    assert node.store.done == [Job("noted")]
+
+
 def test_a_failure_that_c_code_has_swallowed_fails_the_outer_command():
     class Probing(Store):
         @replog.command
