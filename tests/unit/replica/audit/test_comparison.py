@@ -88,6 +88,16 @@ def test_a_state_in_doubt_has_no_vote(points, expected):
     assert (found.right, found.has_majority) == expected
 
 
+def test_a_dispute_names_its_command_although_digests_have_taken_over():
+    disputes, command = Disputes(10), "the changes after 8 by Shop.order"
+    disputed = PartVerdict(index=9, part=command, right=(), wrong=("a", "b", "c"), has_majority=False)
+    disputes.note(disputed, 0, is_complete=False)
+    disputes.note(replace(disputed, index=10, part="Shop.orders"), 0, is_complete=True)
+    disputes.end_changes(10)
+
+    assert disputes.tick(1).part == command
+
+
 def test_a_dispute_ends_when_its_parties_agree_even_without_a_majority():
     disputes, disputed = Disputes(10), PartVerdict(index=9, part="part", right=(), wrong=("a", "b"), has_majority=False)
     disputes.note(disputed, 0, is_complete=True)
