@@ -7,9 +7,11 @@ containers in C. It never runs a class's `__init__` or `__post_init__`.
 from __future__ import annotations
 
 import copy
+import gc
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from enum import Enum
 from operator import is_
 from typing import Any, Final
@@ -21,6 +23,19 @@ from replog.objects.encoding.converters import MAPPINGS, PLAIN
 from replog.objects.encoding.scalars import BY_CLASS
 
 IMMUTABLE: Final = PLAIN | {*BY_CLASS} - {bytearray}
+
+
+@contextmanager
+def without_collections() -> Iterator[None]:
+    """Decoding and copying create no cycles, and collections would take most of their time."""
+    was_enabled = gc.isenabled()
+    if was_enabled:  # otherwise another thread may be about to enable it
+        gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
 
 
 class Copier:

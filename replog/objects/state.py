@@ -11,11 +11,10 @@ An attribute that is missing from a snapshot gets its initial value.
 
 from __future__ import annotations
 
-import gc
 import sys
 from collections import defaultdict
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple, get_args
 
@@ -24,6 +23,7 @@ import msgspec
 from replog.cluster_version import VERSION_4
 from replog.errors import SnapshotCorrupt, WrongClass
 from replog.objects.calls import ObjectMethod, encode
+from replog.objects.copying import without_collections
 from replog.objects.encoding import slicing
 from replog.objects.encoding.annotations import attribute_types, check_constants, classes_in, type_variables
 from replog.objects.encoding.canonical import comparable, round_trips, round_trips_tagged
@@ -200,7 +200,7 @@ class StateCodec:
 
     def _decode_given(self, encoded: Attributes, *, is_snapshot: bool = False) -> dict[str, Any]:
         keeps_stored = self._rules.loads_snapshots_as_stored if is_snapshot else self._rules.loads_values_as_stored
-        with _without_collections():
+        with without_collections():
             try:
                 return self._decode(encoded, keeps_stored=keeps_stored)
             except SnapshotCorrupt:
@@ -325,19 +325,6 @@ class StateCodec:
             f"{self._class}.{name} was set by a command, and not by __init__; set it there, or annotate it in the"
             " class body"
         )
-
-
-@contextmanager
-def _without_collections() -> Iterator[None]:
-    """Decoding creates no cycles, and the garbage collector would take most of its time."""
-    was_enabled = gc.isenabled()
-    if was_enabled:  # otherwise another thread may be about to enable it
-        gc.disable()
-    try:
-        yield
-    finally:
-        if was_enabled:
-            gc.enable()
 
 
 def _namespaces(cls: type, methods: list[ObjectMethod], codecs: Iterable[ValueCodec]) -> Iterator[Mapping[str, Any]]:

@@ -14,9 +14,8 @@ from operator import or_
 from sys import getrefcount
 from typing import Any, Final
 
-from replog.objects.replicated import step
 from replog.objects.transactions.layouts import RecordLayout
-from replog.objects.transactions.tracking import UNSHARED
+from replog.objects.transactions.tracking import UNSHARED, WATCHING
 from replog.objects.transactions.values import KINDS, are_immutable
 
 _MARK: Final = "_replog_notes"
@@ -43,8 +42,9 @@ def watch_if_flat(stored: Collection[Any]) -> bool:
 def _noting(original: Callable[..., None]) -> Callable[..., None]:
     @wraps(original)
     def method(record: Any, /, *arguments: Any) -> None:
-        if (workspace := step.workspace) is not None:
-            workspace.assigned.add(id(record))
+        if WATCHING:
+            for assigned in [*WATCHING.values()]:  # the call may have passed the record to another thread
+                assigned.add(id(record))
         original(record, *arguments)
 
     setattr(method, _MARK, True)

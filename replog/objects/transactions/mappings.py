@@ -24,6 +24,7 @@ from replog.objects.transactions.tracking import (
     doubtful,
     is_clean,
     renewed,
+    single_items,
     working_copies,
     working_copy,
 )
@@ -108,6 +109,8 @@ class TrackedMapping(Tracked, _Base):
         return self._hand_out(key, value)
 
     def _hand_out(self, key: Any, value: Any) -> Any:
+        if (self._is_scanned or self._is_watched) and self._is_copied and self._context.savepoint is None:
+            return value
         if value is self._stored.get(key):
             if self._is_copied or (copy := working_copy(value, self._context)) is value:
                 return value
@@ -116,6 +119,9 @@ class TrackedMapping(Tracked, _Base):
             self._touched = {key}
         else:
             self._touched.add(key)
+            is_long = len(self._touched) > SINGLE_ITEMS and len(self._touched) > single_items(self)
+            if is_long and not (self._is_flat or self._is_scanned or self._is_watched):  # a loop over the keys
+                self._scan()
         if self._context.savepoint is not None:
             self._context.savepoint.keep([value])
         return value
@@ -131,6 +137,7 @@ class TrackedMapping(Tracked, _Base):
                 self._can_watch = watch_if_flat(self._stored.values())
             if may_watch and self._can_watch:
                 self._is_watched = True
+                self._context.watch()
             else:
                 self._is_scanned = True
         if self._context.savepoint is not None:
@@ -149,12 +156,12 @@ class TrackedMapping(Tracked, _Base):
 
     def _loop(self, order: Any, *, with_keys: bool) -> Iterator[Iterable[Any]]:
         """Yield the parts of a loop in the `order` of `iter` or `reversed`."""
-        pairs = order(self._base.items(self))
-        single = ((key, self[key]) for key, _ in islice(pairs, SINGLE_ITEMS))
+        pairs, count = order(self._base.items(self)), single_items(self)
+        single = ((key, self[key]) for key, _ in islice(pairs, count))
         yield single if with_keys else map(itemgetter(1), single)
-        if len(self) > SINGLE_ITEMS:
+        if len(self) > count:
             self._scan()
-            yield pairs if with_keys else islice(order(self._base.values(self)), SINGLE_ITEMS, None)
+            yield pairs if with_keys else islice(order(self._base.values(self)), count, None)
 
     def copy(self) -> Any:
         self._scan()
@@ -403,10 +410,13 @@ class _DefaultDict(TrackedMapping, defaultdict[Any, Any], plain=defaultdict):
     __slots__ = _SLOTS
 
     def __missing__(self, key: Any) -> Any:
-        """A query may read a missing key, which adds nothing."""
-        if self._context.is_reading and self.default_factory is not None:
-            return self.default_factory()
-        return super().__missing__(key)
+        """A query adds nothing. The original does not call `__setitem__` from Python 3.13 on."""
+        if self.default_factory is None:
+            raise KeyError(key)
+        value = self.default_factory()
+        if not self._context.is_reading:
+            self[key] = value
+        return value
 
     def _is_intact(self) -> bool:
         return have_same_options(self, self._stored) and super()._is_intact()

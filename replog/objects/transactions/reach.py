@@ -43,6 +43,10 @@ _CONTAINERS: Final = {cls.__name__: cls for cls in (list, dict, set, deque, Orde
 _OTHER_WRITERS: Final = frozenset(
     {"__delitem__", "__iadd__", "__imul__", "__ior__", "__iand__", "__isub__", "__ixor__"}
 )
+_READERS: Final = frozenset({"get", "values", "items", "copy", "__getitem__", "__iter__", "__reversed__", "__add__"})
+"""They hand out the stored items."""
+_OTHER_SOURCES: Final = ("formatdate", "make_msgid", "mktemp", "gensalt")
+"""The search does not enter the standard library, or compiled code such as that of bcrypt."""
 _OTHER_CLOCKS: Final = ("gmtime", "localtime", "ctime", "strftime", "monotonic_ns", "perf_counter_ns", "process_time")
 _STAND_INS: Final = ("replog.system.shifted_clocks", "replog.system.forced_randomness")
 """Another thread, or a test cluster, may have put their functions in place of the sources."""
@@ -141,13 +145,15 @@ def _parts(value: Any) -> Iterable[Any]:
 
 def _values_of(function: FunctionType) -> Iterator[Any]:
     """What `function` may reach, apart from the members of classes."""
-    yield from named_values(function, {}, tells_attributes=True)
+    yield from (named := list(named_values(function, {}, tells_attributes=True)))
     yield from (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values())
     enclosed = [it for cell in function.__closure__ or () for it in gc.get_referents(cell)]
     imports, used = _in_bytecode(function.__code__)
     yield from (*enclosed, *used)
-    for module in (each for each in (*enclosed, *map(sys.modules.get, imports)) if type(each) is ModuleType):
-        yield from (vars(module)[name] for name in attribute_names(function.__code__) if name in vars(module))
+    modules = [each for each in (*named, *enclosed, *map(sys.modules.get, imports)) if type(each) is ModuleType]
+    for module in modules:  # the list grows, for a name such as `package.module.function`
+        yield from (found := [vars(module)[name] for name in attribute_names(function.__code__) & vars(module).keys()])
+        modules += [each for each in found if type(each) is ModuleType and each not in modules]
 
 
 @lru_cache(maxsize=4096)
@@ -168,6 +174,8 @@ def _in_bytecode(code: CodeType) -> tuple[list[str], list[Any]]:
 def _is_any_source(value: Any) -> bool:
     if type(value) in (staticmethod, FunctionType) and getattr(value, "__module__", "") in _STAND_INS:
         return True
+    if type(value) in (FunctionType, BuiltinFunctionType) and value.__name__ in _OTHER_SOURCES:
+        return True
     is_clock = type(value) is BuiltinFunctionType and value.__module__ == "time" and value.__name__ in _OTHER_CLOCKS
     return is_clock or value is SystemRandom or is_source(value)
 
@@ -177,8 +185,10 @@ def _is_bypass(value: Any) -> bool:
         return True
     if type(value) is BuiltinFunctionType:
         return value.__module__ == "_heapq"  # it is held where `heaps` has not replaced it
-    is_unbound = type(value) in (MethodDescriptorType, WrapperDescriptorType)
-    return is_unbound and value.__objclass__ in _CONTAINERS.values() and value.__name__ in WRITERS | _OTHER_WRITERS
+    if type(value) not in (MethodDescriptorType, WrapperDescriptorType):
+        return False
+    names = WRITERS | _OTHER_WRITERS | (frozenset() if value.__objclass__ is set else _READERS)
+    return value.__objclass__ in _CONTAINERS.values() and value.__name__ in names
 
 
 def _aliases_in(namespace: dict[str, Any], names: set[str]) -> Iterator[Alias]:

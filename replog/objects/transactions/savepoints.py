@@ -20,7 +20,9 @@ from replog.objects.transactions.values import KINDS, MAPPING, OPAQUE, SEQUENCE,
 
 
 class Savepoint:
-    def __init__(self, outer: Savepoint | None) -> None:
+    def __init__(self, outer: Savepoint | None, *, may_thaw: bool) -> None:
+        """With `may_thaw`, the command may change its copies of frozen records."""
+        self._may_thaw = may_thaw
         self._undos: list[Callable[[], object]] = [] if outer is None else outer._undos
         """Shared with the enclosing savepoints, which undo a successful inner command too."""
         self._first = len(self._undos)
@@ -47,7 +49,7 @@ class Savepoint:
         kind = KINDS[type(value)]
         if isinstance(kind, Layout):
             parts = kind.read(value)
-            if isinstance(kind, RecordLayout) and not kind.is_frozen:
+            if isinstance(kind, RecordLayout) and (self._may_thaw or not kind.is_frozen):
                 self._undos.append(partial(kind.fill, value, kind.build(value, parts)))
             return parts
         if kind is MAPPING:

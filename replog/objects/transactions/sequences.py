@@ -23,6 +23,7 @@ from replog.objects.transactions.tracking import (
     doubtful,
     is_clean,
     renewed,
+    single_items,
     working_copies,
     working_copy,
 )
@@ -154,6 +155,7 @@ class TrackedSequence(Tracked, _Base):
                 self._can_watch = watch_if_flat(self._stored)
             if may_watch and self._can_watch:
                 self._is_watched = True
+                self._context.watch()
             else:
                 self._is_scanned = True
         if self._context.savepoint is not None:
@@ -179,7 +181,7 @@ class TrackedSequence(Tracked, _Base):
             yield iterate(self)
             return
         items, positions = iterate(self), range(len(self) - 1, -1, -1) if is_reversed else range(len(self))
-        yield map(self._hand_out, positions[:SINGLE_ITEMS], items)
+        yield map(self._hand_out, positions[: single_items(self)], items)
         self._scan()
         yield items
 

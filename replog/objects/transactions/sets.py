@@ -7,7 +7,7 @@ the members, so it needs no place in a snapshot.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, KeysView
 from functools import partial
 from typing import Any, Final, Self
 
@@ -18,7 +18,7 @@ from replog.objects.transactions.tracking import Context, Tracked
 from replog.objects.transactions.values import are_immutable, is_same, plain_copy, sorting_key
 
 _DERIVING: Final = (
-    *("union", "intersection", "difference", "symmetric_difference", "copy"),
+    *("union", "intersection", "difference", "symmetric_difference", "copy", "__copy__"),
     *(f"__{side}{name}__" for name in ("or", "and", "sub", "xor") for side in ("", "r")),
 )
 _INSERTIONS_MAX: Final = 64
@@ -53,7 +53,11 @@ def _member_of(members: set[Any], value: Any) -> Any:
 
 
 def _deriving(plain: Any, name: str) -> Callable[..., Any]:
+    name = name.replace("__copy__", "copy")
+
     def method(self: Any, *others: Any) -> Any:
+        if name.endswith("__") and isinstance(others[0], KeysView):  # or the view would build a plain set
+            return OrderedSet._with(getattr(set, name)(set(self), set(others[0])))
         made = getattr(plain, name)(self, *others)
         return made if made is NotImplemented else (OrderedSet if plain is set else _FrozenSet)._with(made)
 

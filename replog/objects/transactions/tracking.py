@@ -12,19 +12,20 @@ that. They vary between nodes, so they decide only what is copied again, and nev
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
+from contextlib import nullcontext
 from itertools import compress
 from operator import is_
 from sys import getrefcount
 from typing import Any, ClassVar, Final, Protocol
 
-from replog.objects.copying import IMMUTABLE
+from replog.objects.copying import IMMUTABLE, without_collections
 from replog.objects.encoding import records
 from replog.objects.transactions.annotations import Annotation
 from replog.objects.transactions.layouts import IsClean, Layout, RecordLayout
 from replog.objects.transactions.values import ATOM, FROZEN_SET, KINDS, OPAQUE, are_immutable, plain_copy
 
 SINGLE_ITEMS: Final = 64
-"""A loop gets this many items one by one. Beyond them, it touches the whole container."""
+"""A loop gets at least this many items one by one; see `single_items`."""
 UNSHARED: Final = 2
 """What `getrefcount` gives for a value that only its container holds, unless via a variable."""
 
@@ -49,6 +50,10 @@ class Journal(Protocol):
     def on_rollback(self, undo: Callable[[], object]) -> None: ...
 
 
+WATCHING: Final[dict[int, set[int]]] = {}
+"""The `Context.assigned` of each running call that has scanned flat records."""
+
+
 class Context:
     """What the containers of a working copy know of the running call."""
 
@@ -65,6 +70,15 @@ class Context:
         self.assigned: set[int] = set()
         """The `id` of each record that it has noted in this call."""
         self.savepoint: Journal | None = None
+
+    def watch(self) -> None:
+        """Have the assignments of all threads noted, until `stop_watching`."""
+        WATCHING[id(self)] = self.assigned
+
+    def stop_watching(self) -> None:
+        if WATCHING:
+            WATCHING.pop(id(self), None)
+            self.assigned.clear()
 
 
 class Tracked:
@@ -130,6 +144,15 @@ class Tracked:
 
 TRACKED: Final[dict[type, type[Tracked]]] = {}
 """By plain class."""
+
+
+def single_items(container: Any) -> int:
+    """How many items a loop gets one by one, before it touches the whole `container`.
+
+    By then it has spent about what the rest costs, so its cost stays in proportion to its items.
+    """
+    is_cheap = container._is_copied and container._can_watch
+    return max(SINGLE_ITEMS, len(container) // (128 if is_cheap else 16))
 
 
 def working_copy(stored: Any, context: Context) -> Any:
@@ -232,4 +255,5 @@ def renewed(working: Any, stored: Any, context: Context) -> Any:
 
 def working_copies(values: Collection[Any], stored: Iterable[Any], context: Context) -> list[Any]:
     """Return `values`, with a working copy in place of each that is still the stored one."""
-    return [working_copy(each, context) if each is it else each for each, it in zip(values, stored, strict=True)]
+    with without_collections() if len(values) > SINGLE_ITEMS else nullcontext():
+        return [working_copy(each, context) if each is it else each for each, it in zip(values, stored, strict=True)]

@@ -192,7 +192,7 @@ class Workspace(Context):
         for hosted in self.used:
             self.forget(hosted)
         self.used.clear()
-        self.assigned.clear()
+        self.stop_watching()
         self.savepoint = None
 
     def _end(self) -> None:
@@ -201,7 +201,7 @@ class Workspace(Context):
             if sys.getrefcount(used[hosted]) > UNSHARED + 1:  # the program has kept `vars(self)`
                 del roots[hosted]
         used.clear()
-        self.assigned.clear()
+        self.stop_watching()
 
     # -- inner commands ---------------------------------------------------------------------------
 
@@ -218,7 +218,7 @@ class Workspace(Context):
     def _run_with_savepoint(self, function: Callable[..., Any], instance: Replicated, args: Any, kwargs: Any) -> Any:
         outer, failure = self.savepoint, self._failure
         assert outer is None or isinstance(outer, Savepoint)
-        savepoint = Savepoint(outer)
+        savepoint = Savepoint(outer, may_thaw=not self.is_tracking)
         savepoint.keep([instance, *args, *kwargs.values()])
         self.savepoint = savepoint
         try:

@@ -45,7 +45,7 @@ class Base(replog.Replicated):
         self.stamp = Stamped(0.0)
 
 
-IMPORTS = "import logging, os, secrets, uuid; from random import random as coin; from time import time as unix_time"
+IMPORTS = "import email.utils, logging, os, secrets, uuid\nfrom random import random as coin; from time import time as unix_time"
 SOURCES = [
     "uuid.uuid4()",
     "os.urandom(8)",
@@ -62,6 +62,7 @@ SOURCES = [
     "time.localtime().tm_year",
     "dt.datetime.now(dt.UTC).year",
     "dt.date.today().weekday() > 4",
+    "email.utils.formatdate()",
     "Stamped()",
     "self.stamp.touch()",
     "self.clock.read()",
