@@ -25,15 +25,14 @@ class ObjectHost:
         self._machine = machine
         self._by_instance: dict[int, ObjectLineage] = {}
 
-    def select_executor(self, objects: Sequence[Hosted]) -> bool:
-        """Follow the cluster version with all classes of all objects. Return whether that was news.
+    def select_executor(self, objects: Sequence[Hosted], *, runs_transactions: bool) -> bool:
+        """Give all classes of all objects to that executor. Return whether that was news.
 
         If so, `set_objects` must follow.
         """
-        is_wanted = self._machine._replog_rules.runs_transactions
-        if is_wanted == (self.executor is self.transactions):
+        if runs_transactions == (self.executor is self.transactions):
             return False
-        if is_wanted:
+        if runs_transactions:
             self.old_rules.set_shadowed([])
             self.transactions.take_over(objects)
             self.executor = self.transactions

@@ -101,6 +101,8 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         self.cluster_version = VERSION_2
         self._replog_rules = rules_of(VERSION_2)
         """The rules of `cluster_version`."""
+        self.__is_new = True
+        """No entry or snapshot has shown yet which rules the log begins with."""
         self.versions = Versions()
         removed: list[str] = []
         everything = {**dict(named_objects(objects, removed)), LOCKS_NAME: Locks(), BARRIERS_NAME: Barriers()}
@@ -141,7 +143,22 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         """Create the service that has the objects' HTTP routes and waiting queries."""
         from replog.objects.service import ObjectService  # only a node needs it
 
+        self._replog_protect()
         return [ObjectService(context, self)]
+
+    def _replog_protect(self) -> None:
+        """Run the program's reads as transactions until the first entry or snapshot arrives."""
+        if self.__is_new:
+            self.__select_executor(runs_transactions=True)
+
+    def __follow_rules(self) -> None:
+        """Call this before an entry or a snapshot changes the objects."""
+        self.__is_new = False
+        self.__select_executor(runs_transactions=self._replog_rules.runs_transactions)
+
+    def __select_executor(self, *, runs_transactions: bool) -> None:
+        if self.__host.select_executor(self.__all_hosted(), runs_transactions=runs_transactions):
+            self._replog_route()
 
     def _host_active(self) -> None:
         """Direct calls to the classes that hold the state now."""
@@ -175,6 +192,8 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         payloads: Sequence[bytes],
     ) -> list[bytes | CommandError]:
         """Raises only `ApplicationOutdated` and `LocalFailure`; other errors become results."""
+        if self.__is_new:
+            self.__follow_rules()
         results: list[bytes | CommandError] = []
         self.__position.begin_batch(first_index, time, payloads, results)
         outer, current.source = current.source, self.__position.draws
@@ -241,8 +260,10 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
             for each in self.hosted.values():
                 each.normalize_numbers()
         self.cluster_version, self._replog_rules = version, rules
-        if self.__host.select_executor(self.__all_hosted()):
-            self._replog_route()
+        self.__follow_rules()
+        if rules.runs_transactions and not before.runs_transactions:
+            self.__host.old_rules.checked = {}
+            self.__host.transactions.end_aliases(self.__all_hosted())
         if rules.separates_shared_values and not (before.separates_shared_values or rules.runs_transactions):
             self.__host.old_rules.begin_separating_values()
         # No release that lacked `routes_calls` had references.
@@ -317,6 +338,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         return announcement.switch is not None and bool(announcement.switch.states)
 
     def _announce(self, news: Announcement, time: Time) -> None:
+        self.__follow_rules()
         before, after = self.versions, self.versions.copy()
         after.announce(news)
         if problems := self.code.refusals(after, before):
@@ -404,8 +426,13 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
 
         The exception is re-raised at the end.
         """
+        is_protected = self.__is_new and self.__host.executor is self.__host.transactions
+        if is_protected and self._replog_has_timers():
+            self.__select_executor(runs_transactions=False)
         with self.__applying():
             failure = self.__timers.advance(time)
+        if is_protected:
+            self._replog_protect()
         self.__effects.timer_index = 0
         self.changed()
         if failure is not None:
@@ -431,6 +458,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
             if self._replog_rules.voids_holds_after_recovery:
                 instance._replog_void_holds()
 
+        self.__follow_rules()
         with self.__applying():
             for each in self.hosted.values():
                 if isinstance(each.instance, Locks | Queue):
@@ -506,6 +534,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
 
     def restore(self, source: BinaryIO) -> None:
         """Raises `SnapshotCorrupt`, `FormatUnknown` or `IncompatibleSchema`, changing nothing."""
+        self.__follow_rules()
         found = decode_snapshot(source.read())
         for install in prepare_restore(self.code, found):
             install()
@@ -519,6 +548,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         return next(changed_by_loading(self.code, decode_snapshot(source.read())), "")
 
     def _replog_restore_view(self, source: BinaryIO, node: NodeId, *, is_provisional: bool = False) -> bool | None:
+        self.__follow_rules()
         found = decode_snapshot(source.read())
         if (
             view := self.__suspension.load_view(

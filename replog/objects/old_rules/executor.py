@@ -49,7 +49,6 @@ class OldRules:
         self.machine: Applying = machine
         self.router = Router(self._touch, lambda values: self._crossings.note(values))
         self._clock: Callable[[], float] = lambda: machine._step_clock()
-        self._versions: Callable[[], Versions] = lambda: machine.versions
         self._crossings = Crossings()
         self._shadowed: dict[Hosted, Shadowed] = {}
         self._by_instance: dict[int, Hosted] = {}
@@ -66,7 +65,6 @@ class OldRules:
     def set_shadowed(self, objects: Iterable[Hosted]) -> None:
         """Give `objects` their shadow copies, and drop all others."""
         self._shadowed = {each: Shadowed(each, self) for each in objects}
-        self.checked = {}
 
     def set_routes(self, routes: Iterable[tuple[Replicated, Hosted]]) -> None:
         routes = list(routes)
@@ -207,14 +205,7 @@ class OldRules:
         finish: Callable[[Any], _R],
     ) -> _R:
         objects = list(dict.fromkeys(self._by_instance.values()))
-        # A new cluster may get a query just before its first announcement, and its version.
-        return run_query(
-            self.router,
-            objects,
-            hosted,
-            lambda it: _encoded(finish, function(it, *arguments)),
-            may_copy_all=not self._versions().admitted,
-        )
+        return run_query(self.router, objects, hosted, lambda it: _encoded(finish, function(it, *arguments)))
 
     def wakes_at(self, hosted: Hosted) -> object:
         return hosted.instance.wakes_at()

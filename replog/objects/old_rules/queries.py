@@ -16,13 +16,11 @@ from replog.objects.state import TINY
 _R = TypeVar("_R")
 
 
-def run_query(
-    router: Router, objects: Sequence[Hosted], hosted: Hosted, query: Callable[[Replicated], _R], *, may_copy_all: bool
-) -> _R:
-    """Run `query` on copies if that is affordable. Otherwise only undo what reading can add."""
+def run_query(router: Router, objects: Sequence[Hosted], hosted: Hosted, query: Callable[[Replicated], _R]) -> _R:
+    """Run `query` on copies if the states are small. Otherwise only undo what reading can add."""
     if hosted.is_built_in:
         return query(hosted.instance)
-    if may_copy_all or not any(has_more_values(vars(each.instance), TINY) for each in objects):
+    if not any(has_more_values(vars(each.instance), TINY) for each in objects):
         copies = ScratchCopies(live_view)
         return router.repeat(copies, query, copies(hosted.instance))
     values = [vars(each.instance).get(name) for each in objects for name in each.state.with_defaultdicts()]

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from inspect import unwrap
 from threading import RLock
@@ -15,7 +16,7 @@ from replog.objects.calls import RESULT_ERRORS, UnfitResult
 from replog.objects.encoding.converters import Mismatch
 from replog.objects.hosted import Hosted, Runner
 from replog.objects.replicated import Replicated, exported, set_state, step, with_state
-from replog.objects.transactions.handles import forwarding_class, handle_class, set_class
+from replog.objects.transactions.handles import forwarding_class, handle_class, set_class, set_own_attributes
 from replog.objects.transactions.heaps import wrap_heapq
 from replog.objects.transactions.reach import Reach, reach_of
 from replog.objects.transactions.validation import wrap_validation
@@ -27,6 +28,7 @@ from replog.types import Time
 
 _R = TypeVar("_R")
 _as_tuple: Final = msgspec.structs.astuple
+_WAIT_SECONDS: Final = 10
 
 logger = named_logger("replog")
 
@@ -57,22 +59,36 @@ class Transactions:
     # -- the objects ------------------------------------------------------------------------------
 
     def take_over(self, objects: Iterable[Hosted]) -> None:
-        """Move each state out of the program's instance. The copy ends all aliases."""
+        """Move each state out of the program's instance, which other threads may be reading."""
         for hosted in objects:
             if not hosted.is_internal:
                 wrap_heapq(unwrap(each).__globals__ for each in hosted.methods)
                 wrap_validation(hosted.classes)
                 self._own_classes |= hosted.classes
-                state = {name: _separated(value) for name, value in vars(hosted.instance).items()}
-                hosted.hold_in(with_state(hosted.handle, state))
-                set_state(hosted.handle, {})
+                hosted.hold_in(with_state(hosted.handle, vars(hosted.instance)))
+                set_class(hosted.handle, self._classes.get(hosted) or self._new_class(hosted))
+                set_own_attributes(hosted.handle, {})
+                self._converted.append(hosted.handle)
 
-    def hand_back(self, objects: Iterable[Hosted]) -> None:
-        """The inverse of `take_over`, before a snapshot of an earlier version is restored."""
-        self.direct([])
-        for hosted in objects:
-            set_state(hosted.handle, vars(hosted.instance))
-            hosted.hold_in(hosted.handle)
+    def end_aliases(self, objects: Iterable[Hosted]) -> None:
+        """Replace each state by a copy, of which nothing else holds a part."""
+        with self._lock:
+            for hosted in objects:
+                if not hosted.is_internal:
+                    set_state(hosted.instance, {name: _separated(it) for name, it in vars(hosted.instance).items()})
+                    hosted.handle._replog_cache = None
+                    self._workspace.forget(hosted)
+
+    def hand_back(self, objects: Sequence[Hosted]) -> None:
+        """The inverse of `take_over`, for an entry or a snapshot of an earlier version."""
+        with self._lock:
+            for hosted in objects:
+                set_own_attributes(hosted.handle, vars(hosted.instance))
+                hosted.handle._replog_cache = None
+                self._workspace.forget(hosted)
+            self.direct([])
+            for hosted in objects:
+                hosted.hold_in(hosted.handle)
 
     def direct(self, routes: Iterable[tuple[Replicated, Hosted]]) -> None:
         """Let each instance stand for the object that holds its state now."""
@@ -239,15 +255,28 @@ class Transactions:
 
     def copy_of(self, hosted: Hosted, name: str | None) -> Any:
         """See `Outside`."""
-        with self._lock:
+        with self._between_calls(hosted.name):
             state = vars(hosted.instance)
             return plain_copy(state if name is None else state[name])
+
+    @contextmanager
+    def _between_calls(self, name: str) -> Iterator[None]:
+        """The running call could be waiting for this thread, so the wait has a limit."""
+        if not self._lock.acquire(timeout=_WAIT_SECONDS):
+            raise RuntimeError(
+                f"{name} is in use by a call in another thread, which has not ended within {_WAIT_SECONDS} s. If that"
+                " call has started this thread, pass it the values that it needs, and not the object"
+            )
+        try:
+            yield
+        finally:
+            self._lock.release()
 
     def call(self, name: str, function: Callable[..., Any], args: Any, kwargs: Any, *, may_block: bool) -> Any:
         """See `Outside`. A method that `may_block` could wait for the node, so it gets no lock."""
         try:
             if not may_block:
-                with self._lock:
+                with self._between_calls(name):
                     if not self._workspace.used:  # a call of this thread may have left its node's objects
                         return self._read(self._workspace, name, function, args, _separated, kwargs)
             return self._read(Workspace(self, self._captured), name, function, args, _separated, kwargs)
@@ -258,7 +287,8 @@ class Transactions:
             ) from None
 
     def _captured(self, hosted: Hosted) -> dict[str, Any]:
-        found = self.capture(hosted)
+        with self._between_calls(hosted.name):
+            found = self.capture(hosted)
         assert found is not None
         return found
 

@@ -51,6 +51,12 @@ class _Handle:
         return self._replog_plain
 
 
+def set_own_attributes(handle: Replicated, attributes: dict[str, Any]) -> None:
+    """Like `set_state`, for the real `__dict__`, which the class of a handle hides."""
+    base = next(each for each in handle.__class__.__mro__ if "__dict__" in vars(each))
+    vars(base)["__dict__"].__set__(handle, attributes)
+
+
 def _subclass(cls: Any, members: dict[str, Any]) -> type:
     body = {"__slots__": (), "__module__": cls.__module__, "__qualname__": cls.__qualname__, "__hash__": cls.__hash__}
     body |= {"_replog_plain": cls, "_replog_known": {}}

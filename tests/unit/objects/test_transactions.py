@@ -1,5 +1,6 @@
 """The rules of transactions, one by one. `test_random_programs` combines them."""
 
+import contextlib
 import copy
 import dataclasses
 import functools
@@ -7,6 +8,7 @@ import json
 import pickle
 import threading
 from collections import Counter, OrderedDict, defaultdict, deque
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from enum import StrEnum
 from io import BytesIO
@@ -183,6 +185,23 @@ def test_a_caught_inner_command_is_undone_under_the_variables_of_the_outer_one(n
     assert (node.store.count, node.store.job("job 1").tags) == (5, ["kept"])
 
 
+def test_a_caught_inner_command_leaves_no_key_in_a_defaultdict():
+    class Rooms(Store):
+        @replog.command
+        def enter(self) -> None:
+            self.rooms["hall"].append("ann")
+            raise ValueError
+
+    def try_to_enter(self):
+        with contextlib.suppress(ValueError):
+            self.enter()
+
+    node = Node(Rooms())
+    node.do(try_to_enter)
+
+    assert node.store.rooms == {}
+
+
 def test_a_caught_exception_refers_to_the_same_values_as_the_outer_command(node):
     def step(self):
         try:
@@ -332,6 +351,11 @@ class Prices(replog.Replicated):
         self.price.thaw()
         assert not fails
 
+    @replog.command
+    def try_to_raise_price(self) -> None:
+        with contextlib.suppress(AssertionError):
+            self.raise_price(True)
+
 
 def test_a_change_of_a_frozen_record_is_part_of_the_call(caplog):
     node = Node(Prices())
@@ -341,6 +365,7 @@ def test_a_change_of_a_frozen_record_is_part_of_the_call(caplog):
     with pytest.raises(AssertionError):
         node.call(node.store.raise_price, True)
     node.call(node.store.raise_price, False)
+    node.call(node.store.try_to_raise_price)
 
     assert node.store.price == Price(6)
 
@@ -360,6 +385,30 @@ def test_a_change_through_a_function_of_the_plain_class_is_part_of_the_call(capl
     assert (node.store.done[0].name, len(node.store), node.store.rooms) == ("job 99", 99, {"hall": ["ann"]})
     assert node.ask(lambda self: (self.done[0].name, len(self.jobs))) == ("job 99", 99)
     assert "Unbound.rearrange can call dict.pop directly" in caplog.text
+
+
+@pytest.mark.parametrize(
+    "job",
+    [
+        "dict.get(self.jobs, 'job 1')",
+        "dict.__getitem__(self.jobs, 'job 1')",
+        "[*dict.values(self.jobs)][1]",
+        "next(map(dict.copy, [self.jobs]))['job 1']",
+        "list.copy(self.done)[0]",
+    ],
+)
+def test_a_record_from_a_function_of_the_plain_class_is_part_of_the_call(job):
+    names = dict(globals())
+    exec(f"class Tagging(Store):\n @replog.command\n def tag(self) -> None:\n  {job}.tags.append('x'); 1 / 0", names)
+    node = Node(names["Tagging"](3))
+    node.do(lambda self: self.done.append(Job("a")))
+    before = node.snapshot()
+
+    with pytest.raises(ZeroDivisionError):
+        node.call(node.store.tag)
+
+    assert node.snapshot() == before
+    assert node.ask(lambda self: self.jobs["job 1"].tags + self.done[0].tags) == []
 
 
 @pytest.mark.parametrize(
@@ -410,6 +459,11 @@ def scheduler_of(record, container):
             assert not fails
 
         @replog.command
+        def put_in_thread(self) -> None:
+            with ThreadPoolExecutor(1) as pool:
+                pool.submit(setattr, self.last(), "state", "threaded").result()
+
+        @replog.command
         def extend(self) -> None:
             self.last().state.append(1)
 
@@ -442,6 +496,8 @@ def test_a_scan_of_flat_records_misses_no_change(record, container):
     assert scheduler.keep() == "due"
     KEPT.pop().state = "outside"
     assert scheduler.keep() == scheduler.tickets[199].state == "due"
+    node.call(scheduler.put_in_thread)
+    assert scheduler.tickets[199].state == "threaded"
     if record in (Ticket, ModelTicket):
         node.call(scheduler.put_directly)
         assert scheduler.tickets[199].state == "direct"
@@ -451,14 +507,38 @@ def test_a_scan_of_flat_records_misses_no_change(record, container):
     assert scheduler.tickets[199].state == [1]
 
 
-def test_a_query_that_precedes_the_version_of_a_new_cluster_changes_nothing():
-    machine = ObjectMachine(store := Store(LARGE))
+class Aging(Store):
+    def advance(self, time):
+        self.count = time
+
+
+@pytest.mark.parametrize("cls", [Store, Aging])
+def test_the_objects_of_a_new_node_are_protected_before_its_log_gives_the_version(cls):
+    machine = ObjectMachine(store := cls(LARGE))
+    kept = store.jobs
+    machine._replog_protect()
+    machine.advance(5)
     STEPS.append(run("self.jobs.clear()"))
 
-    machine.query(method_of(store.ask).encode_exact())
+    with pytest.raises(WrongClass):
+        machine.query(method_of(store.ask).encode_exact())
+    with pytest.raises(RuntimeError, match="only on this node"):
+        store.count = 1
+    store.jobs.clear()
     machine.set_cluster_version(NEWEST_VERSION)
+    kept.clear()
 
-    assert len(store) == LARGE
+    assert (len(store), store.count) == (LARGE, 5 * (cls is Aging))
+
+
+def test_an_old_log_ends_that_protection_and_replays_as_it_ran():
+    machine = ObjectMachine(store := Store())
+    machine._replog_protect()
+
+    machine.announce(machine.announcement(["n1"], {"n1": machine.known_commands()}))
+    machine.apply_batch(2, 1, 0, [method_of(store.add_and_fail).encode("kept")])
+
+    assert list(store.jobs) == ["kept"]
 
 
 def test_a_query_may_read_a_missing_key_and_undo_its_own_change(node):
@@ -491,6 +571,35 @@ def test_a_plain_method_may_wait_for_a_command_and_keeps_its_view(node):
 
     assert node.store.size(lambda: (thread.start(), thread.join(30))) == (100, 100)
     assert len(node.store) == 0
+
+
+def test_a_call_that_waits_for_a_thread_that_uses_the_object_fails(node, monkeypatch):
+    monkeypatch.setattr("replog.objects.transactions.executor._WAIT_SECONDS", 0.01)
+
+    with ThreadPoolExecutor(1) as pool, pytest.raises(RuntimeError, match="another thread"):
+        node.do(lambda self: pool.submit(lambda: self.count).result(5))
+
+
+@pytest.mark.parametrize("loop", ["self.jobs.values()", "self.done"])
+def test_a_page_of_a_large_container_copies_only_its_items(loop, monkeypatch):
+    store = Store(2_000)
+    store.done = copy.deepcopy(list(store.jobs.values()))
+    node, copied = Node(store), []
+    for module in ("mappings", "sequences"):
+        monkeypatch.setattr(f"replog.objects.transactions.{module}.working_copies", copied.append)
+
+    node.ask(run(f"assert len([job for _, job in zip(range(100), {loop})]) == 100"))
+
+    assert not copied
+
+
+def test_a_loop_over_the_keys_of_a_large_dict_misses_no_change(node):
+    node.do(run("for name in self.jobs: self.jobs[name].tags.append(name)"))
+    with pytest.raises(ZeroDivisionError):
+        node.do(run("for name in self.jobs: self.jobs.get(name).tags.clear()\n1 / 0"))
+
+    assert node.store.jobs == {name: Job(name, [name]) for name in Store(100).jobs}
+    assert node.ask(lambda self: sum(len(self.jobs[name].tags) for name in self.jobs)) == 100
 
 
 def test_no_alias_outlives_its_command():
@@ -558,6 +667,8 @@ def test_sets_have_the_order_of_their_members(node):
     ordered = sorted(node.store.seats)
 
     assert node.ask(lambda self: [list(self.seats), list(self.fixed)]) == [ordered, ordered]
+    assert node.ask(lambda self: [*(self.seats - self.jobs.keys()), *(self.fixed | {}.keys())]) == ordered * 2
+    assert node.ask(lambda self: [*copy.copy(self.seats), *copy.copy(self.fixed)]) == ordered * 2
     assert node.do(lambda self: [self.seats.pop(), self.seats.add("a"), self.seats.pop()]) == ["seat 0", None, "a"]
     assert node.do(lambda self: (self.seats - {"seat 1"}).pop()) == "seat 10"
     assert node.do(lambda self: list({"z"} | self.fixed)[:0] + list(self.fixed & self.seats)) == ordered[1:]
