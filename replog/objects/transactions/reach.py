@@ -26,6 +26,8 @@ from types import (
 )
 from typing import Any, Final, NamedTuple
 
+import msgspec
+
 from replog.objects.code_search import (
     WRITERS,
     attribute_names,
@@ -181,7 +183,7 @@ def _is_any_source(value: Any) -> bool:
 
 
 def _is_bypass(value: Any) -> bool:
-    if value is _THAWING:
+    if value is _THAWING or value is msgspec.convert:  # the latter passes on the stored items
         return True
     if type(value) is BuiltinFunctionType:
         return value.__module__ == "_heapq"  # it is held where `heaps` has not replaced it

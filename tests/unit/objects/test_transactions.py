@@ -395,6 +395,7 @@ def test_a_change_through_a_function_of_the_plain_class_is_part_of_the_call(capl
         "[*dict.values(self.jobs)][1]",
         "next(map(dict.copy, [self.jobs]))['job 1']",
         "list.copy(self.done)[0]",
+        "msgspec.convert(self.done, list[Job])[0]",
     ],
 )
 def test_a_record_from_a_function_of_the_plain_class_is_part_of_the_call(job):
