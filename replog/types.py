@@ -156,6 +156,12 @@ class PageOfEpoch(Page):
         return made
 
     @classmethod
+    def with_indirect(cls, commands: list[Applied], upto: Index, indirect: Sequence[IndirectChange]) -> PageOfEpoch:
+        made = cls(commands, upto)
+        made.indirect = indirect
+        return made
+
+    @classmethod
     def indirect_of(cls, page: Page) -> Sequence[IndirectChange]:
         return page.indirect if isinstance(page, cls) else ()
 

@@ -55,8 +55,8 @@ class FollowCall(Call):
         commands = list(map(Applied, page.indexes, page.times, page.commands))
         if page.upto < self._since or not len(commands) == len(page.indexes) == len(page.commands):
             raise ValueError("inconsistent page of changes")
-        found = PageOfEpoch(commands, page.upto)
-        found.indirect = [IndirectChange(it.index, it.time, it.changed, it.timer) for it in page.indirect]
+        indirect = [IndirectChange(it.index, it.time, it.changed, it.timer) for it in page.indirect]
+        found = PageOfEpoch.with_indirect(commands, page.upto, indirect)
         set_result(
             self.future, PageOfEpoch.of(found, page.epoch, page.history) if page.HasField("epoch") else Page(*found)
         )

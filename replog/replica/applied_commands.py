@@ -39,7 +39,7 @@ class AppliedCommands:
         objects = self._applier.application.versioned
         if objects is not None and (last := max(objects._replog_indirect_changes(0, upto), default=None)):
             # The cache, or a peer that restores this node's snapshot, may still have those entries.
-            without_effect.complete_from = max(without_effect.complete_from, last[0])
+            without_effect.distrust_upto(last[0])
             objects._replog_forget_changes(upto)
 
     def recent(self, since: Index) -> Page | None:
@@ -107,6 +107,4 @@ class _Page:
             self._indirect.append(IndirectChange(index, origin.time, changed, timer))
 
     def finished(self) -> Page:
-        page = PageOfEpoch(self.commands, self.upto)
-        page.indirect = sorted(self._indirect)
-        return page
+        return PageOfEpoch.with_indirect(self.commands, self.upto, sorted(self._indirect))

@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import lru_cache, partial
 from inspect import getattr_static
 from itertools import pairwise
-from random import Random, SystemRandom, choice
+from random import Random, SystemRandom
 from types import (
     BuiltinFunctionType,
     CodeType,
@@ -72,6 +72,7 @@ _THAWING: Final = object.__setattr__
 _CONSTRUCTORS: Final = frozenset(
     {"__new__", "__init__", "__post_init__", "__attrs_post_init__", "model_post_init", "__setstate__", "__setattr__"}
 )
+_SHARED_GENERATOR: Final = vars(sys.modules["random"])["_inst"]
 _TABLE_ITEMS_MAX: Final = 1_000
 """A larger container holds data, and is no table of functions."""
 
@@ -197,5 +198,5 @@ def _aliases_in(namespace: dict[str, Any], names: set[str]) -> Iterator[Alias]:
     for name in names & namespace.keys():
         if type(value := namespace[name]) is BuiltinFunctionType and _is_any_source(value):
             module = "random" if isinstance(value.__self__, Random) else value.__module__
-            if module == "time" or value.__self__ is getattr(choice, "__self__", None):
+            if module == "time" or value.__self__ is _SHARED_GENERATOR:
                 yield Alias(namespace, name, module, value.__name__)

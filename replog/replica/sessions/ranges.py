@@ -35,8 +35,12 @@ class Ranges:
         """Drop the ranges that end at `index` or before, if there are more than `RANGES_MAX`."""
         bounds = self._bounds
         if len(bounds) > 2 * RANGES_MAX and (count := bisect_right(bounds, index) // 2 * 2):
-            self.complete_from = max(self.complete_from, bounds[count - 1])
+            self.distrust_upto(bounds[count - 1])
             del bounds[:count]
+
+    def distrust_upto(self, index: Index) -> None:
+        """Be complete only for the indexes after `index`, at most."""
+        self.complete_from = max(self.complete_from, index)
 
     def __contains__(self, index: Index) -> bool:
         bounds = self._bounds
