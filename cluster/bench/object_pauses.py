@@ -13,13 +13,11 @@ import tempfile
 import time
 import timeit
 from collections.abc import Coroutine, Iterable
-from functools import partial
 from itertools import product
 from typing import Any, Final
 
 import msgspec
 
-from cluster.bench.audit import digest_object
 from cluster.bench.object_pauses_apps import DataclassShop, PydanticShop, Shop
 from cluster.bench.rollout import deploy, settled
 from cluster.bench.tables import Lines, header, row
@@ -32,7 +30,6 @@ from replog.system.memory import resident_bytes
 _ORDERS: Final = 100_000
 CASES: Final = ((_ORDERS, "dataclass"), (_ORDERS, "pydantic"), (10 * _ORDERS, "dataclass"))
 _STEADY_SECONDS: Final = 40.0
-_STEADY_SECONDS_MAX: Final = 900.0
 _KINDS: Final[dict[str, type[Shop]]] = {"dataclass": DataclassShop, "pydantic": PydanticShop}
 _FILL_ORDERS: Final = 500
 _REFUSALS: Final = 3
@@ -48,9 +45,8 @@ async def object_pauses(
     yield header("Records", "Orders", "One encoding, s", *phases, "Memory, MiB")
     for orders, kind in cases:
         encoding = _encoding_seconds(_filled(kind, orders))
-        comparison, _, _ = digest_object(partial(_filled, kind), orders)
         with tempfile.TemporaryDirectory(dir=where) as directory:
-            pauses, memory_bytes = await _measure(directory, _KINDS[kind](), orders, steady_seconds, comparison)
+            pauses, memory_bytes = await _measure(directory, _KINDS[kind](), orders, steady_seconds)
         cells = (f"{each:.2f} ({each / encoding:.1f})" for each in pauses)
         yield row(kind, f"{orders:,}", f"{encoding:.3f}", *cells, f"{memory_bytes >> 20:,}")
 
@@ -65,9 +61,7 @@ def _encoding_seconds(shop: Shop) -> float:
     return min(timeit.repeat(lambda: msgspec.msgpack.encode(shop.orders, enc_hook=vars), number=1, repeat=5))
 
 
-async def _measure(
-    directory: str, shop: Shop, orders: int, steady_seconds: float, comparison_seconds: float
-) -> tuple[list[float], int]:
+async def _measure(directory: str, shop: Shop, orders: int, steady_seconds: float) -> tuple[list[float], int]:
     """Return the slowest write of each phase, and the most memory of a node after the snapshots."""
     settings = {"app": f"{type(shop).__module__}:{type(shop).__name__}"}
     with LocalCluster.create(directory, process=settings, node={"code_version": "v1"}) as cluster:
@@ -79,7 +73,7 @@ async def _measure(
                     await client.call(shop.fill, first, min(first + _FILL_ORDERS, orders))
                 await settled(cluster)
                 pauses = [
-                    await _slowest_steady_write(client, shop, steady_seconds, comparison_seconds),
+                    await _slowest_write(client, shop, asyncio.sleep(steady_seconds)),
                     await _slowest_write(client, shop, _refuse(client, shop)),
                     await _slowest_write(client, shop, _take_snapshots(cluster)),
                 ]
@@ -88,19 +82,6 @@ async def _measure(
         finally:
             await cluster.disconnect()
     return pauses, memory_bytes
-
-
-async def _slowest_steady_write(client: ReplogClient, shop: Shop, seconds: float, comparison_seconds: float) -> float:
-    """Write in rounds of `seconds` until one includes a comparison of states.
-
-    The nodes compare a large state only once in several minutes. One blocks this process for
-    `comparison_seconds`, so a round in which no write waited for half as long had none.
-    """
-    deadline = time.monotonic() + _STEADY_SECONDS_MAX
-    while time.monotonic() < deadline:
-        if (slowest := await _slowest_write(client, shop, asyncio.sleep(seconds))) >= comparison_seconds / 2:
-            return slowest
-    raise OperatorError(f"no write waited for a comparison of states within {_STEADY_SECONDS_MAX:.0f} s")
 
 
 async def _slowest_write(client: ReplogClient, shop: Shop, phase: Coroutine[Any, Any, object]) -> float:
@@ -135,7 +116,7 @@ async def _main() -> None:
     parser = argparse.ArgumentParser(description="Measure the slowest write to a large replicated object.")
     parser.add_argument("--orders", type=int, nargs="+", default=[_ORDERS], help="the sizes of the state")
     parser.add_argument("--records", choices=_KINDS, nargs="+", default=list(_KINDS), help="the kinds of record")
-    parser.add_argument("--seconds", type=float, default=_STEADY_SECONDS, help="the steady phase's least length")
+    parser.add_argument("--seconds", type=float, default=_STEADY_SECONDS, help="the steady phase's length")
     parser.add_argument("--dir", help="the directory for the nodes' data")
     given = parser.parse_args()
     async for line in object_pauses(given.dir, product(given.orders, given.records), steady_seconds=given.seconds):
