@@ -20,6 +20,7 @@ from replog.objects.encoding.conversion import always, never
 from replog.objects.encoding.scalars import REGISTERED
 from replog.objects.encoding.schema import current_name, differences
 from replog.objects.encoding.shapes import field_shapes
+from replog.objects.encoding.slicing import let_others_run
 from replog.objects.encoding.tags import untagged
 from replog.objects.evolution import remedies
 from replog.objects.evolution.compatibility import Code
@@ -164,6 +165,8 @@ class Writer:
         versions, keeps = self._versions, never if self._versions.rules.keeps_ints else None
         objects: dict[str, Attributes] = {}
         for names, (generation, capture) in zip(self._names, self.captures.items(), strict=True):
+            for _ in capture.encode():
+                let_others_run()
             generation.hosted.state.check_snapshot(capture.survey, encoded := finish(capture.encode()))
             attributes = encoded.attributes
             stored = versions.stored(names)

@@ -280,6 +280,7 @@ class StateCodec:
                     return False
                 keys.update(value)
             has_slices = True
+            slicing.let_others_run()
         return has_slices
 
     def _encodes_to(self, name: str, value: Any, encoded: msgspec.Raw) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from collections.abc import Generator
 from itertools import islice
+from time import sleep
 from typing import Any, Final
 
 import msgspec
@@ -48,6 +49,11 @@ def store_in_slices(codec: AttributeCodec, value: Any) -> Storing:
     data = b"".join(parts)
     data = data if tag is None else tags.write(tags.Tagged(tag.name, msgspec.Raw(data), *tag.details))
     return StoredValue(data, mismatch, slices)
+
+
+def let_others_run() -> None:
+    """Release the GIL between two slices, or the event loop waits 5 ms after each system call."""
+    sleep(0)
 
 
 def _has_limits(converter: Any) -> bool:
