@@ -130,8 +130,8 @@ def _largest_states(blocks: Mapping[str, str]) -> str:
         "An object with 1,000,000 orders",
         "a-large-replicated-object",
         cell("Memory"),
-        "The slowest routine write",
-        cell("Steady"),
+        "The slowest write in a deployment",
+        cell("Deployment"),
     )
     cell = partial(_figure, blocks, "large-store")
     for engine, place in (("replog, memory", "in memory"), ("replog, disk", "on disk")):
