@@ -135,7 +135,10 @@ def _search(
 def _run_implicitly(cls: type) -> Iterator[Any]:
     """The members that may run although no code names them: hooks, validators and factories."""
     has_validators = records.is_model(cls) or hasattr(cls, "__attrs_attrs__")
-    yield from (member for name, member in own_members(cls).items() if has_validators or name.startswith("__"))
+    for name, member in own_members(cls).items():
+        # From Python 3.14 on, the function for the annotations holds all members of the class.
+        if (has_validators or name.startswith("__")) and not name.startswith("__annotate"):
+            yield member
     yield from (each.factory for each in records.defaults_of(cls).values()) if records.is_record(cls) else ()
 
 
