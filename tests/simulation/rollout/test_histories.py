@@ -91,11 +91,11 @@ class History(Service):
         return good.base + bool(good.migration)
 
 
-async def history(changes, idiom="dataclass", way="alone", *, rolls_back=True):
+async def history(changes, idiom="dataclass", way="alone", *, rolls_back=True, **node_options):
     good = bad = corrected = Release(idiom)
     for mistake, correction in map(CHANGES.get, changes):
         bad, corrected = replace(bad, **mistake), replace(corrected, **mistake | correction)
-    async with History(good, way) as service:
+    async with History(good, way, **node_options) as service:
         await service.compare()
         if await service.release(bad):
             await service.compare()

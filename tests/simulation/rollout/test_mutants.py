@@ -143,7 +143,7 @@ MUTANTS = {
         ),
     ),
     "a repeated run reaches the live objects": (
-        partial(history, ["tax rate"]),
+        partial(history, ["tax rate"], cluster_version_max=16),  # later versions have no shadow copy
         Edit("replog.objects.routing", "Router.repeat", "not self.is_enabled", "True"),
     ),
     "any migration can be undone by discarding": (
