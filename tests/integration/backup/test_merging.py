@@ -22,7 +22,7 @@ from replog.config import KIB, MIB
 from replog.errors import BackupNotFound, BackupStoreFailed, ReplogError
 from replog.node.backup import shipper
 from tests.integration.backup.support import COMPACTING, NEVER, PRIVATE, PUBLIC, Writer, commands_at, pass_time, shipped
-from tests.integration.cluster_of_nodes import nodes
+from tests.integration.cluster_of_nodes import nodes, until
 
 DAY = 86_400
 KEYS = pytest.mark.parametrize("key", [(), PRIVATE], ids=["plain", "encrypted"])
@@ -64,6 +64,9 @@ async def write_files(node, writer, count):
 
 
 async def merge(node, rounds=2):
+    """A new snapshot begins a round of the node's own, which must not run beside these."""
+    is_due = node._shipper._tenure._is_maintenance_due
+    await until(lambda: is_due._waiters and not is_due.is_set())
     for _ in range(rounds):
         await node._shipper._tenure._merge()
 

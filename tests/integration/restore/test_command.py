@@ -27,7 +27,7 @@ from replog.server.config_file import load, render
 from replog.server.local import LocalCluster
 from replog.sqlite import SQLService, dbapi, protocol
 from tests.containers.guide import commands
-from tests.integration.backup.support import real_node, shipped
+from tests.integration.backup.support import NEVER, real_node, shipped
 from tests.integration.restore.clusters import configure, contents, replog, restore_all, running
 
 pytestmark = pytest.mark.slow
@@ -233,8 +233,9 @@ async def test_copied_directories_start_at_new_addresses_after_one_command_each(
 
 
 def grep(backup, text, field="summary"):
-    lines = replog("backup", "log", backup.path, "--grep", text, "--json").out.splitlines()
-    return [json.loads(line)[field] for line in lines]
+    found = replog("backup", "log", getattr(backup, "path", backup), "--grep", text, "--json")
+    assert found.code == 0, found.err
+    return [json.loads(line)[field] for line in found.out.splitlines()]
 
 
 async def test_the_log_is_searched_beyond_the_text_that_it_shows(tmp_path):
@@ -322,13 +323,13 @@ async def test_the_log_shows_sql_statements_and_finds_them_by_their_parameters(t
                 db.execute("DROP\nTABLE zoë")
 
     long = f"DELETE FROM zoë WHERE name = '{'x' * 300}y'"
-    async with real_node(tmp_path / "sql", SQLService) as node:
-        await node.read_barrier()
-        await node.take_snapshot()
+    # A single backup would begin at the latest snapshot, which this service may take at any time.
+    async with real_node(tmp_path / "sql", SQLService, backup_to=(backup := tmp_path / "backup"), **NEVER) as node:
+        await shipped(node)
         await asyncio.to_thread(write, node.bound_address)
         part = protocol.Stage(b"upload", [protocol.Statement("DELETE FROM staged", [[]], 0, b"")])
         await node.propose_many([protocol.pack(bytes(16), part), b"garbage"])
-        backup = await node.create_backup(tmp_path / "b.rbk")
+        await shipped(node)
 
     assert grep(backup, "CREATE") == ["CREATE TABLE zoë (name)"]
     assert grep(backup, "Bob") == grep(backup, "INSERT")
