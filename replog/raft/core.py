@@ -193,7 +193,7 @@ class RaftCore:
             case ReadIndexRequest():
                 read_index.on_request(s, message)
             case ReadIndexReply():
-                read_index.on_reply(s, message)
+                follower.on_read_index(s, message)
             case _:
                 assert_never(message)
         if s.transfer_target is not None and s.leader is not None:

@@ -21,6 +21,7 @@ from replog.raft.messages import (
     Heartbeat,
     HeartbeatReply,
     InstallSnapshot,
+    ReadIndexReply,
     TimeoutNow,
 )
 from replog.raft.ready import EntriesToWrite
@@ -169,6 +170,17 @@ def on_heartbeat(state: State, message: Heartbeat) -> None:
     state.before_sync.append(
         HeartbeatReply(source=state.node_id, target=message.source, term=state.term, round=message.round, clock=clock)
     )
+
+
+def on_read_index(state: State, message: ReadIndexReply) -> None:
+    """Complete the reads, and commit up to their index, for which they wait."""
+    if (index := read_index.on_reply(state, message)) <= state.log.committed_index:
+        return
+    if state.log.term_at(index) == state.term:  # the leader has sent that very entry
+        state.commit_to(index)
+        follow_membership(state)
+    else:
+        read_index.ask_for_commit(state)
 
 
 def on_install_snapshot(state: State, message: InstallSnapshot) -> None:

@@ -9,6 +9,9 @@ One heartbeat round confirms all reads that were pending when it began. Rounds a
 reply to one acknowledges all earlier ones. The next round starts when the previous one is
 confirmed. A follower batches its reads in the same way, into one request to the leader.
 
+That request was sent after its reads began, and has the follower's term. It therefore shows what a
+reply to a round would. If the two nodes are a quorum, as among three voters, no round is needed.
+
 A confirmed round also grants a lease. No node in that quorum votes for the minimum election timeout
 after the round was *sent* (`State.lease_ticks_left`). For that time, less the clock drift, no other
 leader can exist, and reads are served immediately. A leadership transfer lets nodes vote earlier,
@@ -21,7 +24,7 @@ from __future__ import annotations
 from replog.errors import Busy
 from replog.raft.messages import AppendEntriesReply, ReadIndexReply, ReadIndexRequest
 from replog.raft.progress import Progress
-from replog.raft.quorum import majority_index
+from replog.raft.quorum import VoteResult, majority_index, vote_result
 from replog.raft.reads import Forwarded, Round
 from replog.raft.ready import ReadReady
 from replog.raft.rules import thrifty
@@ -70,25 +73,32 @@ def on_request(state: State, message: ReadIndexRequest) -> None:
             )
         )
         return
-    reads.count += 1
-    reads.waiting.append((message.source, message.context))
+    if state.committed_in_term and _is_quorum_with(state, message.source):
+        _answer(state, message.source, message.context, state.log.committed_index)
+    else:
+        reads.count += 1
+        reads.waiting.append((message.source, message.context))
     if message.source in state.peers:
         state.peers[message.source].is_spared = False  # it needs the entries to serve the read
     state.sends_wanted = True
 
 
-def on_reply(state: State, message: ReadIndexReply) -> None:
-    """The leader has answered one of our requests."""
+def _is_quorum_with(state: State, other: NodeId) -> bool:
+    membership, votes = state.membership, {state.node_id: True, other: True}
+    return vote_result(votes, membership.voters, membership.voters_outgoing) is VoteResult.WON
+
+
+def on_reply(state: State, message: ReadIndexReply) -> Index:
+    """Complete the reads that the leader has answered. Return their index, or else 0."""
     reads = state.reads
     forwarded = reads.forwarded.pop(message.context, None)
     if forwarded is None:
         state.ignore(message, "answer to no open read")
-        return
+        return 0
     reads.count -= len(forwarded.contexts)
     for context in forwarded.contexts:
         state.reads_ready.append(ReadReady(context=context, index=message.read_index))
-    if message.read_index is not None and message.read_index > state.log.committed_index:
-        ask_for_commit(state)
+    return message.read_index or 0
 
 
 def ask_for_commit(state: State) -> None:

@@ -47,10 +47,8 @@ def replaced_leader_serves_a_read() -> None:
         read 1 5; ready 1
         """
     )
-    committed = runner.node("2").core.committed_index
     assert runner.node("1").core.is_leader
-    for _, index in runner.node("1").reads:
-        assert index is None or index >= committed, f"S12: a read at {index}, but {committed} was acknowledged before"
+    _check_reads(runner, "1", "2")
 
 
 def new_leader_serves_a_read_before_it_commits() -> None:
@@ -65,6 +63,73 @@ def new_leader_serves_a_read_before_it_commits() -> None:
     committed = runner.node("1").core.committed_index
     ((_, index),) = runner.node("2").reads
     assert index is None or index >= committed, f"S12: a read at {index}, but {committed} was acknowledged before"
+
+
+def _check_reads(runner: Script, reader: str, newest: str) -> None:
+    committed = runner.node(newest).core.committed_index
+    for _, index in runner.node(reader).reads:
+        assert index is None or index >= committed, f"S12: a read at {index}, but {committed} was acknowledged before"
+
+
+def replaced_leader_answers_one_of_five_voters() -> None:
+    """Nodes 1 and 2 do not know that the other three have a leader."""
+    runner = play(
+        """
+        nodes 1 2 3 4 5 pre_vote=false check_quorum=false;
+        campaign 1; stabilize; campaign 3; stabilize 3 4 5; propose 3 x; stabilize 3 4 5;
+        read 2 5; stabilize 1 2
+        """
+    )
+    _check_reads(runner, "2", "3")
+
+
+def replaced_leader_answers_a_learner() -> None:
+    """Node 1 and the learner do not know that node 2 leads."""
+    runner = play(
+        """
+        nodes 1 2 3 learners=4 pre_vote=false check_quorum=false auto_promote=false;
+        campaign 1; stabilize; campaign 2; stabilize 2 3; propose 2 x; stabilize 2 3;
+        read 4 5; stabilize 1 4
+        """
+    )
+    _check_reads(runner, "4", "2")
+
+
+def replaced_leader_answers_a_voter_of_the_new_half() -> None:
+    """Nodes 1 and 4 are a majority of the new voters. The former ones have elected node 2."""
+    runner = play(
+        """
+        nodes 1 2 3 learners=4 pre_vote=false check_quorum=false auto_promote=false;
+        campaign 1; stabilize; change 1 v4 r3 joint force; stabilize 1 4; drop 1->2; drop 1->3;
+        campaign 2; stabilize 2 3; propose 2 x; stabilize 2 3;
+        read 4 5; stabilize 1 4
+        """
+    )
+    _check_reads(runner, "4", "2")
+
+
+def new_leader_answers_a_follower_before_it_commits() -> None:
+    """Node 1 commits an entry and is cut off. Node 3 asks node 2 before acknowledging it."""
+    runner = play(
+        """
+        nodes 1 2 3 pre_vote=false check_quorum=false;
+        campaign 1; stabilize; propose 1 x; ready 1; drop 1->3; deliver 1->2; ready 2; deliver 2->1; ready 1; cut 1;
+        campaign 2; ready 2; deliver 2->3; ready 3; deliver 3->2; ready 2; deliver 2->3; read 3 5; stabilize 2 3
+        """
+    )
+    assert runner.node("3").reads
+    _check_reads(runner, "3", "1")
+
+
+def follower_gets_a_read_index_before_its_entries() -> None:
+    """Node 3 still has its own entry 2 when it learns that the leader has committed another."""
+    play(
+        _OLD_ENTRIES
+        + """
+        heal; message Heartbeat 1->3 term=2 committed_index=0; deliver 1->3; read 3 5; ready 3;
+        deliver 3->1; ready 1; deliver 1->3 1; ready 3
+        """
+    )
 
 
 def one_acknowledgement_comes_before_the_leaders_own_sync() -> None:
@@ -326,6 +391,36 @@ CORE: tuple[Mutant, ...] = (
             ),
         ),
         kills=(Scenario(replaced_leader_serves_a_read, ("S12",)),),
+    ),
+    Mutant(
+        name="short read among five voters",
+        breaks="a leader takes itself and any one voter for a quorum",
+        edits=(edit(read_index.on_request, "_is_quorum_with(", "(lambda _, it: state.membership.is_voter(it))("),),
+        kills=(Scenario(replaced_leader_answers_one_of_five_voters, ("S12",)),),
+    ),
+    Mutant(
+        name="short read for a learner",
+        breaks="a learner's request confirms the leader of three voters",
+        edits=(edit(read_index.on_request, "_is_quorum_with(", "(lambda *_: len(state.membership.voters) == 3)("),),
+        kills=(Scenario(replaced_leader_answers_a_learner, ("S12",)),),
+    ),
+    Mutant(
+        name="short read with half a joint quorum",
+        breaks="a follower's request confirms the leader without the outgoing voters",
+        edits=(edit(read_index._is_quorum_with, ", membership.voters_outgoing", ""),),
+        kills=(Scenario(replaced_leader_answers_a_voter_of_the_new_half, ("S12",)),),
+    ),
+    Mutant(
+        name="short read before a commit in the term",
+        breaks="a new leader gives a follower a commit index that may be stale",
+        edits=(edit(read_index.on_request, "state.committed_in_term and ", ""),),
+        kills=(Scenario(new_leader_answers_a_follower_before_it_commits, ("S12",)),),
+    ),
+    Mutant(
+        name="commit up to any read index",
+        breaks="a follower commits its own entry at a read index, although the leader has another",
+        edits=(edit(follower.on_read_index, "== state.term:", "is not None:"),),
+        kills=(Scenario(follower_gets_a_read_index_before_its_entries, ("S5",)),),
     ),
     Mutant(
         name="no no-op on election",

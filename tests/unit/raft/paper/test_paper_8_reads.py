@@ -131,12 +131,32 @@ def test_a_followers_request_is_repeated_and_then_refused() -> None:
     assert core.ready().reads == (ReadReady(context=7, index=None),)
 
 
-def test_the_leader_answers_a_followers_request_after_a_round() -> None:
+def test_a_request_from_one_of_three_voters_needs_no_round() -> None:
     core = leader(make(), commit=True)
+
+    core.receive(ReadIndexRequest(source="2", target="1", term=1, context=3))
+
+    assert drain(core) == [ReadIndexReply(source="1", target="2", term=1, context=3, read_index=1)]
+
+
+def test_a_follower_commits_up_to_a_read_index_whose_entry_it_has() -> None:
+    core = make("2", log=[1, 1], term=1)
+    core.receive(heartbeat("1", "2", 1))
+    core.read_index(7)
+    request = one(ReadIndexRequest, drain(core))
+
+    core.receive(ReadIndexReply(source="1", target="2", term=1, context=request.context, read_index=2))
+
+    assert (core.committed_index, drain(core)) == (2, [])
+
+
+def test_the_leader_answers_a_followers_request_after_a_round() -> None:
+    core = leader(make(voters="12345"), commit=True)
     core.receive(ReadIndexRequest(source="2", target="1", term=1, context=3))
     beats = only(Heartbeat, drain(core))
 
     core.receive(answer(beats[0]))
+    core.receive(answer(beats[1]))
 
     assert one(ReadIndexReply, drain(core)) == ReadIndexReply(source="1", target="2", term=1, context=3, read_index=1)
 
