@@ -15,11 +15,11 @@ from http import HTTPStatus
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
-import h11
-
 from replog.errors import ReplogError
 from replog.net.certificates import Certificates
 from replog.net.frames import FramedConnection
+from replog.net.http1.heads import request_head
+from replog.net.http1.parsing import IncomingResponse, Malformed
 from replog.net.scheduling import HandshakeQueue
 from replog.net.tls import TlsLayer
 from replog.net.transports import switch_protocol
@@ -31,7 +31,6 @@ from replog.system import platform, random
 from replog.text.escaping import quote
 from replog.types import NodeId
 
-_HEAD_BYTES_MAX: Final = 16 * 1024
 _REASON_BYTES_MAX: Final = 1_000
 PAGE_BYTES_MAX: Final = 1024 * 1024
 _PROBE_SECONDS_MAX: Final = 1.0
@@ -357,10 +356,9 @@ class _HttpClient(asyncio.Protocol):
         self._address = address
         self._transport = transport
         self._frames = frames
-        self._http = h11.Connection(h11.CLIENT, max_incomplete_event_size=_HEAD_BYTES_MAX)
+        self._incoming: IncomingResponse
         self._response: asyncio.Future[bytes] | None = None
         """None unless a request is in flight."""
-        self._status = 0
         self._body = bytearray()
         self._close_reason = ""
         transport.set_protocol(self)
@@ -371,11 +369,10 @@ class _HttpClient(asyncio.Protocol):
     async def send(self, method: str, path: str, headers: Sequence[tuple[str, str]], body: bytes = b"") -> bytes:
         if self._close_reason:
             raise ConnectFailed(f"{self._address}: {self._close_reason}")
+        head = request_head(method, path, [("host", self._address), *headers])
         self._response = asyncio.get_running_loop().create_future()
-        self._status, self._body = 0, bytearray()
-        request = h11.Request(method=method, target=path, headers=[("host", self._address), *headers])
-        head = self._http.send(request)
-        self._transport.write(head + self._http.send(h11.Data(data=body)) + self._http.send(h11.EndOfMessage()))
+        self._incoming, self._body = IncomingResponse(), bytearray()
+        self._transport.write(head + body)
         return await self._response
 
     def abort(self, reason: str, status: int = 0) -> None:
@@ -393,38 +390,35 @@ class _HttpClient(asyncio.Protocol):
         self.abort(str(error or "the server closed the connection"))
 
     def data_received(self, data: bytes) -> None:
-        if (response := self._response) is None:
+        if self._response is None:
             self.abort("unsolicited data from the server")
             return
-        self._http.receive_data(data)
+        if self._response.done():  # the caller has given up
+            return
         try:
-            while not response.done():
-                match self._http.next_event():
-                    case h11.NEED_DATA:
-                        return
-                    case h11.InformationalResponse(status_code=101) if self._frames is not None:
-                        self._complete(b"")
-                        switch_protocol(self._transport, self._frames, self._http.trailing_data[0])
-                    case h11.Response(status_code=status):
-                        self._status = status
-                    case h11.Data(data=part):
-                        self._body += part
-                        if len(self._body) > self._body_bytes_max:
-                            self.abort(f"the response exceeds {self._body_bytes_max} bytes")
-                    case h11.EndOfMessage():
-                        self._on_response()
-        except h11.RemoteProtocolError as error:
+            self._body += self._incoming.feed(data)
+        except Malformed as error:
             self.abort(f"invalid HTTP response: {error}")
+            return
+        if len(self._body) > self._body_bytes_max:
+            self.abort(f"the response exceeds {self._body_bytes_max} bytes")
+        elif self._incoming.after_upgrade is not None and self._frames is not None:
+            self._complete(b"")
+            switch_protocol(self._transport, self._frames, self._incoming.after_upgrade)
+        elif self._incoming.is_complete:
+            self._on_response()
+
+    @property
+    def status(self) -> int:
+        return self._incoming.status
 
     def _on_response(self) -> None:
-        if self._status != HTTPStatus.OK or self._frames is not None:
+        if self.status != HTTPStatus.OK or self._frames is not None:
             reason = " ".join(self._body[:_REASON_BYTES_MAX].decode("utf-8", "replace").split())
-            self.abort(f"{reason or 'refused'} (HTTP {self._status})", self._status)
+            self.abort(f"{reason or 'refused'} (HTTP {self.status})", self.status)
             return
         self._complete(bytes(self._body))
-        if self._http.states == {h11.CLIENT: h11.DONE, h11.SERVER: h11.DONE}:
-            self._http.start_next_cycle()
-        else:
+        if not self._incoming.keeps_alive:
             self.abort("the server closed the connection")
 
     def _complete(self, outcome: bytes | ConnectFailed) -> None:
@@ -441,10 +435,6 @@ class _AnyResponse(_HttpClient):
     """One request, whose response may have any status and size."""
 
     _body_bytes_max = sys.maxsize
-
-    @property
-    def status(self) -> int:
-        return self._status
 
     def _on_response(self) -> None:
         self._complete(bytes(self._body))

@@ -11,12 +11,12 @@ import json
 from collections import deque
 from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import replace
 from itertools import chain
 from typing import Any, Final
 from urllib.parse import parse_qs
 
 from google.protobuf.message import Message
+from msgspec.structs import replace
 
 from replog.errors import Busy
 from replog.kv.commands import OPERATIONS_MAX

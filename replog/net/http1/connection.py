@@ -1,7 +1,7 @@
 """The HTTP/1.1 server, for probes, metrics, the status page and protocol upgrades.
 
-`h11` parses and validates; this module adds limits, timeouts and sequencing. A connection handles
-one request at a time, and is not read from meanwhile.
+`replog.net.http1.parsing` parses and validates; this module adds limits, timeouts and sequencing.
+A connection handles one request at a time, and is not read from meanwhile.
 
 `Upgrade: NAME` switches the connection to a known protocol. Unknown names are ignored, as HTTP
 requires.
@@ -10,32 +10,21 @@ requires.
 from __future__ import annotations
 
 import asyncio
-import re
+import math
 from collections.abc import Mapping
 from contextlib import aclosing
-from functools import lru_cache
-from http import HTTPStatus
 from typing import Final, cast
 
-import h11
-
 from replog.errors import Busy
-from replog.net.http1.messages import (
-    Handle,
-    HttpRequest,
-    Response,
-    Upgrade,
-    path_and_query,
-    percent_encoded,
-    until_time_for,
-)
+from replog.net.http1.heads import HEAD_BYTES_MAX, response_head, switching_head
+from replog.net.http1.messages import Handle, HttpRequest, Response, Upgrade, path_and_query, until_time_for
+from replog.net.http1.parsing import IncomingRequest, Malformed, take_head
 from replog.net.slots import ConnectionSlot
 from replog.net.transports import SendProgress, close_gracefully, switch_protocol, wake
 from replog.text.loggers import named_logger
 
 logger = named_logger("replog.net")
 
-HEAD_BYTES_MAX: Final = 16 * 1024
 BODY_BYTES_MAX: Final = 4 * 1024 * 1024
 REQUEST_SECONDS_MAX: Final = 5.0
 """Timeout for a request's headers, from its first byte or the start of the connection; then between
@@ -47,22 +36,12 @@ ANSWER_SECONDS_MAX: Final = 30.0
 """Timeout for producing a response, and for the client to read its next part."""
 _CLOSE_SECONDS_MAX: Final = 1.0
 """Time for a final response to reach the client."""
-_REQUEST_LINE: Final = re.compile(rb"[A-Z]+ ")
-_FED_BYTES_MAX: Final = 4 * 1024
-"""Input is fed to `h11` in steps, since it would parse headers of any size in one go."""
+_UNCHARGED_BYTES_MAX: Final = 4 * 1024
+"""A body up to this size that arrives whole counts as part of the connection, like its head."""
+_WITHOUT_BODY: Final = (204, 304)
 _TOO_LARGE: Final = f"request body too large: at most {BODY_BYTES_MAX} bytes"
 _INTERNAL_ERROR: Final = "internal error: %s %s"
 _FAILED: Final = Response(500, b"internal error; see the node's log\n")
-
-
-def _new_parser() -> h11.Connection:
-    return h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
-
-
-@lru_cache(maxsize=1024)
-def _checked_head(status: int, fields: tuple[tuple[str, str], ...]) -> h11.Response:
-    """h11 validates every header, which takes a twentieth of a request's time. Most heads recur."""
-    return h11.Response(status_code=status, headers=list(fields), reason=HTTPStatus(status).phrase.encode())
 
 
 class Http1(asyncio.Protocol):
@@ -72,19 +51,23 @@ class Http1(asyncio.Protocol):
         self._handle = handle
         self._upgrades = upgrades
         self._slot = slot
-        self._connection = _new_parser()
+        self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         """None before the connection is made and after it has ended."""
         self._received = bytearray()
-        """Input that has not been fed to `h11`."""
+        """Input that has not been parsed."""
         self._backlog_bytes = 0
         """The size of `_received` when it was last counted."""
         self._is_queued = False
         """Queued for the decode budget."""
-        self._head: h11.Request | None = None
+        self._request: IncomingRequest | None = None
+        """Set from the end of a request's head to the end of its response."""
         self._body = bytearray()
         """Charged to the slot."""
-        self._deadline: asyncio.TimerHandle | None = None
+        self._timeout_seconds = 0.0
+        self._deadline = self._timer_deadline = math.inf
+        """Invariant: the timer is not later than the deadline, which moves thrice per request."""
+        self._timer: asyncio.TimerHandle | None = None
         self._progress = SendProgress()
         self._answering: asyncio.Task[None] | None = None
         self._is_idle = True
@@ -118,7 +101,7 @@ class Http1(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._transport is None:
             return
-        if self._is_idle or (self._head is not None and self._answering is None):  # a first byte, or more of a body
+        if self._is_idle or (self._request is not None and self._answering is None):  # a first byte, or more of a body
             self._is_idle = False
             self._end_within(REQUEST_SECONDS_MAX)
         self._received += data
@@ -155,21 +138,21 @@ class Http1(asyncio.Protocol):
 
         A client that does not read its responses gets no further ones.
         """
-        clock, decode_budget = asyncio.get_running_loop().time, self._slot.decode_budget
+        clock, decode_budget = self._loop.time, self._slot.decode_budget
         while self._transport is not None and self._answering is None and not (self._is_blocked or self._is_queued):
             if self._is_idle and not self._has_ended:
                 return
             if not decode_budget.is_left:
                 self._is_queued = True
                 self._update_reading()
-                self._slot.enqueue(len(self._received) + len(self._connection.trailing_data[0]), self._resume)
+                self._slot.enqueue(len(self._received), self._resume)
                 return
             began = clock()
             try:
-                if not self._take_event():
+                if not self._take_step():
                     return
-            except h11.RemoteProtocolError as error:
-                self._refuse(error.error_status_hint, str(error))
+            except Malformed as error:
+                self._refuse(error.status, str(error))
             finally:
                 decode_budget.spend(clock() - began)
 
@@ -185,87 +168,78 @@ class Http1(asyncio.Protocol):
             self._backlog_bytes += change
             self._slot.add_backlog(change)
 
-    def _take_event(self) -> bool:
-        """Handle one `h11` event. Returns False if more input is needed."""
-        event = self._connection.next_event()
-        if event is h11.NEED_DATA:
-            if not self._received and not self._has_ended:
-                if self._connection.they_are_waiting_for_100_continue:
-                    self._send(h11.InformationalResponse(status_code=100, headers=[]))
-                return False
-            if self._connection.their_state is h11.IDLE and not self._escape_request_line():
-                return False
-            self._connection.receive_data(bytes(self._received[:_FED_BYTES_MAX]))  # empty means EOF
-            del self._received[:_FED_BYTES_MAX]
-        elif isinstance(event, h11.Request):
-            self._take_head(event)
-        elif isinstance(event, h11.Data):
-            self._take_body(event.data)
-        elif isinstance(event, h11.EndOfMessage):
-            self._begin_answer()
-        else:  # ConnectionClosed
+    def _take_step(self) -> bool:
+        """Parse a head, and a part of its body. Returns False if more input is needed."""
+        if (request := self._request) is None:
+            if (request := take_head(self._received)) is None:
+                return self._await_input()
+            self._request = request
+            if request.missing_bytes > BODY_BYTES_MAX:
+                raise Malformed(413, _TOO_LARGE)  # before it is sent, if the client asks first
+            if request.method == "CONNECT":
+                raise Malformed(501, "this server is not a proxy")  # a success would begin a tunnel
+        if request.is_complete:
+            self._begin_answer(request, b"")
+        elif self._received:
+            self._take_body(request)
+        else:
+            return self._await_input()
+        return True
+
+    def _await_input(self) -> bool:
+        """Returns True if the connection has ended instead."""
+        if self._has_ended:
+            if self._request is not None or self._received:
+                raise Malformed(400, "the connection has ended within a request")
             self._close()
-        return True
+        elif self._request is not None and self._request.expects_continue:
+            assert self._transport is not None
+            self._request.expects_continue = False
+            self._transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+        return self._has_ended
 
-    def _escape_request_line(self) -> bool:
-        """h11 accepts only ASCII there. Returns False if the rest of the line must arrive first."""
-        end = self._received.find(b"\n", 0, HEAD_BYTES_MAX)
-        if (line := self._received[: end if end >= 0 else HEAD_BYTES_MAX]).isascii():
-            return True
-        earlier = self._connection.trailing_data[0]
-        if b"\n" in earlier or not _REQUEST_LINE.match(earlier + line):
-            return True
-        if end < 0:
-            return self._has_ended or len(line) == HEAD_BYTES_MAX
-        self._received[:end] = percent_encoded(bytes(line)).encode()
-        return True
-
-    def _take_head(self, head: h11.Request) -> None:
-        self._head = head
-        if sum(len(name) + len(value) for name, value in head.headers) > HEAD_BYTES_MAX:
-            self._refuse(431, f"request headers too large: at most {HEAD_BYTES_MAX} bytes")
-        elif any(name == b"content-length" and int(value) > BODY_BYTES_MAX for name, value in head.headers):
-            self._refuse(413, _TOO_LARGE)  # before it is sent, if the client asks first
-        elif head.method == b"CONNECT":
-            self._refuse(501, "this server is not a proxy")  # a success would begin a tunnel
-
-    def _take_body(self, data: bytes) -> None:
-        if len(self._body) + len(data) > BODY_BYTES_MAX:
-            self._refuse(413, _TOO_LARGE)
+    def _take_body(self, request: IncomingRequest) -> None:
+        data, request.expects_continue = request.take_body(self._received), False
+        if request.is_complete and not self._body and len(data) <= _UNCHARGED_BYTES_MAX:
+            self._begin_answer(request, bytes(data))
             return
+        if len(self._body) + len(data) > BODY_BYTES_MAX:
+            raise Malformed(413, _TOO_LARGE)
         try:
             self._slot.grow(len(data))
         except Busy as busy:
             self._refuse(503, str(busy))
             return
         self._body += data
+        if request.is_complete:
+            self._begin_answer(request, bytes(self._body))
 
     def _forget_body(self) -> None:
-        self._slot.grow(-len(self._body))
-        self._body = bytearray()
+        if self._body:
+            self._slot.grow(-len(self._body))
+            self._body = bytearray()
 
-    def _begin_answer(self) -> None:
-        assert self._head is not None
-        self._slot.hold()
-        path, query = path_and_query(self._head.target)
+    def _begin_answer(self, incoming: IncomingRequest, body: bytes) -> None:
+        slot, headers = self._slot, incoming.headers
+        slot.hold()
+        path, query = path_and_query(incoming.target)
         request = HttpRequest(
-            method=self._head.method.decode("ascii"),
+            method=incoming.method,
             path=path,
             query=query,
-            headers={name.decode("ascii"): value.decode("latin-1") for name, value in self._head.headers},
-            body=bytes(self._body),
-            peer=self._slot.peer,
-            slot=self._slot,
-            caller=self._slot.caller,
+            headers=headers,
+            body=body,
+            peer=slot.peer,
+            slot=slot,
+            caller=slot.caller,
         )
-        wanted = request.headers.get("upgrade", "")
-        upgrade = self._upgrades.get(wanted)
-        if upgrade is not None and "upgrade" in request.headers.get("connection", "").lower():
+        upgrade = self._upgrades.get(headers["upgrade"]) if "upgrade" in headers else None
+        if upgrade is not None and "upgrade" in headers.get("connection", "").lower():
             self._forget_body()
-            self._upgrade(wanted, upgrade, request)
+            self._upgrade(headers["upgrade"], upgrade, request)
             return
         self._end_within(ANSWER_SECONDS_MAX)
-        self._answering = asyncio.get_running_loop().create_task(self._make_answer(request))
+        self._answering = self._loop.create_task(self._make_answer(request))
         self._update_reading()
 
     def _upgrade(self, name: str, upgrade: Upgrade, request: HttpRequest) -> None:
@@ -294,26 +268,27 @@ class Http1(asyncio.Protocol):
         if self._transport is not None:
             self._update_reading()
             if is_stream:
-                self._end_answer(b"")
+                self._end_answer(b"0\r\n\r\n" if self._knows_chunks() else b"")
             else:
                 self._answer(response)
-            self._process_input()
-            self._count_backlog()
+            if self._received or self._has_ended:
+                self._process_input()
+                self._count_backlog()
             self._slot.check_backlogs(len(response.body))
 
     async def _stream(self, response: Response) -> None:
         """Send the headers and all parts of a streamed response, but not its end."""
-        connection, transport, parts = self._connection, self._transport, response.parts
+        transport, parts, is_chunked = self._transport, response.parts, self._knows_chunks()
         assert transport is not None
         assert parts is not None
         self._end_within(None)
         self._is_streaming = True
         transport.resume_reading()  # so that the end of the connection is noticed
-        transport.write(self._head_of(response))
         try:
             async with aclosing(parts):
+                transport.write(self._head_of(response))
                 async for part in parts:
-                    transport.write(connection.send(h11.Data(data=part)))
+                    transport.write(b"%x\r\n%b\r\n" % (len(part), part) if is_chunked and part else part)
                     self._slot.check_backlogs(len(part))
                     if self._is_blocked:
                         await self._until_unblocked()
@@ -323,9 +298,13 @@ class Http1(asyncio.Protocol):
             self._transport = None
         self._is_streaming = False
 
+    def _knows_chunks(self) -> bool:
+        """If not, the client speaks HTTP/1.0, and a stream ends with the connection."""
+        return self._request is not None and self._request.knows_chunks
+
     async def _until_unblocked(self) -> None:
         self._end_within(ANSWER_SECONDS_MAX)
-        self._unblocked = asyncio.get_running_loop().create_future()
+        self._unblocked = self._loop.create_future()
         await self._unblocked
         self._unblocked = None
         self._end_within(None)
@@ -344,29 +323,23 @@ class Http1(asyncio.Protocol):
             transport.resume_reading()
 
     def _answer(self, response: Response) -> None:
-        connection = self._connection
-        if connection.our_state not in {h11.IDLE, h11.SEND_RESPONSE}:
-            self._close()
-            return
-        data = self._head_of(response)
-        if self._head is None or self._head.method != b"HEAD":
-            data += connection.send(h11.Data(data=response.body))
-        self._end_answer(data)
+        try:
+            head = self._head_of(response)
+        except ValueError:
+            logger.exception("internal error in a response to %s", self._slot.peer)
+            head = self._head_of(response := _FAILED)
+        is_head = self._request is not None and self._request.method == "HEAD"
+        self._end_answer(head if is_head or response.status in _WITHOUT_BODY else head + response.body)
 
     def _end_answer(self, data: bytes) -> None:
-        """Send `data` and the end of the response, then prepare for the next request."""
-        connection, transport = self._connection, self._transport
-        assert transport is not None
-        self._head = None
-        transport.write(data + connection.send(h11.EndOfMessage()))
-        if self._is_draining or connection.states != {h11.CLIENT: h11.DONE, h11.SERVER: h11.DONE}:
+        """Send `data`, the end of the response, and then prepare for the next request."""
+        assert self._transport is not None
+        is_last, self._request = self._is_last(), None
+        self._transport.write(data)
+        if is_last:
             self._close()
             return
-        connection.start_next_cycle()
-        pipelined = connection.trailing_data[0]
-        if not pipelined.isascii():  # it has not passed `_escape_request_line`, so it is fed again
-            self._received[:0], self._connection = pipelined, _new_parser()
-        self._is_idle = not (self._received or pipelined)
+        self._is_idle = not self._received
         if self._is_blocked:
             self._end_within(ANSWER_SECONDS_MAX)
         elif self._is_idle:
@@ -375,16 +348,23 @@ class Http1(asyncio.Protocol):
         else:
             self._end_within(REQUEST_SECONDS_MAX)
 
+    def _is_last(self) -> bool:
+        return self._is_draining or self._request is None or not self._request.keeps_alive
+
     def _head_of(self, response: Response) -> bytes:
-        fields = [*response.fields, ("connection", "close")] if self._is_draining else response.fields
-        return self._connection.send(_checked_head(response.status, tuple(fields)))
+        """Raises `ValueError` for an invalid status or header."""
+        before, after = response_head(response.status, response.content_type, response.headers)
+        end = b"connection: close\r\n\r\n" if self._is_last() else b"\r\n"
+        if response.parts is None:
+            return b"%bcontent-length: %d\r\n%b%b" % (before, len(response.body), after, end)
+        return before + (b"transfer-encoding: chunked\r\n" if self._knows_chunks() else b"") + after + end
 
     def _refuse(self, status: int, reason: str) -> None:
         """Reject an invalid request, and close."""
         if self._transport is not None:
             self._slot.refused("HTTP/1.1", reason)
+            self._is_draining = True
             self._answer(Response(status, reason.encode("ascii", "replace") + b"\n"))
-            self._close()
 
     def _drain(self) -> None:
         """Finish the request in flight, then close."""
@@ -415,34 +395,39 @@ class Http1(asyncio.Protocol):
         """Hand the connection, and any bytes after the request, to `protocol`."""
         transport = self._transport
         assert transport is not None
-        headers = [("connection", "Upgrade"), ("upgrade", name)]
-        self._send(h11.InformationalResponse(status_code=101, headers=headers, reason=b"Switching Protocols"))
-        rest = self._connection.trailing_data[0] + self._received
+        transport.write(switching_head(name))
         self._end_within(None)
         self._transport = None
         self._slot.drain, self._slot.drop_input, self._slot.serves_http = None, None, False
         self._slot.add_backlog(-self._backlog_bytes)
-        switch_protocol(transport, protocol, rest)
-
-    def _send(self, event: h11.InformationalResponse) -> None:
-        assert self._transport is not None
-        self._transport.write(self._connection.send(event))
+        switch_protocol(transport, protocol, bytes(self._received))
 
     def _end_within(self, seconds: float | None) -> None:
         """Replace the timeout with one of `seconds` without progress; None cancels it."""
-        if self._deadline is not None:
-            self._deadline.cancel()
-            self._deadline = None
-        if seconds is not None:
-            if self._transport is not None and self._transport.get_write_buffer_size():
-                self._progress.check(self._transport)
-            self._deadline = asyncio.get_running_loop().call_later(seconds, self._on_timeout, seconds)
+        if seconds is None:
+            self._set_timer(math.inf)
+            return
+        if self._transport is not None and self._transport.get_write_buffer_size():
+            self._progress.check(self._transport)
+        self._timeout_seconds, self._deadline = seconds, self._loop.time() + seconds
+        if self._deadline < self._timer_deadline:
+            self._set_timer(self._deadline)
 
-    def _on_timeout(self, seconds: float) -> None:
+    def _set_timer(self, deadline: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer_deadline = deadline
+        self._timer = self._loop.call_at(deadline, self._on_timer) if deadline < math.inf else None
+
+    def _on_timer(self) -> None:
         if self._transport is None:
             return
+        if self._deadline > self._timer_deadline:
+            self._set_timer(self._deadline)
+            return
+        self._set_timer(math.inf)
         if self._progress.check(self._transport) or self._is_queued:  # the latter delay is ours
-            self._end_within(seconds)
+            self._end_within(self._timeout_seconds)
             return
         if self._is_blocked or not self._is_idle:  # an idle timeout is not a missed deadline
             self._slot.count_timeout()

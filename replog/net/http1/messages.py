@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
-from dataclasses import dataclass, field
 from typing import Final
 from urllib.parse import quote
+
+from msgspec import Struct, field
 
 from replog.net.slots import ConnectionSlot
 from replog.security.callers import ANONYMOUS, Principal
@@ -23,8 +24,7 @@ _PROBES: Final = (
 )
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class HttpRequest:
+class HttpRequest(Struct, frozen=True, kw_only=True):
     method: str
     path: str
     """Without the query."""
@@ -38,8 +38,7 @@ class HttpRequest:
     slot: ConnectionSlot | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Response:
+class Response(Struct, frozen=True):
     status: int
     body: bytes
     content_type: str = "text/plain; charset=utf-8"
@@ -52,7 +51,7 @@ class Response:
 
     @property
     def fields(self) -> list[tuple[str, str]]:
-        """All headers, for any version of HTTP."""
+        """All headers, for HTTP/2."""
         length = [("content-length", str(len(self.body)))] if self.parts is None else []
         return [("content-type", self.content_type), *length, ("cache-control", "no-store"), *self.headers]
 
@@ -62,15 +61,13 @@ Upgrade = Callable[[HttpRequest], "asyncio.Protocol | Response"]
 """Returns the protocol that takes over the connection, or a refusal."""
 
 
-def percent_encoded(raw: bytes) -> str:
-    """Escape what is not ASCII in a request target, which curl sends as the user has typed it."""
-    return raw.decode() if raw.isascii() else quote(raw, safe=bytes(range(128)))
-
-
 def path_and_query(target: bytes) -> tuple[str, str]:
-    """Split a request target, which may be an absolute URL (RFC 9112, section 3.2.2)."""
-    path, _, query = percent_encoded(target).partition("?")
-    if path[:8].lower().startswith(("http://", "https://")):
+    """Split a request target, which may be an absolute URL (RFC 9112, section 3.2.2).
+
+    What is not ASCII is escaped, since curl sends a target as the user has typed it.
+    """
+    path, _, query = (target.decode() if target.isascii() else quote(target, safe=bytes(range(128)))).partition("?")
+    if path[:1] != "/" and path[:8].lower().startswith(("http://", "https://")):
         path = "/" + path.partition("://")[2].partition("/")[2]
     return path, query
 

@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from replog.net.dial import ConnectFailed, PageReader, connect
+from replog.net.dial import ConnectFailed, PageReader, connect, fetch
+from replog.net.http1.heads import request_head
 from replog.net.scheduling import loop_factory
 
 
@@ -72,3 +73,36 @@ async def test_a_node_that_continues_behind_its_page_loses_the_connection() -> N
 
         assert await reader.read() == b""
         writer.close()
+
+
+@pytest.mark.parametrize(
+    ("response", "outcome"),
+    [
+        (b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 404 \r\ncontent-length: 2\r\n\r\nno", (404, b"no")),
+        (b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\no\r\n1\r\nk\r\n0\r\n\r\n", (200, b"ok")),
+        (b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nokHTTP/1.1 500 \r\ncontent-length: 1\r\n\r\nx", (200, b"ok")),
+        (b"SSH-2.0\r\n", "invalid HTTP response"),
+        (b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\ncontent-length: 3\r\n\r\nok", "invalid HTTP response"),
+        (b"HTTP/1.1 200 OK\r\na: " + b"b" * 20_000, "headers too large"),
+    ],
+    ids=["interim", "chunks", "a second response", "not HTTP", "two lengths", "long head"],
+)
+async def test_a_response_is_read_or_refused(response, outcome) -> None:
+    async def respond(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(response)
+        writer.close()
+
+    async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
+        asking = fetch(f"127.0.0.1:{server.sockets[0].getsockname()[1]}", None, "GET", "/", [], b"", 60)
+        if isinstance(outcome, tuple):
+            assert await asking == outcome
+        else:
+            with pytest.raises(ConnectFailed, match=outcome):
+                await asking
+
+
+@pytest.mark.parametrize(("target", "header"), [("/ HTTP/1.1\r\na: b", "c"), ("/", "c\r\na: b")])
+def test_a_request_cannot_inject_a_header(target, header) -> None:
+    with pytest.raises(ValueError, match="invalid HTTP"):
+        request_head("GET", target, [("idempotency-key", header)])

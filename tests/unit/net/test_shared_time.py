@@ -76,15 +76,15 @@ def calls(count: int, size: int = 1, first: int = 1) -> bytes:
 
 
 async def test_a_probe_overtakes_bodies_of_tiny_chunks(site: SlowSite) -> None:
-    site.look_seconds = 0.0002
+    site.look_seconds = 0.002
     clients = [Client(site) for _ in range(10)]
     for client in clients:
-        client.http1.data_received(CHUNKED + b"1\r\na\r\n" * 200 + b"0\r\n\r\n")
+        client.http1.data_received(CHUNKED + b"1\r\na\r\n" * 20_000 + b"0\r\n\r\n")
     Client(site).http1.data_received(b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n")
     await site.most_at_once(11)
 
     assert site.done[0] == "/livez"
-    assert all(client.requests[0].body == b"a" * 200 for client in clients)
+    assert all(client.requests[0].body == b"a" * 20_000 for client in clients)
 
 
 async def test_refused_upgrades_of_all_connections_share_one_slice(site: SlowSite) -> None:
