@@ -352,6 +352,7 @@ class DiskVersions(KeySpace):
 
     def _clean(self) -> Iterator[None]:
         upto, history = self._freeable(), self._tables.history
+        self.history_index.forget(upto)
         boundary = POSITION.pack(upto, 0)
         for rows in history.rows(self._uncleaned, POSITION.pack(upto + 1, 0), STEP):
             for done in self.paced(rows, lambda row: self._free_before(row[0], decode_written(row[1]), boundary)):

@@ -22,4 +22,5 @@ to take, and can be read in another thread.
 Only range reads need the keys in order, so new keys wait in `fresh` until one needs them.
 
 Large deletions (`removal`), history reads (`past`) and range scans (`scans`) are incremental too.
+Readers of the history share one pass over it (`history_index`).
 """

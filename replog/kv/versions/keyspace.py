@@ -17,6 +17,7 @@ from msgspec import Struct
 
 from replog.kv.commands import HISTORY_BYTES_MAX, Item, Put
 from replog.kv.errors import RevisionCompacted, RevisionInFuture
+from replog.kv.versions.history_index import HistoryIndex
 from replog.kv.versions.removal import Removal
 from replog.kv.versions.version import MARK_MASK, Version
 from replog.types import Time
@@ -119,6 +120,8 @@ class KeySpace(ABC):
         """Detaches deleted or overwritten versions from their leases, except those of `put`."""
         self.counted: deque[Counted] = deque(maxlen=_COUNTED_MAX)
         """A cache for `replog.kv.versions.scans.count_at`."""
+        self.history_index = HistoryIndex()
+        """A cache for `replog.kv.versions.past.written_to`."""
         self._pins = Counter[int]()
         """The revisions of reads in flight."""
         self._cleaned = 0

@@ -484,6 +484,7 @@ class MemoryVersions(KeySpace):
 
     def _clean(self) -> Iterator[None]:
         log, upto = self.log, self._freeable()
+        self.history_index.forget(upto)
         older = bisect_left(log, upto, key=_revision_of)
         has_garbage = False
         for start, end in steps(self._scanned, bisect_right(log, upto, lo=older, key=_revision_of), _STEP):

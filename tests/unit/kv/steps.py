@@ -22,6 +22,7 @@ def tiny_steps() -> Iterator[None]:
         (versions, "_STEP", 2),
         (keyspace, "KEPT_MS", 0),
         (past, "_STEP_ITEMS", 2),
+        (past, "_INDEXED_MIN", 1),
         (scans, "_STEP", 2),
         (watch, "_STEP_ITEMS", 3),
     )

@@ -47,6 +47,7 @@ from replog.kv.store import KeyValueStore
 from tests.support.sweeps import sweep
 from tests.unit.kv.engines import Record, checkpoint, opened, tiny_disk_steps
 from tests.unit.kv.steps import tiny_steps
+from tests.unit.kv.test_reading_history import pages
 
 KEYS = [b"\0", b"\0\0", b"a", b"a\0", b"\xff", b"\xff\xff", b"l" * 300, *(b"k%02d" % number for number in range(24))]
 
@@ -111,10 +112,15 @@ class Commands:
         return encode_command(self.random.choices(kinds, (8, 6, 1, 1, 3))[0]())
 
     def query(self):
-        if self.flag():
-            since = self.random.randint(max(1, self.store.versions.compacted), self.store.revision)
-            return encode_query(Changes(*self.bounds(), since))
         return encode_get(self.key()) if self.flag() else encode_query(self.range())
+
+    def changes(self):
+        return *self.bounds(), self.random.randint(max(1, self.store.versions.compacted), self.store.revision)
+
+
+def history_of(store, key, end, since):
+    """All pages together. Where one ends depends on what the store has read before."""
+    return [item for page in pages(store, key, end, since) for item in page]
 
 
 def body_of(snapshot):
@@ -191,8 +197,10 @@ def compare(seed, directory):
                 frozen = settled(disk).snapshot(), body_of(settled(memory).snapshot())
                 assert disk.versions.size_bytes == memory.versions.size_bytes
 
-            queries = [commands.query() for _ in range(4)]
+            queries = [commands.query() for _ in range(3)]
             assert answers(disk, queries) == answers(memory, queries)
+            changes = commands.changes()
+            assert history_of(disk, *changes) == history_of(memory, *changes)
             assert (disk.state_digest(), len(disk), disk.history) == (
                 memory.state_digest(),
                 len(memory),
