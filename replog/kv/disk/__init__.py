@@ -4,6 +4,7 @@
 
     store      DiskKeyValueStore    checkpoints, and which database is current
     versions   DiskVersions         the MVCC key space, as rows of five tables (`rows`)
+    loading    Loader               writes the rows of a snapshot in bulk
     table      Table                a sorted table: write buffers above the database
     database   Database             RocksDB
 

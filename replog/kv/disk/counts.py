@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from replog.kv.commands import TO_THE_END
+from replog.kv.disk.database import RocksDatabase
 from replog.kv.disk.table import RowTable
 
 _SPAN_KEYS: Final = 256
@@ -28,15 +29,25 @@ class KeyCounts:
         self.starts = starts
         self.sizes = sizes
 
+    @classmethod
+    def counted(cls, keys: RowTable, database: RocksDatabase) -> KeyCounts:
+        """Count the keys of a table that has nothing in its buffers."""
+        starts: list[bytes] = []
+        sizes: list[int] = []
+        last = b""
+        for some in database.keys(keys.prefix, keys.prefix_end, _SPAN_KEYS):
+            starts.append(_separator(last, some[0])[1:] if last else b"")
+            sizes.append(len(some))
+            last = some[-1]
+        return cls(keys, starts or [b""], sizes or [0])
+
     def add(self, key: bytes) -> None:
         """`key` was just added to the table."""
         at = bisect_right(self.starts, key) - 1
         self.sizes[at] += 1
         if self.sizes[at] >= 2 * _SPAN_KEYS:
             rows = self._keys.scan(self.starts[at], self._end_of(at), _SPAN_KEYS + 1)
-            before, first = rows[-2][0], rows[-1][0]
-            shared = next(size for size in range(len(first)) if before[size : size + 1] != first[size : size + 1])
-            self.starts.insert(at + 1, first[: shared + 1])
+            self.starts.insert(at + 1, _separator(rows[-2][0], rows[-1][0]))
             self.sizes[at : at + 1] = _SPAN_KEYS, self.sizes[at] - _SPAN_KEYS
 
     def remove(self, key: bytes) -> None:
@@ -75,3 +86,9 @@ class KeyCounts:
     def _clipped(self, at: int, key: bytes, end: bytes) -> tuple[bytes, bytes]:
         ends = [each for each in (end, self._end_of(at)) if each != TO_THE_END]
         return max(key, self.starts[at]), min(ends, default=TO_THE_END)
+
+
+def _separator(before: bytes, first: bytes) -> bytes:
+    """The shortest prefix of `first` that is greater than `before`."""
+    shared = next(size for size in range(len(first)) if before[size : size + 1] != first[size : size + 1])
+    return first[: shared + 1]

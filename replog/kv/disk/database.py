@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import errno
 import re
-from collections.abc import Callable, Iterable
-from contextlib import suppress
-from itertools import islice
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, contextmanager, suppress
+from itertools import islice, repeat, takewhile
+from operator import setitem
 from pathlib import Path
 from threading import Lock, Thread
 from time import sleep
@@ -48,6 +50,10 @@ transient, and hit all nodes at once, or a node without peers.
 """
 _SPARE_BYTES: Final = 64 * 1024
 """For the manifest and the options file."""
+STORED_ROW_BYTES: Final = 16
+"""The space of a row on disk, in addition to its key and value."""
+INDEX_FACTOR: Final = 1.03
+"""A file's size relative to that of its rows."""
 _MERGE_BYTES_MAX: Final = 2048 * MIB
 """RocksDB limits the input of an automatic merge to less than this."""
 Rows = list[tuple[bytes, bytes]]
@@ -164,6 +170,18 @@ class RocksDatabase:
         self._views.add(view)
         return view
 
+    def keys(self, low: bytes, high: bytes, step: int) -> Iterator[list[bytes]]:
+        """The keys from `low` up to `high`, `step` at a time. A read error may just end them."""
+        options = self._rocksdb.ReadOptions()
+        options.fill_cache(False)
+        with self._reporting():
+            keys = takewhile(high.__gt__, self._db.keys(from_key=low, read_opt=options))
+            try:
+                while some := [*islice(keys, step)]:
+                    yield some
+            finally:
+                del keys  # it would keep the database open
+
     # -- space --
 
     def free_bytes(self) -> int:
@@ -245,6 +263,29 @@ class RocksDatabase:
             sleep(_PAUSE_SECONDS)
         self._db.delete(_INCOMPLETE, options)
 
+    def _ingest(self, path: Path, size_bytes: int) -> None:
+        """Durably move a file of `BulkWriter` into the database."""
+        self._allow_merges(size_bytes)
+        options = self._rocksdb.IngestExternalFileOptions()
+        options.set_move_files(True)
+        self._db.ingest_external_file([str(path)], options)
+        path.unlink(missing_ok=True)  # it was copied if the filesystem has no hard links
+        # Unlike a flush, this does not wait for merges. The next write would, with the GIL.
+        while self._number("num-running-compactions") and (
+            self._number("actual-delayed-write-rate") or self._number("is-write-stopped")
+        ):
+            sleep(0.01)
+
+    @contextmanager
+    def _reporting(self) -> Iterator[None]:
+        """Translate the errors of a bulk load, after which the caller discards the database."""
+        try:
+            yield
+        except Exception as error:  # noqa: BLE001 - as above
+            if _NO_SPACE.search(str(error)):
+                raise DiskFull(f"{self.path}: no space left for a snapshot's rows") from None
+            raise self._failed(error) from None
+
     @property
     def is_reclaiming(self) -> bool:
         return self._reclaiming is not None and self._reclaiming.is_alive()
@@ -320,6 +361,61 @@ class RocksDatabase:
             self._abort(db, waits=False)
             with suppress(Exception):  # it tries to flush, but all commits are durable already
                 db.close()
+
+
+class BulkWriter:
+    """Writes the rows of one table straight into files, for half the CPU time of a commit.
+
+    That is not atomic, so the database must not be current yet. Methods raise `DiskFull` or
+    `LocalFailure`.
+    """
+
+    def __init__(self, database: RocksDatabase, prefix: bytes) -> None:
+        self._database = database
+        self._prefix = prefix
+        self._path = Path(database.path, f"loading-{prefix.hex()}")
+        self._file: Any = None
+        self.size_bytes = 0
+        """The size of the unfinished file."""
+
+    def write(self, keys: list[bytes], values: list[bytes]) -> None:
+        """Keys lack the prefix, and must ascend until `finish`. A value may be `DELETED`."""
+        if not keys:
+            return
+        database = self._database
+        size_bytes = int(INDEX_FACTOR * (sum(map(len, keys)) + sum(map(len, values)) + STORED_ROW_BYTES * len(keys)))
+        if size_bytes > database.free_bytes():
+            raise DiskFull(f"{database.path}: no space for {size_bytes:,} more bytes of a snapshot's rows")
+        self.size_bytes += size_bytes
+        prefixed = map(self._prefix.__add__, keys)
+        with database._reporting():
+            if self._file is None:
+                self._file = database._rocksdb.SstFileWriter(database._options)
+                self._file.open(str(self._path))
+            if all(values):
+                deque(map(setitem, repeat(self._file), prefixed, values), maxlen=0)
+                return
+            for key, value in zip(prefixed, values, strict=True):
+                if value:
+                    self._file[key] = value
+                else:
+                    del self._file[key]
+
+    def finish(self) -> None:
+        """Make the rows so far durable and readable. They shadow older ones."""
+        if self._file is None:
+            return
+        with self._database._reporting():
+            # RocksDB syncs the file with the GIL, so leave it little to do.
+            with closing(filesystem.OsFileSystem().open(str(self._path), writable=True)) as file:
+                file.sync()
+            self._file.finish()
+            self._database._ingest(self._path, self.size_bytes)
+        self.close()
+
+    def close(self) -> None:
+        """Abandon an unfinished file. While it is open, removing it would return no space."""
+        self._file, self.size_bytes = None, 0
 
 
 class FrozenRows:

@@ -137,7 +137,6 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
         versions = DiskVersions(RocksDatabase(path, self._cache_bytes, create=True), self._step_clock)
         try:
             head = read_state(source, versions)
-            versions.seal()[1](())
             self._install(head, versions, DiskTransactions)
         except BaseException:
             versions.release()

@@ -7,14 +7,12 @@ from threading import Lock
 from typing import Final
 
 from replog.kv.commands import TO_THE_END
-from replog.kv.disk.database import Rows, RowSource
+from replog.kv.disk.database import STORED_ROW_BYTES, Rows, RowSource
 from replog.kv.steps import uncollected
 from replog.kv.versions.order import KeyOrder
 
-_ROW_BYTES: Final = 160
+ROW_BYTES: Final = 160
 """The memory charged for a buffered row, in addition to its key and value."""
-_STORED_ROW_BYTES: Final = 16
-"""The same on disk."""
 _UNSORTED_MAX: Final = 2048
 _MERGED_MAX: Final = 16_384
 """A published buffer with more rows is kept as it is: copying them would take too long."""
@@ -45,7 +43,7 @@ class Buffer:
 def stored_bytes(sealed: tuple[Buffer, ...]) -> int:
     """The disk space for the rows of these buffers that no newer one shadows."""
     sizes = {key: len(key) + len(value) for each in sealed[::-1] for key, value in each.rows.items()}
-    return sum(sizes.values()) + len(sizes) * _STORED_ROW_BYTES
+    return sum(sizes.values()) + len(sizes) * STORED_ROW_BYTES
 
 
 class RowTable:
@@ -53,8 +51,8 @@ class RowTable:
 
     def __init__(self, source: RowSource, prefix: bytes, older: tuple[Buffer, ...] = ()) -> None:
         self.source = source
-        self._prefix = prefix
-        self._prefix_end = bytes((prefix[0] + 1,))
+        self.prefix = prefix
+        self.prefix_end = bytes((prefix[0] + 1,))
         self._top = Buffer()
         self._buffers = (self._top, *older)
         """Newest first."""
@@ -65,7 +63,7 @@ class RowTable:
         for buffer in self._buffers:
             if key in buffer.rows:
                 return buffer.rows[key] or None
-        return self.source.get(self._prefix + key)
+        return self.source.get(self.prefix + key)
 
     def set(self, key: bytes, value: bytes) -> None:
         """`value` may be `DELETED`."""
@@ -73,15 +71,15 @@ class RowTable:
         if key not in top.rows:
             top.unsorted.append(key)
         top.rows[key] = value
-        top.size_bytes += _ROW_BYTES + len(key) + len(value)
+        top.size_bytes += ROW_BYTES + len(key) + len(value)
 
     def scan(self, key: bytes, end: bytes, limit: int, *, reverse: bool = False) -> Rows:
         """The first `limit` rows from `key` up to `end`, or the last ones in descending order."""
         found: Rows = []
         while len(found) < limit:
             buffers = self._buffers  # before the database is read, so that no flush drops a row
-            high = self._prefix_end if end == TO_THE_END else self._prefix + end
-            stored = self.source.scan(self._prefix + key, high, limit, reverse=reverse)
+            high = self.prefix_end if end == TO_THE_END else self.prefix + end
+            stored = self.source.scan(self.prefix + key, high, limit, reverse=reverse)
             parts = [[(each[1:], value) for each, value in stored]]
             parts += [
                 part for each in buffers[::-1] if each.rows and (part := each.scan(key, end, limit, reverse=reverse))
@@ -125,11 +123,11 @@ class RowTable:
     @property
     def unstored_bytes(self) -> int:
         """An upper bound on the disk space for the buffers, which counts overwritten rows too."""
-        return sum([each.size_bytes - len(each.rows) * (_ROW_BYTES - _STORED_ROW_BYTES) for each in self._buffers])
+        return sum([each.size_bytes - len(each.rows) * (ROW_BYTES - STORED_ROW_BYTES) for each in self._buffers])
 
     def branch(self) -> RowTable:
         """A table with the same rows, whose changes are private until `merge`."""
-        return RowTable(self.source, self._prefix, self._buffers)
+        return RowTable(self.source, self.prefix, self._buffers)
 
     def merge(self, branch: RowTable) -> None:
         changes, top = branch._top, self._top
@@ -151,7 +149,7 @@ class RowTable:
 
     def changes(self, sealed: tuple[Buffer, ...]) -> Iterator[tuple[bytes, bytes]]:
         """The rows of `sealed` for `Database.commit`, oldest first."""
-        prefix = self._prefix
+        prefix = self.prefix
         return ((prefix + key, value) for buffer in sealed[::-1] for key, value in buffer.rows.items())
 
     def release(self, sealed: tuple[Buffer, ...]) -> None:
@@ -165,7 +163,7 @@ class RowTable:
 
     def frozen(self, view: RowSource, buffered: list[dict[bytes, bytes]]) -> RowTable:
         """A table that shares nothing mutable with this one. Building it may take a while."""
-        table = RowTable(view, self._prefix)
+        table = RowTable(view, self.prefix)
         for rows in reversed(buffered):
             for key, value in rows.items():
                 table.set(key, value)

@@ -20,7 +20,8 @@ from replog.config import MIB
 from replog.errors import DiskFull
 from replog.kv.commands import PUT, PUT_HEAD_BYTES, TO_THE_END, Item, Put, encode_put
 from replog.kv.disk.counts import KeyCounts
-from replog.kv.disk.database import DELETED, RocksDatabase
+from replog.kv.disk.database import DELETED, INDEX_FACTOR, RocksDatabase
+from replog.kv.disk.loading import Loader
 from replog.kv.disk.rows import (
     INLINE_BYTES_MAX,
     LEASE,
@@ -57,8 +58,6 @@ _GARBAGE_BYTES_MIN: Final = 4 * MIB
 """The files are rewritten once this much was freed, and half as much as remains."""
 _URGENT_GARBAGE_SHARE: Final = 64
 """While space is short, 1/n of what remains is enough."""
-_INDEX_FACTOR: Final = 1.03
-"""A file's size relative to that of its rows."""
 _CREDIT_MAX: Final = 4096
 _LOADED_BYTES_MAX: Final = 4 * MIB
 _PREVIOUS_BYTES_MAX: Final = 16 * MIB
@@ -160,8 +159,7 @@ class DiskVersions(KeySpace):
             tables.live.set(key, encode(Current(position, revision, created, version, lease, len(put), inline)))
             if not inline:
                 tables.values.set(position, put)
-                if len(put) > self._put_bytes_max[bucket := crc32(key) % _SIZE_BUCKETS]:
-                    self._put_bytes_max[bucket] = len(put)
+                self._note_large_put(key, len(put))
             if not row:
                 self._counts.add(key)
                 if previous:
@@ -174,6 +172,10 @@ class DiskVersions(KeySpace):
         self.size_bytes += VERSION_BYTES + len(put)
         self.sum += crc32(put or key, revision & MARK_MASK)
         return former_lease
+
+    def _note_large_put(self, key: bytes, size_bytes: int) -> None:
+        bucket = crc32(key) % _SIZE_BUCKETS
+        self._put_bytes_max[bucket] = max(self._put_bytes_max[bucket], size_bytes)
 
     def put(self, revision: int, key: bytes, value: bytes, lease: int = 0) -> None:
         self.append(key, encode_put(key, value), revision, lease)
@@ -435,7 +437,7 @@ class DiskVersions(KeySpace):
         def commit(more: Iterable[tuple[bytes, bytes]]) -> None:
             more = list(more)
             size_bytes = bound_bytes
-            free_bytes = int(self.database.free_bytes() / _INDEX_FACTOR) - sum(len(value) for _, value in more)
+            free_bytes = int(self.database.free_bytes() / INDEX_FACTOR) - sum(len(value) for _, value in more)
             if size_bytes > free_bytes and (size_bytes := sum(stored_bytes(each) for _, each in sealed)) > free_bytes:
                 raise DiskFull(f"{self.database.path}: no space for a checkpoint of {size_bytes:,} bytes")
             rows = chain(*(table.changes(each) for table, each in sealed), more)
@@ -458,12 +460,14 @@ class DiskVersions(KeySpace):
         return _Frozen(self.database, self._tables, self.stored)
 
     def restore(self, items: Iterable[Item], compacted: int, kept: int | None, total: int) -> None:
-        for count, item in enumerate(items):
-            self.adopt(item)
-            if count % STEP == 0 or len(item.value) > MIB // STEP:
-                self._sort_some()
-                if self.buffered_bytes >= BUFFER_BYTES:
-                    self.seal()[1](())
+        loader = Loader(self.database, self._tables, BUFFER_BYTES, self._note_large_put)
+        loader.load(items)
+        self._counts = KeyCounts.counted(self._tables.live, self.database)
+        if len(self) != loader.live_keys:
+            raise self.database.corrupt(f"it has {len(self)} live keys, but should have {loader.live_keys}")
+        self.stored = self._appended = loader.versions
+        self.size_bytes = VERSION_BYTES * loader.versions + loader.put_bytes
+        self._last_revision, self._last_number = loader.last_revision, loader.last_number
         self.compacted, self.kept, self.sum = compacted, compacted if kept is None else kept, total
 
     def release(self) -> None:

@@ -15,12 +15,15 @@ from replog.errors import DiskFull, StateMachineFailed
 from replog.kv import DiskKeyValueStore, KeyValueStore
 from replog.kv.client import KeyValueClient
 from replog.kv.commands import TO_THE_END, Compact, Delete, Range, encode_command, encode_get, encode_put, encode_query
-from replog.kv.disk import versions
+from replog.kv.disk import loading, versions
 from replog.kv.disk.database import RocksDatabase
+from replog.kv.disk.loading import Loader
 from replog.kv.disk.versions import DiskVersions
 from replog.node.driver.snapshot_threads import SnapshotThreads
 from replog.replica.snapshots.transfer import SnapshotStreams
+from replog.testing.shell import run
 from replog.testing.shell.hosts import HOST
+from tests.machinery.mutants.planting import edit, edited
 from tests.simulation.disks.support import cluster_of, repairs, until, virtual, whole, wipe
 
 SMALL = {"snapshot_entries": 20, "trailing_entries": 0, "trailing_bytes": 0, "segment_bytes_max": 4096}
@@ -244,7 +247,7 @@ async def test_the_status_shows_each_phase_of_a_catch_up():
         with (
             patch.object(DiskKeyValueStore, "snapshot", noting(DiskKeyValueStore.snapshot)),
             patch.object(SnapshotStreams, "on_reply", noting(SnapshotStreams.on_reply)),
-            patch.object(DiskVersions, "adopt", noting(DiskVersions.adopt)),
+            patch.object(Loader, "_add_batch", noting(Loader._add_batch)),
         ):
             await cluster.start(victim)
             await whole(cluster)
@@ -314,3 +317,38 @@ async def test_a_node_that_removed_its_database_for_a_snapshot_recovers_alone_fr
 
         await cluster.start(victim)
         assert len(cluster.nodes[victim].state_machine) == 120
+
+
+async def restore_rewritten_keys():
+    """An empty follower loads keys that were deleted and put again, and then loses its power."""
+    async with cluster_of(DiskKeyValueStore, **SMALL) as cluster:
+        leader, victim, _ = await whole(cluster)
+        await fill(cluster, b"a")
+        await cluster.nodes[leader].propose(encode_command(Delete(b"a1", b"a3")))
+        await fill(cluster, b"a")
+        wipe(cluster, victim)
+        with patch.object(versions, "BUFFER_BYTES", 8_000), patch.object(loading, "_BATCH_ITEMS", 8):
+            await cluster.start(victim)
+            await whole(cluster)
+        cluster.kill(victim, power=True)
+        await cluster.start(victim)
+        assert await keys_of_all(cluster) == 60
+        stores = [node.state_machine for node in cluster.nodes.values()]
+        for revision in (61, 62):
+            past = encode_query(Range(key=b"\0", end=TO_THE_END, revision=revision))
+            assert len({store.query(past) for store in stores}) == 1, "the histories differ"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "mutant",
+    [
+        edit(Loader._add_batch, "before.position, before.size", 'b"", 0'),
+        edit(Loader._find, "if position else None", "if False else None"),
+    ],
+    ids=["no link to the previous version", "no link to a tombstone"],
+)
+def test_a_follower_that_loads_a_snapshot_in_bulk_has_the_history_of_the_others(mutant):
+    run(restore_rewritten_keys(), seed=1)
+    with edited(mutant), pytest.raises(AssertionError, match="histories differ"):
+        run(restore_rewritten_keys(), seed=1)
