@@ -133,6 +133,12 @@ def log_events(node: NodeId) -> Callable[[Observe], None]:
                     logger.info("%s: learner %s has caught up", node, learner)
                 case StateDiverged(cause=cause) if cause:
                     logger.error("%s: waiting for a peer's snapshot, because %s", node, cause.partition(". ")[0])
+                case StateDiverged(is_settled=True, wrong=wrong, part=part):
+                    text = (
+                        "%s: %s differ in %.200r. Their attributes are equal now, apart from the order of keys in a"
+                        " dict, so sort what that command takes out of a set"
+                    )
+                    logger.warning(text, node, wrong, part)
                 case StateDiverged(index=index, right=right, wrong=wrong, part=part) if right:
                     text = "%s: at index %d the state of %s differs from that of %s, in %.200r"
                     logger.error(text, node, index, wrong, right, part)

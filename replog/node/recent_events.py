@@ -49,7 +49,7 @@ class RecentEvents:
                     self._add(f"membership: voters {' '.join(membership.voters)}{learners}")
                 case SnapshotInstalled(index=index):
                     self._add(f"{self._node} has installed a snapshot of index {index:,}")
-                case StateDiverged(index=index):
+                case StateDiverged(index=index, is_settled=False):
                     self._add(f"the nodes' states differ at index {index:,}")
                 case StateRepaired():
                     self._add(f"{self._node} has replaced its diverged state")

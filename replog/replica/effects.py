@@ -52,6 +52,8 @@ class StateDiverged:
     """What differs: the results, an attribute, or a part of a table."""
     cause: str = ""
     """If this node cannot reproduce a command: the error that stops it unless it is repaired."""
+    is_settled: bool = False
+    """A command's changes have differed, but the digests after it agree, so all nodes serve."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -204,6 +204,12 @@ class Disputes:
         names = {dispute_name(each.part) for each in verdicts}
         return any(each.since_index < verdicts[0].index for name, each in self._open.items() if name not in names)
 
+    def unreported_changes(self, index: Index) -> PartVerdict | None:
+        """The first difference that `end_changes` would close without any report."""
+        verdicts = [each.verdict for each in self._open.values()]
+        is_silent = self.since is None and all(is_of_changes(each.part) and each.index <= index for each in verdicts)
+        return next(iter(verdicts), None) if is_silent else None
+
     def end_changes(self, index: Index) -> None:
         """Close the disputes about the changes of commands up to `index`."""
         self._open = {

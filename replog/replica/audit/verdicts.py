@@ -89,6 +89,10 @@ class Verdicts:
         present = {node for node in voters if verification.takes_part(node) is not None} | {self._node_id}
         has_quorum = len(present & voters) > len(voters) // 2
         if has_quorum and all(node in points and points[node].is_digest for node in present):
+            if (found := self.disputes.unreported_changes(index)) is not None:
+                nodes = tuple(sorted({*found.right, *found.wrong}))
+                event = StateDiverged(index=found.index, right=(), wrong=nodes, part=found.part, is_settled=True)
+                self._repair.report(event, is_counted=False)
             self._end_changes(index)
 
     def _end_changes(self, index: Index) -> None:

@@ -36,6 +36,10 @@ class Shop(replog.Replicated):
         return self.stock[key]
 
     @replog.command
+    def fill(self, keys: dict[str, str]) -> None:
+        self.stock.update(dict.fromkeys(keys[HOST.get().name], 0))
+
+    @replog.command
     def reset(self, key: str) -> None:
         self.stock[key] = 0
 
@@ -105,6 +109,22 @@ async def three_values(caplog, method="put", *, is_busy=False):
 )
 def test_a_command_that_differs_is_named_within_a_second_and_only_the_leader_serves(method, is_busy, caplog):
     run(three_values(caplog, method, is_busy=is_busy), seed=1)
+
+
+def test_a_command_that_leaves_three_orders_of_keys_is_named_although_digests_agree(caplog):
+    async def scenario():
+        async with Shops() as cluster:
+            names = await whole(cluster)
+            await cluster.call(Shop().reset, "other")
+            await asyncio.sleep(1)
+            await cluster.call(Shop().fill, dict(zip(names, ("abc", "bca", "cab"), strict=True)))
+            await asyncio.sleep(5)
+
+            assert cluster.serving() == set(names)
+
+    run(scenario(), seed=1)
+
+    assert ["by Shop.fill'" in each for each in caplog.messages if "order of keys" in each] == [True] * 3
 
 
 async def a_later_difference(values, pause):
