@@ -150,6 +150,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         """Run the program's reads as transactions until the first entry or snapshot arrives."""
         if self.__is_new:
             self.__select_executor(runs_transactions=True)
+            self.__host.transactions.leave_originals(self.__all_hosted())
 
     def __follow_rules(self) -> None:
         """Call this before an entry or a snapshot changes the objects."""
@@ -432,7 +433,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         with self.__applying():
             failure = self.__timers.advance(time)
         if is_protected:
-            self._replog_protect()
+            self.__select_executor(runs_transactions=True)
         self.__effects.timer_index = 0
         self.changed()
         if failure is not None:

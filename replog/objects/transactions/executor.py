@@ -13,6 +13,7 @@ import msgspec
 
 from replog.errors import WrongClass
 from replog.objects.calls import RESULT_ERRORS, UnfitResult
+from replog.objects.copying import Copier
 from replog.objects.encoding.converters import Mismatch
 from replog.objects.hosted import Hosted, Runner
 from replog.objects.replicated import Replicated, exported, set_state, step, with_state
@@ -70,14 +71,20 @@ class Transactions:
                 set_own_attributes(hosted.handle, {})
                 self._converted.append(hosted.handle)
 
+    def leave_originals(self, objects: Iterable[Hosted]) -> None:
+        """Copy the values that the program has passed in. An old log may need their aliases."""
+        self._copy_states(objects, Copier().one)
+
     def end_aliases(self, objects: Iterable[Hosted]) -> None:
         """Replace each state by a copy, of which nothing else holds a part."""
+        self._copy_states(objects, _separated)
+
+    def _copy_states(self, objects: Iterable[Hosted], copy: Callable[[Any], Any]) -> None:
         with self._lock:
-            for hosted in objects:
-                if not hosted.is_internal:
-                    set_state(hosted.instance, {name: _separated(it) for name, it in vars(hosted.instance).items()})
-                    hosted.handle._replog_cache = None
-                    self._workspace.forget(hosted)
+            for hosted, state in [(each, vars(each.instance)) for each in objects if not each.is_internal]:
+                set_state(hosted.instance, {name: copy(value) for name, value in state.items()})
+                hosted.handle._replog_cache = None
+                self._workspace.forget(hosted)
 
     def hand_back(self, objects: Sequence[Hosted]) -> None:
         """The inverse of `take_over`, for an entry or a snapshot of an earlier version."""
@@ -191,8 +198,8 @@ class Transactions:
         reach = self._reaches[function] = reach_of(function, self._own_classes)
         if reach.bypass:
             logger.warning(
-                "%s can call %s directly, so each of its calls copies and compares the whole attributes that it uses."
-                " Use the value's own methods instead, as in `items.sort()`, and replace a frozen record",
+                "%s can use %s, so each of its calls copies and compares the whole attributes that it uses. To avoid"
+                " that, use a value's own methods, as in `items.sort()`, replace frozen records, and start no threads",
                 name,
                 reach.bypass,
             )

@@ -10,11 +10,13 @@ import gc
 import sys
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import lru_cache, partial
 from inspect import getattr_static
 from itertools import pairwise
 from random import Random, SystemRandom
+from threading import Thread
 from types import (
     BuiltinFunctionType,
     CodeType,
@@ -49,6 +51,7 @@ _READERS: Final = frozenset({"get", "values", "items", "copy", "__getitem__", "_
 """They hand out the stored items."""
 _OTHER_SOURCES: Final = ("formatdate", "make_msgid", "mktemp", "gensalt")
 """The search does not enter the standard library, or compiled code such as that of bcrypt."""
+_LOGGED_SOURCES: Final = ("now", "random", "uuid4")
 _OTHER_CLOCKS: Final = ("gmtime", "localtime", "ctime", "strftime", "monotonic_ns", "perf_counter_ns", "process_time")
 _STAND_INS: Final = ("replog.system.shifted_clocks", "replog.system.forced_randomness")
 """Another thread, or a test cluster, may have put their functions in place of the sources."""
@@ -83,7 +86,7 @@ class Reach(NamedTuple):
     aliases: list[Alias]
     """The global variables through which it can."""
     bypass: str
-    """A function such as `list.sort` that it can call, which a working copy would not notice."""
+    """A function such as `list.sort`, or a thread, whose work a working copy would not notice."""
     only_assigns: bool
     """It names nothing, such as `vars`, with which it could change a record without assigning."""
 
@@ -99,8 +102,10 @@ def reach_of(function: object, classes: Collection[type]) -> Reach:
 
     values, aliases, names = _search(function, classes, lambda _: True)
     own = _search(function, classes, is_own)[0] if any(map(_is_bypass, values)) else ()
-    bypass = min((each.__qualname__ for each in own if _is_bypass(each)), default="")
-    return Reach(any(map(_is_any_source, values)), aliases, bypass, names.isdisjoint(_BEHIND_SETATTR))
+    bypass = min((_name_of(each) for each in own if _is_bypass(each)), default="")
+    # In another thread, replog's own functions read the machine's clock and randomness.
+    may_vary = any(map(_is_any_source, values)) or (any(map(_is_thread, own)) and not names.isdisjoint(_LOGGED_SOURCES))
+    return Reach(may_vary, aliases, bypass, names.isdisjoint(_BEHIND_SETATTR))
 
 
 def _search(
@@ -186,8 +191,16 @@ def _is_any_source(value: Any) -> bool:
     return is_clock or value is SystemRandom or is_source(value)
 
 
+def _is_thread(value: Any) -> bool:
+    return issubclass(value if type(value) is type else type(value), Thread | ThreadPoolExecutor)
+
+
+def _name_of(value: Any) -> str:
+    return "a thread" if _is_thread(value) else str(value.__qualname__)
+
+
 def _is_bypass(value: Any) -> bool:
-    if value is _THAWING or value is msgspec.convert:  # the latter passes on the stored items
+    if value is _THAWING or value is msgspec.convert or _is_thread(value):  # `convert` passes on stored items
         return True
     if type(value) is BuiltinFunctionType:
         return value.__module__ == "_heapq"  # it is held where `heaps` has not replaced it

@@ -77,7 +77,7 @@ def run_and_compare(
             workspace.discard()
             raise TypeError(
                 f"{name} does not do the same on every node: its effect depends on this machine's clock or randomness."
-                f" {REPLACEMENTS}, or pass the value as an argument"
+                f" {REPLACEMENTS}, in the call's own thread, or pass the value as an argument"
             )
     if prepared is None:
         raise outcome
