@@ -44,9 +44,8 @@ TASKS_SECONDS_MAX: Final = 0.005
 _TASKS_BYTES_MAX: Final = 1024 * 1024
 """The size of their results per iteration. Those are in memory until a later one has sent them."""
 _SMALL_RESULT_BYTES_MAX: Final = 64 * 1024
-_POLLING_MAX: Final = 64
-"""This many waiting tasks poll in each iteration; the others queue behind them."""
-_TWO_ENDED_POLLING_MAX: Final = 16
+_WOKEN_MIN: Final = 16
+"""Waiting tasks that are woken per iteration, or twice as many as had time in the last one."""
 HANDSHAKES_SECONDS_MAX: Final = 0.002
 """The time for handshakes per iteration."""
 _PAUSE_SECONDS: Final = 0.002
@@ -126,39 +125,6 @@ class DecodeBudget:
                 queue.pop(next(iter(queue)))()
 
 
-class _TwoEndedSemaphore:
-    """Admits the oldest and the newest waiter alternately."""
-
-    def __init__(self, count: int) -> None:
-        self._free = count
-        self._waiters: deque[asyncio.Future[None]] = deque()
-        self._is_newest_next = False
-
-    async def __aenter__(self) -> None:
-        if self._free:
-            self._free -= 1
-            return
-        self._waiters.append(waiter := asyncio.get_running_loop().create_future())
-        try:
-            await waiter
-        except asyncio.CancelledError:
-            if not waiter.cancelled():
-                self._release()
-            raise
-
-    async def __aexit__(self, *_: object) -> None:
-        self._release()
-
-    def _release(self) -> None:
-        self._is_newest_next = not self._is_newest_next
-        while self._waiters:
-            waiter = self._waiters.pop() if self._is_newest_next else self._waiters.popleft()
-            if not waiter.done():
-                waiter.set_result(None)
-                return
-        self._free += 1
-
-
 class TaskBudget:
     """The time that a set of tasks shares in one loop iteration."""
 
@@ -166,21 +132,37 @@ class TaskBudget:
         """`is_two_ended`: a task that arrives after a thousand others does not wait for all."""
         self._ends = 0.0
         self._spent_bytes = 0
-        self._polling = _TwoEndedSemaphore(_TWO_ENDED_POLLING_MAX) if is_two_ended else asyncio.Semaphore(_POLLING_MAX)
-        self._queue: deque[object] = deque()
-        """The polling tasks in FIFO order. Otherwise the first to run would take every slice."""
+        self._is_two_ended = is_two_ended
+        self._is_newest_next = False
+        self._waiting_count = 0
+        """The tasks in `wait`. They are in one of the two queues, or have just been woken."""
+        self._queue: deque[asyncio.Future[None]] = deque()
+        self._returned: deque[asyncio.Future[None]] = deque()
+        """The tasks that were woken and found no time left. They come first."""
+        self._admitted_count = 0
+        """The tasks that have got time in this iteration."""
+        self._is_begun = False
+
+    def admits(self) -> bool:
+        """Whether the task may go on now. If so, it has no need to `wait`."""
+        return not self._waiting_count and self._admit()
 
     async def wait(self) -> None:
         """Return when the budget has time, now or in a later iteration."""
-        if not self._queue and self._is_time():
+        if self.admits():
             return
-        async with self._polling:
-            self._queue.append(ticket := object())
-            try:
-                while self._queue[0] is not ticket or not self._is_time():  # noqa: ASYNC110 - once an iteration
-                    await asyncio.sleep(0)
-            finally:
-                self._queue.remove(ticket)
+        loop, queue = asyncio.get_running_loop(), self._queue
+        self._waiting_count += 1
+        try:
+            while True:
+                queue.append(woken := loop.create_future())
+                self._begin(loop)
+                await woken
+                if self._admit():
+                    return
+                queue = self._returned
+        finally:
+            self._waiting_count -= 1
 
     def spend_bytes(self, size_bytes: int) -> None:
         """Count a result. Large ones use up the budget, however quickly they were produced."""
@@ -205,19 +187,38 @@ class TaskBudget:
                 if not self.is_left:
                     await self.wait()
 
-    def _is_time(self) -> bool:
+    def _admit(self) -> bool:
         loop = asyncio.get_running_loop()
         if not self._ends:
             self._ends = loop.time() + TASKS_SECONDS_MAX
+            self._begin(loop)
+        elif loop.time() >= self._ends or self._spent_bytes >= _TASKS_BYTES_MAX:
+            return False
+        self._admitted_count += 1
+        return True
+
+    def _begin(self, loop: asyncio.AbstractEventLoop) -> None:
+        if not self._is_begun:
+            self._is_begun = True
             loop.call_soon(self._next_iteration)
-        return loop.time() < self._ends and self._spent_bytes < _TASKS_BYTES_MAX
 
     @property
     def is_left(self) -> bool:
         return asyncio.get_running_loop().time() < self._ends and self._spent_bytes < _TASKS_BYTES_MAX
 
     def _next_iteration(self) -> None:
-        self._ends, self._spent_bytes = 0.0, 0
+        count = max(_WOKEN_MIN, 2 * self._admitted_count)
+        self._ends, self._spent_bytes, self._admitted_count, self._is_begun = 0.0, 0, 0, False
+        queue, woken = self._queue, self._returned
+        while queue and len(woken) < count:
+            if not (future := queue.pop() if self._is_newest_next else queue.popleft()).done():
+                woken.append(future)
+                self._is_newest_next = self._is_two_ended and not self._is_newest_next
+        if woken:
+            while woken:
+                if not (future := woken.popleft()).done():
+                    future.set_result(None)
+            self._begin(asyncio.get_running_loop())  # it runs after them
 
 
 class QueryTurns:

@@ -17,7 +17,7 @@ from typing import Final, cast
 
 from replog.errors import Busy
 from replog.net.http1.heads import HEAD_BYTES_MAX, response_head, switching_head
-from replog.net.http1.messages import Handle, HttpRequest, Response, Upgrade, path_and_query, until_time_for
+from replog.net.http1.messages import Handle, HttpRequest, Response, Upgrade, must_wait, path_and_query
 from replog.net.http1.parsing import IncomingRequest, Malformed, take_head
 from replog.net.slots import ConnectionSlot
 from replog.net.transports import SendProgress, close_gracefully, switch_protocol, wake
@@ -254,7 +254,8 @@ class Http1(asyncio.Protocol):
             self._answer(answer)
 
     async def _make_answer(self, request: HttpRequest) -> None:
-        await until_time_for(request.path, self._slot)
+        if must_wait(request.path, self._slot):
+            await self._slot.task_budget.wait()
         self._forget_body()
         try:
             response = await self._handle(request)

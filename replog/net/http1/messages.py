@@ -13,7 +13,7 @@ from replog.net.slots import ConnectionSlot
 from replog.security.callers import ANONYMOUS, Principal
 
 FROM_WEB_PAGE: Final = "requests from web pages are not allowed: the request has an Origin header"
-_PROBES: Final = (
+_PROBES: Final = {
     "/livez",
     "/livez/serializable_read",
     "/readyz",
@@ -21,7 +21,7 @@ _PROBES: Final = (
     "/readyz/linearizable_read",
     "/readyz/non_learner",
     "/readyz/serializable_read",
-)
+}
 
 
 class HttpRequest(Struct, frozen=True, kw_only=True):
@@ -72,7 +72,6 @@ def path_and_query(target: bytes) -> tuple[str, str]:
     return path, query
 
 
-async def until_time_for(path: str, slot: ConnectionSlot) -> None:
-    """Wait for loop time to render the page at `path`. Health probes do not wait."""
-    if path not in _PROBES:
-        await slot.task_budget.wait()
+def must_wait(path: str, slot: ConnectionSlot) -> bool:
+    """Whether the page at `path` must wait for the slot's `task_budget`. Health probes never do."""
+    return path not in _PROBES and not slot.task_budget.admits()

@@ -8,7 +8,7 @@ from contextlib import aclosing
 
 from replog.errors import Busy
 from replog.net.http1 import ANSWER_SECONDS_MAX, BODY_BYTES_MAX, Handle, HttpRequest, Response
-from replog.net.http1.messages import path_and_query, until_time_for
+from replog.net.http1.messages import must_wait, path_and_query
 from replog.net.http2.headers import write_headers
 from replog.net.http2.streams import Http2Stream, Receiver
 from replog.net.http2.wire import ErrorCode
@@ -59,7 +59,8 @@ class PageRequest(Receiver):
     async def _answer(self) -> None:
         stream = self._stream
         path, query = path_and_query(stream.head.path.encode("latin-1"))
-        await until_time_for(path, stream.slot)
+        if must_wait(path, stream.slot):
+            await stream.slot.task_budget.wait()
         request = HttpRequest(
             method=stream.head.method,
             path=path,

@@ -211,6 +211,25 @@ async def test_a_refused_call_gets_its_status_though_its_request_does_not_end(si
     assert any(found.type == HEADERS for found in client.frames())
 
 
+@pytest.mark.parametrize("is_two_ended", [False, True])
+async def test_a_queue_of_quick_tasks_drains_in_few_iterations(site: SlowSite, is_two_ended: bool) -> None:
+    time, site.work_seconds, iterations = TaskBudget(is_two_ended=is_two_ended), 0.00001, 0
+
+    async def work(name: str) -> None:
+        await time.wait()
+        site.work(name)
+
+    tasks = [asyncio.create_task(work(str(number))) for number in range(5_000)]
+    await asyncio.sleep(0)
+    tasks[2_000].cancel()
+    while len(site.done) < 4_999:
+        iterations += 1
+        await asyncio.sleep(0)
+
+    assert iterations < 20
+    assert site.done.index("4999") < 510 if is_two_ended else site.done == sorted(site.done, key=int)
+
+
 async def test_a_task_that_comes_later_does_not_pass_one_that_waits_for_time(site: SlowSite) -> None:
     time, order = TaskBudget(), []
 
