@@ -1,0 +1,49 @@
+"""`Timeout` behaves like `asyncio.timeout`, with one timer for all that have the same length."""
+
+import asyncio
+
+import pytest
+
+from replog.service.deadlines import Timeout
+from replog.testing import virtual_time
+
+
+async def outcome(*, begins=0.0, seconds=10.0, needs=99.0):
+    clock = asyncio.get_running_loop().time
+    await asyncio.sleep(begins)
+    began = clock()
+    try:
+        with Timeout(seconds):
+            await asyncio.sleep(needs)
+    except TimeoutError:
+        assert not asyncio.current_task().cancelling()
+        return round(clock() - began, 3)
+    return "done"
+
+
+@virtual_time
+async def test_each_timeout_ends_at_its_own_time():
+    calls = [outcome(needs=2), outcome(begins=1), outcome(begins=3), outcome(begins=4, seconds=1), outcome(begins=20)]
+
+    assert await asyncio.gather(*calls) == ["done", 10, 10, 1, 10]
+
+
+async def test_concurrent_timeouts_share_one_timer_which_ends_with_the_last(monkeypatch):
+    loop, timers = asyncio.get_running_loop(), []
+    monkeypatch.setattr(loop, "call_at", lambda *a, new=loop.call_at, **k: timers.append(new(*a, **k)) or timers[-1])
+
+    assert await asyncio.gather(*(outcome(needs=0) for _ in range(100))) == ["done"] * 100
+    assert [each.cancelled() for each in timers] == [True]
+
+
+@virtual_time
+async def test_another_cancellation_is_not_taken_for_the_timeout():
+    async def cancelled_twice():
+        with Timeout(1):
+            try:
+                await asyncio.sleep(9)
+            finally:
+                asyncio.current_task().cancel()
+
+    with pytest.raises(asyncio.CancelledError):
+        await asyncio.create_task(cancelled_twice())
