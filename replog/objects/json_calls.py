@@ -11,7 +11,8 @@ from replog.errors import UnknownCall
 from replog.objects.calls import ObjectMethod
 from replog.objects.encoding import tags
 from replog.objects.encoding.json_members import annotation_text
-from replog.objects.encoding.json_values import NotJson, named_values, within
+from replog.objects.encoding.json_refusals import located
+from replog.objects.encoding.json_values import NotJson, named_values
 from replog.objects.evolution.lineage import ObjectLineage
 from replog.objects.moments import Moment, at
 from replog.objects.served import ServedObjects
@@ -50,7 +51,14 @@ class JsonMethod:
             raise UnknownCall(f"{lineage.names[0]} has no method {name!r:.100}; it has: {', '.join(methods)}")
         self._method = methods[current]
         self.is_command = self._method.kind == "command"
-        self.bound = getattr(lineage.newest.hosted.instance, current)
+        self._lineage, self._name = lineage, current
+        self._hints = _hints(self._method)
+        self._required = [name for name in self._method.parameters if name not in self._method.defaults]
+
+    @property
+    def bound(self) -> Any:
+        """The method of the present instance, which the node may replace."""
+        return getattr(self._lineage.newest.hosted.instance, self._name)
 
     def arguments(self, given: Any) -> tuple[list[Any], dict[str, Any]]:
         """The positional and keyword arguments for the parsed JSON `given`. Raises `NotJson`."""
@@ -58,12 +66,13 @@ class JsonMethod:
         if type(given) is not dict:
             names = ", ".join(method.parameters) or "none"
             raise NotJson(f"expected a JSON object with the arguments by name; the parameters are: {names}")
-        required = (name for name in method.parameters if name not in method.defaults)
-        values = named_values(given, _hints(method), required, self.bound.__func__, "parameter")
+        values = named_values(given, self._hints, self._required, self.bound.__func__, "parameter")
         for name, codec in zip(method.parameters, method.codecs, strict=True):
             if name in values:
-                with within(name):
+                try:
                     codec.decode(codec.encode(values[name]))  # checks the constraints, and the range of integers
+                except Exception as error:  # noqa: BLE001 - the application's constructors may raise anything
+                    raise located(error, name) from None
         values = method.defaults | values
         named = {name: values[name] for name in method.command.named}
         return [values[name] for name in method.parameters if name not in named], named

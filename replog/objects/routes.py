@@ -46,6 +46,8 @@ class ObjectRoutes:
         self._machine = machine
         self._dumping = asyncio.Lock()
         """A dump holds several copies of the state."""
+        self._calls: dict[tuple[str, str], Route] = {}
+        """The routes that have been used, by object and method. They depend only on the code."""
 
     def __call__(self, request: Request) -> Route:
         match request.segments:
@@ -59,15 +61,18 @@ class ObjectRoutes:
                 dump, target = partial(self._dump, name), describe_target([("object", name)])
                 return Route(operation="dump", role=ClientRole.ADMIN, run=dump, target=target)
             case [name, method_name]:
-                method = JsonMethod(lineage_of(self._machine, name), method_name)
-                call = partial(self._call, method)
-                if method.is_command:
-                    return Route(operation="command", role=ClientRole.WRITER, run=call)
-                options = ("consistency", "max_age")
-                return Route(
-                    operation="query", role=ClientRole.READER, run=call, parameters=options, overridable=options
-                )
+                if (route := self._calls.get((name, method_name))) is None:
+                    route = self._calls[name, method_name] = self._route_of(name, method_name)
+                return route
         raise UnknownCall("no such path; use /v1/objects, /v1/objects/NAME/METHOD or /v1/objects/NAME:dump")
+
+    def _route_of(self, name: str, method_name: str) -> Route:
+        method = JsonMethod(lineage_of(self._machine, name), method_name)
+        call = partial(self._call, method)
+        if method.is_command:
+            return Route(operation="command", role=ClientRole.WRITER, run=call)
+        options = ("consistency", "max_age")
+        return Route(operation="query", role=ClientRole.READER, run=call, parameters=options, overridable=options)
 
     async def _list(self, _request: Request) -> bytes:
         return render({"objects": describe_objects(self._machine)})

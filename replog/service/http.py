@@ -14,6 +14,7 @@ from replog.types import Consistency
 
 _T = TypeVar("_T")
 JSON: Final = "application/json"
+_USUAL_METHODS: Final = (("GET",), ("POST",), ("PUT",), ("DELETE",))
 _INLINE_BYTES_MAX: Final = 32 * 1024
 """Larger values are converted in a thread, so that they do not delay heartbeats."""
 
@@ -108,14 +109,16 @@ class Route:
     """
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "role", ClientRole(self.role))
+        if type(self.role) is not ClientRole:
+            object.__setattr__(self, "role", ClientRole(self.role))
         label: object = self.operation
         if not (isinstance(label, str) and label.isascii()):  # a bad label would fail every scrape
             object.__setattr__(self, "operation", readable(label))
         for name in ("methods", "parameters", "overridable"):
             if isinstance(only := getattr(self, name), str):  # a tuple without its comma
                 object.__setattr__(self, name, (only,))
-        object.__setattr__(self, "methods", tuple(map(str.upper, self.methods)))
+        if self.methods not in _USUAL_METHODS:
+            object.__setattr__(self, "methods", tuple(map(str.upper, self.methods)))
 
 
 def wrong_argument(name: str, problem: str) -> HttpError:

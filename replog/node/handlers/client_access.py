@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Container
 from contextlib import AbstractContextManager
 from functools import cached_property, partial
 from typing import TypeVar
@@ -17,7 +17,6 @@ from replog.node.handlers.session import Shared
 from replog.node.service_context import FORWARDED_POLL_SECONDS, NodeCalls
 from replog.node.staleness import has_caught_up
 from replog.security.callers import Principal
-from replog.service.deadlines import within
 from replog.types import Consistency
 from replog.validation.arguments import check_bytes, check_seconds, check_timeout
 
@@ -35,9 +34,13 @@ class ClientAccess:
         peer: str,
         slot: ConnectionSlot | None,
         until_room: Callable[[], Awaitable[bool]] | None = None,
+        always_allowed: Container[str] = (),
     ) -> None:
-        """`until_room` waits while the client is not reading, and returns whether it waited."""
-        self._until_room = until_room
+        """`until_room` waits while the client is not reading, and returns whether it waited.
+
+        `always_allowed` is from `Roles`. It pays for a connection, but not for a single request.
+        """
+        self._until_room, self._always_allowed = until_room, always_allowed
         self._turns = slot.query_turns(shared.query_turns) if slot is not None else shared.query_turns()
         self._node, self._shared, self._roles = node, shared, shared.roles
         self._caller, self._peer = caller, peer
@@ -49,11 +52,14 @@ class ClientAccess:
     def authorize(self, command: bytes) -> Callable[[str], None] | None:
         """Return the function that audits an admin command, or None. Raises `PermissionDenied`."""
         roles, caller = self._roles, self._caller
-        if roles.is_bound(caller) and not has_caught_up(self._shared.group):
-            raise Unavailable("this node is catching up, and cannot check permissions yet")
-        if refusal := roles.refusal_to_propose(caller, self._peer, [command]):
-            raise PermissionDenied(refusal)
-        if caller.is_trusted or roles.for_admins is None or not (names := roles.for_admins([command])):
+        if caller.is_trusted:
+            return None
+        if "propose" not in self._always_allowed:
+            if roles.is_bound(caller) and not has_caught_up(self._shared.group):
+                raise Unavailable("this node is catching up, and cannot check permissions yet")
+            if refusal := roles.refusal_to_propose(caller, self._peer, [command]):
+                raise PermissionDenied(refusal)
+        if roles.for_admins is None or not (names := roles.for_admins([command])):
             return None
         return roles.authorize_admin(caller, self._peer, names, [command])
 
@@ -61,40 +67,40 @@ class ClientAccess:
         """Name the client to the leader, if this block starts a command that is forwarded."""
         return self._roles.audit.serving(self._peer, self._caller)
 
-    async def query(
+    def authorize_query(self, request: bytes) -> None:
+        """Raise if the client may not run this query. Call `admit_queries` next."""
+        if type(request) is not bytes:
+            check_bytes("request", request)
+        if self._caller.is_trusted or "query" in self._always_allowed:
+            return
+        if refusal := self._roles.refusal_to_query(self._caller, self._peer, [request]):
+            raise PermissionDenied(refusal)
+
+    def admit_queries(self) -> None:
+        """Raise if the client should try another node, and not wait for this one."""
+        if not self._shared.group.forwarded_reads.are_needed():
+            self._shared.group.gate.admit()
+
+    def query(
         self, request: bytes, consistency: Consistency, max_age: float | None, timeout: float | None = None
-    ) -> bytes:
+    ) -> Awaitable[bytes]:
+        """Run an admitted query. `timeout` limits the state machine, but not the wait for it."""
         if consistency not in CONSISTENCIES:
             check_choice("consistency", consistency, CONSISTENCIES)
         if timeout is not None:
             check_timeout(timeout)
         if max_age is not None:
             check_seconds("max_age", max_age)
-        self.admit_query(request)
-        read = partial(self._read, request, consistency, max_age, timeout)
-        return await (self._answered(read) if timeout is None else within(timeout, self._answered(read), reads=True))
+        return self._across_election(partial(self._read, request, consistency, max_age, timeout))
 
     async def long_poll(self, request: bytes) -> bytes:
-        self.admit_query(request)
+        """Run an admitted long poll."""
         if self._shared.group.forwarded_reads.are_needed():
             await asyncio.sleep(FORWARDED_POLL_SECONDS)
         else:
             await self._shared.query_time.wait()
             await self._shared.group.reads.long_polls.wait(request, READ_ATTEMPT_SECONDS_MAX)
-        return await self.answer_alone(request)
-
-    def admit_query(self, request: bytes) -> None:
-        """Raise if the client may not run this query, or should try another node."""
-        if type(request) is not bytes:
-            check_bytes("request", request)
-        if refusal := self._roles.refusal_to_query(self._caller, self._peer, [request]):
-            raise PermissionDenied(refusal)
-        if not self._shared.group.forwarded_reads.are_needed():
-            self._shared.group.gate.admit()  # the client would rather try another node than wait
-
-    async def answer_alone(self, request: bytes) -> bytes:
-        """Run a linearizable query that is admitted, and that no other of the connection joins."""
-        return await self._answered(partial(self._read, request, "linearizable", None, None))
+        return await self.query(request, "linearizable", None)
 
     async def confirm(self) -> bool:
         """Confirm the admitted queries. Returns False if another node may have to answer them."""
@@ -139,7 +145,8 @@ class ClientAccess:
         is_confirmed = not is_shared and consistency != "stale" and not group.forwarded_reads.are_needed()
         if is_confirmed:
             await group.reads.read_barrier(by_lease=consistency == "lease")
-        await self._until_turn()
+        if self._until_room is not None or not self._turns.time.admits():
+            await self._until_turn()
         if is_shared:
             joined = queries.join(request) if timeout is None and (queries := group.reads.client_queries) else None
             response = await (joined or group.reads.first_query(request, timeout, of_client=True))
@@ -148,17 +155,13 @@ class ClientAccess:
         else:
             response = await self._node.query(request, consistency, max_age, timeout)
         self._turns.spend_bytes(len(response))
+        self._check_rights()
         return response
 
     async def _until_turn(self) -> None:
         await self._turns.wait()
         while self._until_room is not None and await self._until_room():
             await self._turns.wait()  # time and room must be available at the same moment
-
-    async def _answered(self, read: Callable[[], Awaitable[bytes]]) -> bytes:
-        response = await self._across_election(read)
-        self._check_rights()
-        return response
 
     def _check_rights(self) -> None:
         """Check the permissions in the state that has just produced a response."""

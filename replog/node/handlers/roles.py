@@ -201,10 +201,11 @@ class Roles:
 
     def page_refusal(self, request: HttpRequest) -> str:
         """As `refusal`, for a page."""
+        if (refusal := self._cross_site_refusal(request)) or request.caller.is_trusted:
+            return refusal
         page = request.path if request.path in self._needs else STATUS_PAGE
-        return self._cross_site_refusal(request) or self.refusal(
-            request.caller, request.peer, page, is_here=is_here(request)
-        )
+        is_local_page = self._needs[page] == "to be here" and is_here(request)
+        return self.refusal(request.caller, request.peer, page, is_here=is_local_page)
 
     def api_refusal(self, request: HttpRequest, role: ClientRole) -> str:
         """As `refusal`, for a route of the HTTP API, which states its own `role`."""

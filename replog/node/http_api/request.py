@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import count
 from typing import Final, NoReturn
 from urllib.parse import parse_qsl
 
@@ -22,7 +21,7 @@ from replog.node.handlers.proposals import audit_summary
 from replog.node.handlers.session import Shared
 from replog.node.http_api.idempotency import numbers_for, propose_once
 from replog.node.service_context import NodeCalls
-from replog.service.deadlines import within
+from replog.service.deadlines import Timeout, within
 from replog.service.http import Request, Route, converted, seconds_in, wrong_argument
 from replog.types import Consistency
 from replog.validation.arguments import check_bytes
@@ -69,26 +68,28 @@ def _parameters_in(query: str) -> tuple[dict[str, str], set[str]]:
 class ServedRequest(Request):
     """Adds idempotency keys and truthful statuses to the calls of `ClientAccess`."""
 
+    has_proposed = False
+    query_error: Exception | None = None
+    """The last exception of the state machine's `query`, which is no fault of the route."""
+    _parameters: dict[str, str] | None = None
+    _overridden: Collection[str] = ()
+    _limit: Timeout | None = None
+    _next_position = 0
+    _has_committed = False
+
     def __init__(self, node: NodeCalls, shared: Shared, http: HttpRequest, segments: Sequence[str]) -> None:
         self.http = http
-        self.method = http.method.replace("HEAD", "GET")
+        self.method = "GET" if http.method == "HEAD" else http.method
         self.path, self.segments, self.headers, self.body = http.path, segments, _Headers(http.headers), http.body
         self.user = http.caller.identity.name if http.caller.identity is not None else ""
-        self.has_proposed = False
-        self.query_error: Exception | None = None
-        """The last exception of the state machine's `query`, which is no fault of the route."""
-        self._parameters: dict[str, str] | None = None if http.query else {}
-        self._overridden: Collection[str] = ()
-        self._positions = count()
         self._unanswered: dict[bytes, list[int]] = {}
-        self._has_committed = False
         self._node, self._shared = node, shared
         self._access = ClientAccess(node, shared, http.caller, http.peer, http.slot)
 
     @property
     def parameters(self) -> dict[str, str]:
         if self._parameters is None:
-            self._parameters, self._overridden = _parameters_in(self.http.query)
+            self._parameters, self._overridden = _parameters_in(self.http.query) if self.http.query else ({}, ())
         return self._parameters
 
     def check_parameters(self, route: Route) -> None:
@@ -105,8 +106,14 @@ class ServedRequest(Request):
             return SECONDS_MAX
         return min(seconds_in(self.parameters, "timeout") or SECONDS_MAX, SECONDS_MAX)
 
+    def time_limit(self) -> Timeout:
+        """The limit for the route. Raises `HttpError`."""
+        self._limit = Timeout(self.timeout)
+        return self._limit
+
     async def propose(self, command: bytes, *, timeout: float | None = None, content: bytes | None = None) -> bytes:
-        check_bytes("command", command)
+        if type(command) is not bytes:
+            check_bytes("command", command)
         if self.method == "GET":
             raise RuntimeError("a GET must not propose, since any web page can make a browser send one; use POST")
         if (audit := self._access.authorize(command)) is None:
@@ -136,7 +143,10 @@ class ServedRequest(Request):
         """Each command has a session for its position, which the route's own retry uses again."""
         given = command if content is None else content
         unanswered = self._unanswered.setdefault(given, [])
-        position = unanswered.pop() if unanswered else next(self._positions)
+        if not unanswered:
+            unanswered.append(self._next_position)
+            self._next_position += 1
+        position = unanswered.pop()
         if content is None:
             # With the command in it, a repeat that takes another branch cannot get a wrong result.
             parameters = sorted(each for each in self.parameters.items() if each[0] != "timeout")
@@ -156,19 +166,31 @@ class ServedRequest(Request):
         max_age: float | None = None,
         timeout: float | None = None,
     ) -> bytes:
-        return await self._answered(self._access.query(request, consistency, max_age, timeout))
+        try:
+            self._admit(request)
+            read = self._access.query(request, consistency, max_age, timeout)
+            is_limited = timeout is None or (self._limit is not None and self._limit.covers(timeout))
+            return await (read if is_limited else within(timeout, read, reads=True))
+        except Exception as error:
+            self._note_query_error(error)
+            raise
 
     async def long_poll(self, request: bytes) -> bytes:
-        return await self._answered(self._access.long_poll(request))
-
-    async def _answered(self, read: Awaitable[bytes]) -> bytes:
         try:
-            return await read
+            self._admit(request)
+            return await self._access.long_poll(request)
         except Exception as error:
-            self.query_error = None if isinstance(error, ReplogError) else error
-            if isinstance(error, _INVITING_A_RETRY):
-                self._fail(error)
+            self._note_query_error(error)
             raise
+
+    def _admit(self, request: bytes) -> None:
+        self._access.authorize_query(request)
+        self._access.admit_queries()
+
+    def _note_query_error(self, error: Exception) -> None:
+        self.query_error = None if isinstance(error, ReplogError) else error
+        if isinstance(error, _INVITING_A_RETRY):
+            self._fail(error)
 
     def _fail(self, error: Exception) -> NoReturn:
         """Once a command is committed, no status may tell the client that a retry is safe."""

@@ -6,7 +6,6 @@ route, charges it to the quotas of the native protocol, and runs it.
 
 from __future__ import annotations
 
-import asyncio
 import json
 import re
 from collections.abc import AsyncGenerator
@@ -66,14 +65,18 @@ class HttpApi:
         self._other_pages = other_pages
 
     async def answer(self, http: HttpRequest) -> Response:
+        if not http.path.startswith(PREFIX):
+            return await self._other_pages(http)
         name, *segments = http.path.removeprefix(PREFIX).rstrip("/").split("/")
-        resource = self._services.resources.get(unquote(name)) if http.path.startswith(PREFIX) else None
-        if resource is None:
+        is_escaped = "%" in http.path
+        if (resource := self._services.resources.get(unquote(name) if is_escaped else name)) is None:
             return await self._other_pages(http)
         began, operation, code = perf_counter(), "unknown", "CANCELLED"
         try:
             self._authorize(http, ClientRole.READER)  # before an error can reveal which routes exist
-            request = ServedRequest(self._node, self._shared, http, [*map(_decoded, segments)])
+            request = ServedRequest(
+                self._node, self._shared, http, [*map(_decoded, segments)] if is_escaped else segments
+            )
             route = resource(request) or _no_route(request)
             operation = route.operation
             if request.method not in route.methods:
@@ -108,23 +111,22 @@ class HttpApi:
         shared, http = self._shared, request.http
         if http.query:
             request.check_parameters(route)
-        seconds, client = request.timeout, http.caller.quota_key(http.peer)
+        limit, client = request.time_limit(), http.caller.quota_key(http.peer)
         writes, size_bytes = route.role is ClientRole.WRITER, _REQUEST_BYTES + len(request.body)
         shared.answers.check(client)  # now, because the result of a command must not be dropped
         (shared.proposals.check if writes else shared.check_read)(client, size_bytes)
         charge = shared.proposals.add if writes else shared.charge_read
         charge(client, size_bytes)
-        outcome, limit = "failed", asyncio.timeout(seconds)
+        outcome = "failed"
         try:
-            async with limit:
-                await shared.reading_time.wait()
+            with limit:
                 body = await started if isawaitable(started := route.run(request)) else started
             is_stream = type(body) is not bytes and isinstance(body, AsyncGenerator)
             outcome = "begun" if is_stream else "done"
         except Exception as error:
-            if limit.expired():
+            if limit.has_expired:
                 may_write = request.method != "GET" and route.role is not ClientRole.READER
-                raise too_late(seconds, reads=not (may_write or request.has_proposed)) from None
+                raise too_late(request.timeout, reads=not (may_write or request.has_proposed)) from None
             if error is request.query_error:
                 raise errors.QueryFailed(type(error).__name__, readable(error)) from None
             raise

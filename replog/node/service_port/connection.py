@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Sequence
 from functools import partial
 from inspect import isawaitable
 from typing import Any, Final
+
+from msgspec import Struct
 
 from replog.client.requests import CONSISTENCIES
 from replog.config import KIB, MIB, check_choice
@@ -17,7 +19,7 @@ from replog.net.slots import ConnectionSlot
 from replog.node.attachment.containment import OUTAGES, is_cancelling, reraise_unless_failure
 from replog.node.handlers.session import Shared
 from replog.node.service_context import NodeCalls
-from replog.node.service_port.calls import Call, OrderedCalls
+from replog.node.service_port.calls import COMMAND, LONG_POLL, OrderedCalls
 from replog.node.service_port.stream import ByteStream
 from replog.replica.application.failures import wrong_type
 from replog.service import Connection, HasPort
@@ -34,17 +36,18 @@ _REPLY_BYTES: Final = 6 * KIB
 """The memory charged for an unfinished reply, besides its expected size."""
 _NO_FAILURES: Final = (*OUTAGES, PermissionDenied, EOFError)
 """These end a connection without a fault of the service."""
+_FAILED: Final = object()
+"""The result of a reply whose error has been recorded."""
 
 
-class _Reply:
+class _Reply(Struct, eq=False):
     """A reply that `send` got as an awaitable."""
 
     work: asyncio.Future[Any]
-
-    def __init__(self) -> None:
-        self.is_final = False
-        self.data: bytes | None = None
-        """The bytes to send. This field stays None if the reply fails."""
+    reserved_bytes: int
+    is_final: bool = False
+    data: bytes | None = None
+    """The bytes to send. This field stays None if the reply fails."""
 
 
 class ServedConnection(Connection):
@@ -62,7 +65,10 @@ class ServedConnection(Connection):
         self._service, self._slot, self._tasks = service, slot, tasks
         self._failures = shared.group.services.failures
         self._room = asyncio.Event()
-        self._calls = OrderedCalls(node, shared, slot, self._until_room, self._room.set)
+        self._calls = OrderedCalls(node, shared, slot, self._until_room, self._on_calls_ended)
+        self._newest_call: asyncio.Future[bytes] | None = None
+        self._call_replies: dict[asyncio.Future[bytes], _Reply] = {}
+        """The unfinished replies that are a call's own future. They need no callback each."""
         self._serving: asyncio.Task[None] | None = None
         self._replies: deque[bytes | _Reply] = deque()
         self._ready_bytes = 0
@@ -87,7 +93,9 @@ class ServedConnection(Connection):
             _discard(reply)
             await asyncio.sleep(0)  # a loop that swallows the error must not starve the node
             raise EOFError("the connection is closed")
-        if isawaitable(reply):
+        if not self._replies:
+            self._slot.hold()
+        if type(reply) is asyncio.Future or isawaitable(reply):
             self._begin_reply(reply)
         else:
             check_bytes("reply", reply)
@@ -95,35 +103,35 @@ class ServedConnection(Connection):
             self._charge(len(reply))
             self._flush_soon()
         del reply  # nothing counts it while this waits
-        self._slot.hold()
         while self._is_congested():
             self._room.clear()
             await self._room.wait()
 
     def propose(self, command: bytes) -> asyncio.Future[bytes]:
-        check_bytes("command", command)
-        return self._add(self._calls.command(bytes(command)))
+        return self._add(COMMAND, command, None)
 
     def query(
         self, request: bytes, consistency: Consistency = "linearizable", max_age: float | None = None
     ) -> asyncio.Future[bytes]:
-        check_bytes("request", request)
-        check_choice("consistency", consistency, CONSISTENCIES)
-        return self._add(self._calls.query(bytes(request), consistency, max_age))
+        if consistency not in CONSISTENCIES:
+            check_choice("consistency", consistency, CONSISTENCIES)
+        return self._add(consistency, request, max_age)
 
     def long_poll(self, request: bytes) -> asyncio.Future[bytes]:
-        check_bytes("request", request)
-        return self._add(self._calls.long_poll(bytes(request)))
+        future = self._add(LONG_POLL, request, None)
+        self._newest_call = None  # the service may cancel it long before the call ends
+        return future
 
-    def _add(self, call: Call) -> asyncio.Future[bytes]:
-        if asyncio.current_task(self._loop) is self._serving:
-            # The tasks of earlier replies may not have begun. Their calls must come first.
-            self._loop.call_soon(self._calls.add, call)
-            call.future.add_done_callback(lambda _: self._flush_soon())
+    def _add(self, kind: str, request: bytes, max_age: float | None) -> asyncio.Future[bytes]:
+        if type(request) is not bytes:
+            check_bytes("command" if kind == COMMAND else "request", request)
+            request = bytes(request)
+        # The tasks of earlier replies may not have begun. Their calls must come first.
+        is_deferred = asyncio.current_task(self._loop) is self._serving
+        if is_deferred and not self._calls.size_bytes:
             self._slot.hold()
-        else:
-            self._calls.add(call)
-        return call.future
+        future = self._newest_call = self._calls.add(kind, request, max_age, is_deferred=is_deferred)
+        return future
 
     # -- for the stream ---------------------------------------------------------------------------
 
@@ -150,6 +158,8 @@ class ServedConnection(Connection):
             if isinstance(each, _Reply):
                 each.work.cancel()
         self._replies.clear()
+        self._finish_all([*self._call_replies.values()])
+        self._call_replies.clear()
         self._charge(-self._ready_bytes)
         self._room.set()
 
@@ -171,41 +181,59 @@ class ServedConnection(Connection):
         # A connection's only reply may be a long poll, which must not take the others' room.
         reserved_bytes = _REPLY_BYTES + (self._expected_bytes if self._replies else 0)
         self._shared.pipelines.add(self._client, reserved_bytes)
-        pending = _Reply()
-        # A future needs no task, which would be the largest cost of a request.
-        pending.work = reply if type(reply) is asyncio.Future else self._loop.create_task(self._finish(pending, reply))
-        pending.work.add_done_callback(partial(self._finished, pending, reply, reserved_bytes))
+        if reply is (call := self._newest_call) and not call.done():
+            pending = self._call_replies[call] = _Reply(call, reserved_bytes)
+            self._newest_call = None
+        else:
+            self._calls.yield_to_task()
+            # A future needs no task, which would be the largest cost of a request.
+            work = reply if type(reply) is asyncio.Future else self._loop.create_task(self._result_of(reply))
+            work.add_done_callback(partial(self._on_reply_ended, pending := _Reply(work, reserved_bytes), reply))
         self._replies.append(pending)
 
-    async def _finish(self, pending: _Reply, reply: Awaitable[object]) -> None:
+    async def _result_of(self, reply: Awaitable[object]) -> object:
         try:
-            self._accept(pending, await reply)
+            return await reply
         except BaseException as error:  # noqa: BLE001 - it must end only this connection
             self._record(error)
-
-    def _accept(self, pending: _Reply, data: object) -> None:
-        if isinstance(data, bytes):
-            pending.data, self._expected_bytes = data, max(len(data), self._expected_bytes // 2)
-            if not self.closed.done():
-                self._charge(len(data))
-        else:
-            self._failures.add("serve", None, wrong_type("a reply", data))
+            return _FAILED
 
     def _record(self, error: BaseException) -> None:
         reraise_unless_failure(error)
         if not isinstance(error, _NO_FAILURES) and not is_cancelling():
             self._failures.add("serve", None, error)
 
-    def _finished(self, pending: _Reply, reply: object, reserved_bytes: int, work: asyncio.Future[Any]) -> None:
-        self._shared.pipelines.add(self._client, -reserved_bytes)
-        pending.is_final = True
+    def _on_reply_ended(self, pending: _Reply, reply: object, work: asyncio.Future[Any]) -> None:
         if work.cancelled():
             _discard(reply)
-        elif (error := work.exception()) is not None:
-            self._record(error)
-        elif work is reply:
-            self._accept(pending, work.result())
+        self._finish_all([pending])
         self._flush_soon()
+
+    def _on_calls_ended(self, futures: Sequence[asyncio.Future[bytes]]) -> None:
+        self._newest_call = None  # it would keep its result
+        if replies := self._call_replies:
+            self._finish_all([replies.pop(each) for each in futures if each in replies])
+        self._room.set()
+        self._flush_soon()
+
+    def _finish_all(self, replies: list[_Reply]) -> None:
+        """Take the outcomes of replies whose work is done."""
+        reserved_bytes = size_bytes = 0
+        for pending in replies:
+            reserved_bytes += pending.reserved_bytes
+            pending.is_final, work = True, pending.work
+            if work.cancelled():
+                continue
+            if (error := work.exception()) is not None:
+                self._record(error)
+            elif isinstance(data := work.result(), bytes):
+                pending.data, self._expected_bytes = data, max(size := len(data), self._expected_bytes // 2)
+                size_bytes += size
+            elif data is not _FAILED:
+                self._failures.add("serve", None, wrong_type("a reply", data))
+        self._shared.pipelines.add(self._client, -reserved_bytes)
+        if not self.closed.done():
+            self._charge(size_bytes)
 
     def _charge(self, size: int) -> None:
         self._ready_bytes += size

@@ -45,6 +45,11 @@ class Talk(Service, HasPort):
             match verb:
                 case b"direct":  # this call does not go through the task of a reply
                     await connection.send(line(connection.propose(rest)))
+                case b"future":
+                    await connection.send(connection.propose(rest))
+                case b"withdrawn":
+                    connection.propose(rest).cancel()
+                    await connection.send(b"withdrawn\n")
                 case b"bytes":
                     await connection.send(b"x" * int(rest))
                 case b"skip":
@@ -153,6 +158,29 @@ async def test_pipelined_queries_share_a_confirmation_and_fail_one_by_one(monkey
 
         assert await client.ask(*["query 3", "query 0"] * 100) == ["4", "QueryFailed"] * 100
         assert len(barriers) < 50
+
+
+async def test_a_pipeline_is_charged_in_batches_and_needs_no_tasks(monkeypatch):
+    async with talking() as cluster, connected(node := cluster.nodes["n1"]) as client:
+        quota, sizes, loop, tasks = node._endpoints._client_service.shared.proposals, [], asyncio.get_running_loop(), []
+        monkeypatch.setattr(quota, "add", lambda *both, add=quota.add: sizes.append(both[1]) or add(*both))
+        monkeypatch.setattr(loop, "create_task", lambda *a, new=loop.create_task, **k: tasks.append(1) or new(*a, **k))
+        client.write(*["future a"] * 1000)
+
+        expected = "".join(map(str, range(1, 1001))).encode()
+        assert await client.reader.readexactly(len(expected)) == expected
+        assert (len(sizes) < 100, len(tasks) < 100) == (True, True)
+        await until(lambda: not any(charges(node)))
+
+
+async def test_the_commands_of_a_batch_are_refused_and_withdrawn_one_by_one():
+    async with talking() as cluster, connected(node := cluster.nodes["n1"]) as client:
+        assert await client.ask("direct a", "withdrawn b", "direct c") == ["1", "withdrawn", "2"]
+        node._endpoints._client_service.shared.proposals.set_limit(10_000)
+
+        assert await client.ask("propose d", "propose " + "e" * 5000, "propose f") == ["3", "Busy", "4"]
+        assert node.state_machine.lines == [b"a", b"c", b"d", b"f"]
+        await until(lambda: not any(charges(node)))
 
 
 async def test_pipelined_commands_are_in_flight_together():
