@@ -65,8 +65,9 @@ class EtcdApi(Backend):
                 self.streaming[path] = partial(self._converse, method)
         by_path = {method.path: method for method in methods}
         self._batcher = batcher = RequestBatcher(self, by_path["KV/Put"], by_path["KV/Range"], on_single_read)
-        self.unary |= {"/etcdserverpb.KV/Put": batcher.put, "/etcdserverpb.KV/Range": batcher.range}
-        self._pages = JsonPages(self, methods)
+        batched = {"KV/Put": batcher.put, "KV/Range": batcher.range}
+        self.unary |= {f"/etcdserverpb.{path}": handle for path, handle in batched.items()}
+        self._pages = JsonPages(self, methods, batched)
         self.needs.update(self._pages.needs)
         self.needs.update(dict.fromkeys(probes.CHECKS, "nothing"))
         self.needs[in_session("follow")] = ClientRole.ADMIN  # the log has passwords, and the secret behind all tokens

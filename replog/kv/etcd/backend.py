@@ -20,7 +20,7 @@ from replog.kv.commands import Answer as StoreAnswer
 from replog.kv.commands.auth import AuthCommand
 from replog.kv.etcd import errors
 from replog.kv.etcd.guard import Guard
-from replog.kv.etcd.methods import CallContext, Encoded, Rpc
+from replog.kv.etcd.methods import Call, CallContext, Encoded, Rpc
 from replog.kv.etcd.methods import Converse as StreamHandler
 from replog.kv.etcd.options import EtcdOptions
 from replog.kv.etcd.targets import target_of
@@ -30,7 +30,7 @@ from replog.kv.store import KeyValueStore
 from replog.kv.transactions import copied_bytes_max
 from replog.net import streams
 from replog.net.bursts import BURST_BYTES, UNCHECKED_BYTES
-from replog.net.grpc import UnaryCall, seconds_of
+from replog.net.grpc import seconds_of
 from replog.net.grpc.status import status_name
 from replog.net.quotas import Quota, RequestQuota, bytes_for
 from replog.net.scheduling import TaskBudget, Tasks
@@ -44,6 +44,7 @@ from replog.rpc.etcd import api_pb2 as pb
 from replog.security.audit import GIVEN_UP, AuditLog
 from replog.security.callers import Principal
 from replog.security.identity import ClientRole
+from replog.service.deadlines import Timeout
 from replog.system.memory import trim_heap
 from replog.text.loggers import named_logger
 from replog.tracing import spans
@@ -353,7 +354,7 @@ class Backend:
 
     # -- gRPC -------------------------------------------------------------------------------------
 
-    def answer(self, method: Rpc, call: UnaryCall, data: bytes) -> None:
+    def answer(self, method: Rpc, call: Call, data: bytes) -> None:
         if len(data) > self._message_bytes_max:
             self._reject(method, call, *errors.TOO_LARGE)
             return
@@ -375,11 +376,11 @@ class Backend:
         task.add_done_callback(lambda _: quota.give_back(client, size_bytes))
         call.on_cancelled = task.cancel
 
-    def _reject(self, method: Rpc, call: UnaryCall, status: int, text: str) -> None:
+    def _reject(self, method: Rpc, call: Call, status: int, text: str) -> None:
         call.fail(status, text)
         self.calls[method.path].record(None, 1, status_name(status))
 
-    async def _work(self, method: Rpc, call: UnaryCall, request: Message, about: CallContext) -> None:
+    async def _work(self, method: Rpc, call: Call, request: Message, about: CallContext) -> None:
         try:
             response = await self.run(method, request, about, seconds_of(call.timeout))
         except Refused as refused:
@@ -476,7 +477,7 @@ class Backend:
             own = self._seconds_for(request.ByteSize())
             limit = own if seconds is None else min(seconds, own)
         try:
-            async with asyncio.timeout(limit):
+            with nullcontext() if limit is None else Timeout(limit):
                 if method.role is not ClientRole.READER and self.guard.is_early_for(call.caller):
                     await self._confirm_read()
                 await self.query_time.wait()  # thousands of calls may have arrived in one iteration

@@ -26,9 +26,8 @@ from msgspec import Struct
 
 from replog.errors import Busy, CommandFailed, NotLeader, Unavailable
 from replog.kv.etcd.backend import Backend
-from replog.kv.etcd.methods import NEEDS_LEADER, Rpc
+from replog.kv.etcd.methods import NEEDS_LEADER, Call, Rpc
 from replog.kv.etcd.plain import PUT_BYTES_MAX, Headers, commands_of, found_one, key_of
-from replog.net.grpc import UnaryCall
 from replog.net.grpc.status import status_name
 from replog.net.quotas import bytes_for
 from replog.node.handlers.request_metrics import OperationCounts
@@ -54,7 +53,7 @@ those get their quorum round, while the second half is read.
 
 
 class RequestBatcher:
-    """Handles `KV/Put` and `KV/Range` for one node, on its event loop."""
+    """Handles `KV/Put` and `KV/Range` for one node, from gRPC and from the JSON gateway."""
 
     def __init__(self, api: Backend, put: Rpc, read: Rpc, on_single_read: Callable[[], None]) -> None:
         """`put` and `read` are the general methods, for requests that are not plain.
@@ -70,12 +69,12 @@ class RequestBatcher:
         self._on_single_read = on_single_read
         self._put_counts = api.calls[put.path]
         self._range_counts = api.calls[read.path]
-        self._putting: list[UnaryCall] = []
+        self._putting: list[Call] = []
         """The puts that wait for the end of this loop iteration."""
         self._requests: list[bytes] = []
         """The request of each call in `_putting`."""
         self._headers = Headers(api.header_begins)
-        self._reading: list[UnaryCall] = []
+        self._reading: list[Call] = []
         """The reads that wait for the end of this loop iteration."""
         self._keys: list[bytes] = []
         """The key of each call in `_reading`."""
@@ -117,7 +116,7 @@ class RequestBatcher:
 
     # -- puts -------------------------------------------------------------------------------------
 
-    def put(self, call: UnaryCall, data: bytes) -> None:
+    def put(self, call: Call, data: bytes) -> None:
         """The handler of `KV/Put`."""
         if spans.active is not None and self._is_traced(spans.active, self._put_method, call, data):
             return
@@ -132,7 +131,7 @@ class RequestBatcher:
             else:
                 self._loop.call_soon(self._send_puts)
 
-    def _is_traced(self, tracer: spans.Tracing, method: Rpc, call: UnaryCall, data: bytes) -> bool:
+    def _is_traced(self, tracer: spans.Tracing, method: Rpc, call: Call, data: bytes) -> bool:
         """Pass a sampled call to the general path, which has spans. Returns whether it did."""
         if is_sampled := tracer.samples(call.head.fields.get(spans.TRACEPARENT, "")):
             self._api.answer(replace(method, is_sampled=True), call, data)
@@ -170,8 +169,8 @@ class RequestBatcher:
         self._wait_if_answered()
 
     def _divert_general_puts(
-        self, calls: list[UnaryCall], requests: list[bytes], commands: list[bytes]
-    ) -> tuple[list[UnaryCall], list[bytes]]:
+        self, calls: list[Call], requests: list[bytes], commands: list[bytes]
+    ) -> tuple[list[Call], list[bytes]]:
         """Pass the calls without a command to the general path, and return the others."""
         for call, request, command in zip(calls, requests, commands, strict=True):
             if command == _NOT_PLAIN and not call.is_over:
@@ -224,7 +223,7 @@ class RequestBatcher:
 
     # -- reads ------------------------------------------------------------------------------------
 
-    def range(self, call: UnaryCall, data: bytes) -> None:
+    def range(self, call: Call, data: bytes) -> None:
         """The handler of `KV/Range`."""
         if spans.active is not None and self._is_traced(spans.active, self._range_method, call, data):
             return
@@ -345,7 +344,7 @@ class _CallBatch(Struct, eq=False):
     counts: OperationCounts
     began: float
     """A `perf_counter` time."""
-    calls: Sequence[UnaryCall]
+    calls: Sequence[Call]
     payloads: Sequence[bytes]
     """The command of each call, or the key that it reads."""
     size_bytes: int = 0

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
-from dataclasses import KW_ONLY, dataclass, field
-from typing import Any, Final, TypeVar
+from dataclasses import KW_ONLY, dataclass
+from typing import Any, Final, Protocol, TypeVar
 
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.message import DecodeError, Message
+from msgspec import Struct, field
 
 from replog.kv.etcd import errors
 from replog.kv.etcd.options import EtcdOptions
@@ -25,8 +26,35 @@ TAKE_MANY: Final = ("Watch/Watch", "Lease/LeaseKeepAlive")
 """Streams that take several requests. The others take one."""
 
 
-@dataclass(frozen=True, slots=True)
-class CallContext:
+class _Head(Protocol):
+    @property
+    def fields(self) -> Mapping[str, str]: ...
+
+
+class Call(Protocol):
+    """A unary call in protobuf: a `replog.net.grpc.UnaryCall`, or a request of the JSON gateway."""
+
+    timeout: str
+    is_over: bool
+    on_cancelled: Callable[[], object] | None
+
+    @property
+    def head(self) -> _Head: ...
+
+    @property
+    def caller(self) -> Principal: ...
+
+    @property
+    def peer(self) -> str: ...
+
+    def reply(self, message: bytes) -> None: ...
+
+    def reply_in_parts(self, parts: Sequence[bytes]) -> None: ...
+
+    def fail(self, status: int, text: str) -> None: ...
+
+
+class CallContext(Struct, frozen=True):
     """The context of a call: its metadata and its caller."""
 
     metadata: Mapping[str, str] = field(default_factory=dict)

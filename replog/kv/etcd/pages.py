@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import deque
-from collections.abc import AsyncGenerator, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import chain
 from typing import Any, Final
@@ -22,8 +22,9 @@ from replog.errors import Busy
 from replog.kv.commands import OPERATIONS_MAX
 from replog.kv.etcd import errors, json_codec
 from replog.kv.etcd.backend import Backend
-from replog.kv.etcd.methods import TAKE_MANY, CallContext, Encoded, Rpc
+from replog.kv.etcd.methods import TAKE_MANY, Call, CallContext, Encoded, Rpc
 from replog.kv.etcd.options import VERSION
+from replog.kv.etcd.plain_json import GatewayCall, plain_request, plain_response
 from replog.net import streams
 from replog.net.http1 import HttpRequest, Response
 from replog.net.streams import Refused, StreamBroken
@@ -38,9 +39,11 @@ _JSON: Final = "application/json"
 _VALUES_MAX: Final = 8 * OPERATIONS_MAX
 """JSON values per request, counted as commas and brackets, which base64 does not contain."""
 _WHOLE_BYTES_MAX: Final = 1024 * 1024
+"""A larger response is sent while it is being encoded."""
+_AT_ONCE_BYTES_MAX: Final = 4 * 1024
+"""A response up to this size is encoded in one step, and needs no check of the memory."""
 _COPIES: Final = 4
 """The part being sent is also held as a message, as bytes, as Base64 text and as encoded text."""
-"""A larger response is sent while it is being encoded."""
 SOON_SECONDS: Final = 0.5
 _HTTP_STATUS: Final = {
     streams.CANCELLED: 408,
@@ -60,8 +63,10 @@ _HTTP_STATUS: Final = {
 
 
 class JsonPages:
-    def __init__(self, api: Backend, methods: list[Rpc]) -> None:
-        self._api = api
+    def __init__(self, api: Backend, methods: list[Rpc], batched: Mapping[str, Callable[[Call, bytes], None]]) -> None:
+        """`batched` has the handlers of the methods whose plain requests run in batches."""
+        self._api, self._batched = api, batched
+        self._loop = asyncio.get_running_loop()
         pages = {method.page: method for method in methods if method.page}
         pages |= {f"kv/{page}": pages[page] for page in _ALIASES}
         self._methods = {prefix + page: method for page, method in pages.items() for prefix in _PREFIXES}
@@ -85,11 +90,16 @@ class JsonPages:
         if len(request.body) > _VALUES_MAX and sum(map(request.body.count, b",[{")) > _VALUES_MAX:
             return _failure(Refused(*errors.TOO_LARGE))
         call = CallContext(request.headers, request.caller, request.peer)
-        quota, size_bytes = self._api.call_quotas[method.waits], len(request.body)
+        quota, client, size_bytes = self._api.call_quotas[method.waits], call.client, len(request.body)
         try:
-            quota.take(call.client, size_bytes)
+            quota.take(client, size_bytes)
         except Busy:
             return _failure(Refused(*errors.TOO_MANY_REQUESTS))
+        if (plain := plain_request(method.path, request.body)) is not None:
+            try:
+                return await self._answer_in_batch(method, call, plain)
+            finally:
+                quota.give_back(client, size_bytes)
         try:
             decoding = json_codec.decode(request.body, method.request, many=method.path in TAKE_MANY)
             await self._api.query_time.wait()
@@ -97,19 +107,37 @@ class JsonPages:
         except json_codec.UNREADABLE as error:
             return _failure(Refused(streams.INVALID_ARGUMENT, str(error)))
         finally:
-            quota.give_back(call.client, size_bytes)
+            quota.give_back(client, size_bytes)
         if method.converse is not None:
             stream = _WholeRequests(request, messages)
             return Response(200, b"", _JSON, parts=self._lines(method, stream, call))
-        quota.take(call.client, size_bytes)  # cannot fail: it was released in this same step
+        quota.take(client, size_bytes)  # cannot fail: it was released in this same step
         task = asyncio.get_running_loop().create_task(self._api.run(method, messages[0], call))
-        task.add_done_callback(lambda _: quota.give_back(call.client, size_bytes))
+        task.add_done_callback(lambda _: quota.give_back(client, size_bytes))
         if method.waits and not await _is_done_soon(task):
             return Response(200, b"", _JSON, parts=self._when_ready(task))
         try:
             return await self._response(await task, call)
         except Refused as refused:
             return _failure(refused.with_traceback(None))  # its frames hold the response
+
+    async def _answer_in_batch(self, method: Rpc, context: CallContext, plain: bytes) -> Response:
+        call = GatewayCall(context, self._loop)
+        self._batched[method.path](call, plain)
+        try:
+            parts = await call.outcome
+        except asyncio.CancelledError:
+            call.cancel()
+            raise
+        if isinstance(parts, Refused):
+            return _failure(parts)
+        if len(parts) == 1 and len(parts[0]) <= _AT_ONCE_BYTES_MAX:
+            return Response(200, plain_response(method.path, parts[0]), _JSON)
+        try:
+            await self._api.query_time.wait()  # the other responses of the batch may be as large
+            return await self._response(Encoded(method.response, parts), context)
+        except Refused as refused:
+            return _failure(refused.with_traceback(None))
 
     async def _response(self, response: Message | Encoded, call: CallContext) -> Response:
         """Send a small response as one body, and stream a large one."""

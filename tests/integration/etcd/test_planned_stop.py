@@ -9,6 +9,7 @@ from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 from grpc_health.v1.health_pb2_grpc import HealthStub
 
 from replog.kv.etcd.api import EtcdApi
+from replog.kv.etcd.pages import JsonPages
 from tests.integration.etcd.etcd_caller import Refusal, etcd_nodes
 
 pytestmark = pytest.mark.slow
@@ -42,7 +43,7 @@ async def test_a_stopping_node_answers_the_writes_that_it_has_accepted(is_leader
 @pytest.mark.parametrize("is_leader", [True, False])
 async def test_it_answers_those_over_http_too_and_refuses_new_connections(is_leader, monkeypatch):
     monkeypatch.setattr("replog.node.node._SERVICE_CALLS_SECONDS_MAX", 30)
-    is_accepted, may_run, run = asyncio.Event(), asyncio.Event(), EtcdApi.run
+    is_accepted, may_run, run = asyncio.Event(), asyncio.Event(), JsonPages._answer_in_batch
 
     async def run_later(*arguments):
         is_accepted.set()
@@ -54,7 +55,7 @@ async def test_it_answers_those_over_http_too_and_refuses_new_connections(is_lea
         at = next(at for at, name in enumerate(cluster.names) if cluster.nodes[name].is_leader == is_leader)
         while not caller(at).api.guard.knows_rights:  # until then, a write needs a read first
             await caller(at).delete(b"k")
-        monkeypatch.setattr(EtcdApi, "run", run_later)
+        monkeypatch.setattr(JsonPages, "_answer_in_batch", run_later)
         idle, idle_writer = await asyncio.open_connection("127.0.0.1", cluster.ports[at])
         reader, writer = await asyncio.open_connection("127.0.0.1", cluster.ports[at])
         with closing(writer), closing(idle_writer):

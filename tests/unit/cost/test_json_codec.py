@@ -11,6 +11,7 @@ from google.protobuf.descriptor import FieldDescriptor as Field
 
 from replog.kv.etcd import json_codec
 from replog.kv.etcd.methods import Encoded
+from replog.kv.etcd.plain_json import plain_request, plain_response
 from replog.rpc.etcd import api_pb2 as pb
 
 KINDS = [getattr(pb, name) for name in sorted(pb.DESCRIPTOR.message_types_by_name)]
@@ -64,6 +65,31 @@ def test_every_message_is_written_and_read_as_protobuf_does():
         if kind.__name__.endswith("Request"):
             assert decoded(json.dumps(expected).encode(), kind)[0] == message
             assert decoded(json_format.MessageToJson(message).encode(), kind)[0] == message
+
+
+def test_a_plain_request_means_the_same_as_to_the_general_codec():
+    generator, plain_count = random.Random(1), 0
+    for _ in range(3000):
+        texts = ["".join(generator.choices("aw+/aw=-_ \n", k=generator.choice([0, 1, 2, 3, 4, 4, 8]))) for _ in "kv"]
+        values = [json.dumps(each) for each in (*texts, "aw==", "aw==", "aw==", "ax==", None, 1)]
+        names = generator.choices(["key", "key", "value", "lease"], k=generator.randrange(3))
+        body = ("{" + ",".join(f'"{name}":{generator.choice(values)}' for name in names) + "}").encode()
+        for path, kind in (("KV/Put", pb.PutRequest), ("KV/Range", pb.RangeRequest)):
+            if (plain := plain_request(path, body)) is not None:
+                plain_count += 1
+                assert plain == decoded(body, kind)[0].SerializeToString(), body
+
+    assert plain_count > 500
+
+
+@pytest.mark.parametrize("found", [None, {}, {"value": b"\xff"}, {"lease": -1}, {"value": b"v", "lease": 7}])
+def test_a_plain_response_is_written_as_by_the_general_codec(found):
+    header = pb.ResponseHeader(cluster_id=2**64 - 1, member_id=2, revision=3, raft_term=4)
+    kvs = [] if found is None else [pb.KeyValue(key=b"k", create_revision=1, mod_revision=3, version=2, **found)]
+    read = pb.RangeResponse(header=header, kvs=kvs, count=len(kvs))
+
+    for path, message in (("KV/Put", pb.PutResponse(header=header)), ("KV/Range", read)):
+        assert plain_response(path, message.SerializeToString()) == b"".join(json_codec.encode(message))
 
 
 def test_a_large_transaction_is_decoded_one_operation_at_a_time():
