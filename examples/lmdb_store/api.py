@@ -1,8 +1,9 @@
 """The store's service: its HTTP routes, the roles of its commands, and its warning."""
 
-import json
 from collections.abc import AsyncGenerator, Callable
 from typing import Any
+
+from msgspec import json
 
 from replog.service import ClientRole, HttpError, Request, Route, Service, ServiceContext
 
@@ -16,12 +17,12 @@ class StoreApi(Service):
         return {"store": route}
 
     def command_role(self, command: bytes) -> ClientRole:
-        is_for_writers = json.loads(command)[0] in ("put", "add", "expire", "delete")
+        is_for_writers = json.decode(command)[0] in ("put", "add", "expire", "delete")
         return ClientRole.WRITER if is_for_writers else ClientRole.ADMIN
 
     def describe_command(self, command: bytes) -> tuple[str, str]:
-        name, *arguments = json.loads(command)
-        return name, json.dumps(arguments)
+        name, *arguments = json.decode(command)
+        return name, json.encode(arguments).decode()
 
     def conditions(self) -> dict[str, str]:
         advice = "the store refuses new keys; delete some, or raise its limit"
@@ -75,20 +76,20 @@ async def events(request: Request, after: int, changes: list[Any]) -> AsyncGener
     while True:
         for change in changes:
             after = change["revision"]
-            yield f"id: {after}\ndata: {json.dumps(change)}\n\n".encode()
+            yield b"id: %d\ndata: %b\n\n" % (after, json.encode(change))
         if not changes:
             yield b":\n"  # a keepalive
         changes = changes_in(await request.long_poll(encode("changes", after)))
 
 
 def changes_in(response: bytes) -> list[Any]:
-    if (changes := json.loads(response)) is None:
+    if (changes := json.decode(response)) is None:
         raise HttpError(410, "HistoryLost", "read the keys again, and watch after that revision")
     return list(changes)
 
 
 def encode(*parts: object) -> bytes:
-    return json.dumps(parts).encode()
+    return json.encode(parts)
 
 
 def number(name: str, text: str) -> int:

@@ -1,15 +1,22 @@
 """Redis's protocol (RESP2) for the store: strings, counters, expiry and pipelines."""
 
-import json
+import re
+from asyncio import Future
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
 from api import encode
+from msgspec import json
 
 from replog.errors import PermissionDenied, ReplogError
 from replog.service import Connection, HasPort, Service, ServiceContext
 
 MILLISECONDS = {"EX": 1000, "EXPIRE": 1000, "PX": 1, "PEXPIRE": 1}
+REPLIES_MAX = 64  # the node counts the memory of replies only once they are joined
+ARRAY = re.compile(rb"(?:\r\n)?\*([1-8])\r\n")  # redis-cli --pipe adds an empty line
+STRING = re.compile(rb"\$(\d{1,9})\r\n")
+Reply = bytes | tuple[Future[bytes], Callable[[Any], bytes]]  # ready, or a call and the format of its result
 
 
 @dataclass(frozen=True)
@@ -25,70 +32,108 @@ class RedisApi(Service, HasPort):
         self.settings = context.settings(Settings)
 
     async def serve(self, connection: Connection) -> None:
-        try:
-            while True:
-                name, *arguments = await read_request(connection, self.settings.request_bytes_max)
-                await connection.send(reply_to(connection, name, arguments))
-        except ValueError as error:
-            await connection.send(error_reply("ERR", error))
+        received, bytes_max = bytearray(), self.settings.request_bytes_max
+        while True:
+            replies: list[Reply] = []
+            try:
+                while len(replies) < REPLIES_MAX and (words := take_request(received, bytes_max)):
+                    replies.append(reply_to(connection, words))
+            except ValueError as error:
+                await connection.send(joined([*replies, error_reply(error)]))
+                return
+            if replies:
+                await connection.send(joined(replies))
+            else:
+                received += await connection.read()
 
 
-async def read_request(connection: Connection, bytes_max: int) -> list[bytes]:
-    words = []
-    for _ in range(await read_length(connection, b"*", 8)):
-        words.append(await connection.read(await read_length(connection, b"$", bytes_max)))
-        bytes_max -= len(words[-1])
-        await connection.read(2)
-    if not words or words[0].upper() == b"MULTI":  # the commands of a transaction must not run one by one
+def take_request(received: bytearray, bytes_max: int) -> list[bytearray] | None:
+    """Remove the first request and return its words, or return None if it is incomplete."""
+    if not (array := ARRAY.match(received)):
+        check_incomplete(received, 0)
+        return None
+    words, end = [], array.end()
+    for _ in range(int(array[1])):
+        if not (string := STRING.match(received, end)):
+            check_incomplete(received, end)
+            return None
+        if (size := int(string[1])) > bytes_max:
+            raise ValueError(f"expected a length of at most {bytes_max}")
+        bytes_max, end = bytes_max - size, string.end() + size + 2
+        words.append(received[end - size - 2 : end - 2])
+    if end > len(received):
+        return None
+    if words[0].upper() == b"MULTI":  # the commands of a transaction must not run one by one
         raise ValueError("expected a command other than MULTI")
+    del received[:end]
     return words
 
 
-async def read_length(connection: Connection, mark: bytes, limit: int) -> int:
-    line = await connection.read_until(b"\r\n") or await connection.read_until(b"\r\n")  # --pipe adds an empty one
-    if not (line[:1] == mark and line[1:].isdigit() and int(line[1:]) <= limit):
-        raise ValueError(f"expected {mark.decode()} and a length of at most {limit}")
-    return int(line[1:])
+def check_incomplete(received: bytearray, start: int) -> None:
+    if len(received) > start + 16 or b"\n" in received[start + 2 :]:
+        raise ValueError("expected an array of 1 to 8 strings")
 
 
-async def reply_to(connection: Connection, name: bytes, arguments: list[bytes]) -> bytes:
-    if name.upper() == b"ECHO" and len(arguments) == 1:
-        return bulk_reply(arguments[0])
+def reply_to(connection: Connection, words: list[bytearray]) -> Reply:
+    if len(words) == 2 and words[0].upper() == b"ECHO":
+        return bulk_reply(bytes(words[1]))
     try:
-        return await execute(connection, name.decode().upper(), [each.decode() for each in arguments])
-    except (ReplogError, ValueError) as error:
-        return error_reply("NOPERM" if isinstance(error, PermissionDenied) else "ERR", error)
+        name, *arguments = map(bytearray.decode, words)
+        return begin(connection, name.upper(), arguments)
+    except ValueError as error:
+        return error_reply(error)
 
 
-async def execute(connection: Connection, name: str, arguments: list[str]) -> bytes:
-    async def propose(*command: object) -> Any:
-        return json.loads(await connection.propose(encode(*command)))
-
+def begin(connection: Connection, name: str, arguments: list[str]) -> Reply:
     match name, *arguments:
-        case ["PING"]:
-            return b"+PONG\r\n"
         case "GET", key:
-            value = json.loads(await connection.query(encode("get", key)))["value"]
-            return b"$-1\r\n" if value is None else bulk_reply(value.encode())
+            return connection.query(encode("get", key)), value_reply
         case "SET", key, value:
-            await propose("put", key, value, 0)
-            return b"+OK\r\n"
+            return connection.propose(encode("put", key, value, 0)), ok_reply
         case "SET", key, value, unit, ttl if unit.upper() in ("EX", "PX") and int(ttl) > 0:
-            await propose("put", key, value, int(ttl) * MILLISECONDS[unit.upper()])
-            return b"+OK\r\n"
+            return connection.propose(encode("put", key, value, int(ttl) * MILLISECONDS[unit.upper()])), ok_reply
         case "DEL", key:
-            return b":%d\r\n" % (await propose("delete", key))["found"]
+            return connection.propose(encode("delete", key)), found_reply
         case "EXPIRE" | "PEXPIRE", key, ttl:
-            return b":%d\r\n" % (await propose("expire", key, int(ttl) * MILLISECONDS[name]))["found"]
+            return connection.propose(encode("expire", key, int(ttl) * MILLISECONDS[name])), found_reply
         case ("INCR" | "DECR", key) | ("INCRBY" | "DECRBY", key, _):
             step = int(arguments[1]) if name.endswith("BY") else 1
-            return b":%d\r\n" % (await propose("add", key, step if name.startswith("INCR") else -step))["value"]
+            return connection.propose(encode("add", key, step if name.startswith("INCR") else -step)), number_reply
+        case ["PING"]:
+            return b"+PONG\r\n"
     raise ValueError(f"unknown command or arguments: {name}")
 
 
+async def joined(replies: list[Reply]) -> bytes:
+    parts = []
+    for reply in replies:
+        try:
+            parts.append(reply if isinstance(reply, bytes) else reply[1](json.decode(await reply[0])))
+        except ReplogError as error:
+            parts.append(error_reply(error))
+    return b"".join(parts)
+
+
+def ok_reply(_result: Any) -> bytes:
+    return b"+OK\r\n"
+
+
+def found_reply(result: Any) -> bytes:
+    return b":%d\r\n" % result["found"]
+
+
+def number_reply(result: Any) -> bytes:
+    return b":%d\r\n" % result["value"]
+
+
+def value_reply(result: Any) -> bytes:
+    return b"$-1\r\n" if result["value"] is None else bulk_reply(result["value"].encode())
+
+
 def bulk_reply(data: bytes) -> bytes:
-    return b"$%d\r\n%s\r\n" % (len(data), data)
+    return b"$%d\r\n%b\r\n" % (len(data), data)
 
 
-def error_reply(code: str, error: Exception) -> bytes:
+def error_reply(error: Exception) -> bytes:
+    code = "NOPERM" if isinstance(error, PermissionDenied) else "ERR"
     return f"-{code} {' '.join(str(error).split())}\r\n".encode()

@@ -8,11 +8,11 @@ Commands and queries are JSON arrays:
 """
 
 import heapq
-import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, BinaryIO
 
 from api import StoreApi
+from msgspec import json
 from prometheus_client.core import GaugeMetricFamily
 from resp import RedisApi
 from table import RECORD, Table, TableSnapshot
@@ -41,16 +41,16 @@ class Store(replog.DiskStateMachine, replog.LongPolling, replog.HasMetrics):
         return [StoreApi(context, lambda: self.counters["keys_max"] - self.counters["keys"]), RedisApi(context)]
 
     def read(self, row: str) -> Any:
-        return json.loads(self.table.get(row.encode()) or b"null")
+        return json.decode(self.table.get(row.encode()) or b"null")
 
     def write(self, row: str, value: Any) -> None:
-        self.table.put(row.encode(), None if value is None else json.dumps(value).encode())
+        self.table.put(row.encode(), None if value is None else json.encode(value))
 
     # -- commands --
 
     def apply(self, entry: replog.Entry) -> bytes:
         result: dict[str, int] = {}
-        match json.loads(entry.payload):
+        match json.decode(entry.payload):
             case ["put", str(key), str(value), int(ttl_ms)] if 0 <= ttl_ms < 2**40:
                 self.put(checked(key), value, entry.time + ttl_ms if ttl_ms else None)
             case ["add", str(key), int(step)]:
@@ -72,12 +72,12 @@ class Store(replog.DiskStateMachine, replog.LongPolling, replog.HasMetrics):
                 self.write("counters", self.counters)
             case _:
                 raise ValueError("expected put, add, expire, delete or limit, with its arguments")
-        return json.dumps({"revision": self.counters["revision"], **result}).encode()
+        return json.encode({"revision": self.counters["revision"], **result})
 
     def put(self, key: str, value: str, deadline: int | None) -> None:
         if len(value.encode()) > VALUE_BYTES_MAX:
             raise ValueError(f"a value may have up to {VALUE_BYTES_MAX} bytes")
-        if self.read(f"key/{key}") is None and self.counters["keys"] >= self.counters["keys_max"]:
+        if self.counters["keys"] >= self.counters["keys_max"] and self.read(f"key/{key}") is None:
             raise ValueError("the store is full")
         self.change(key, value, deadline)
 
@@ -101,7 +101,7 @@ class Store(replog.DiskStateMachine, replog.LongPolling, replog.HasMetrics):
         return self.deadlines[0][0] if self.deadlines else None
 
     def frees_space(self, command: bytes) -> bool:
-        return json.loads(command)[0] in ("delete", "limit")
+        return json.decode(command)[0] in ("delete", "limit")
 
     def after_recovery(self, floor: int) -> None:
         self.counters["revision"] = beyond_loss(self.counters["revision"], floor)
@@ -111,19 +111,22 @@ class Store(replog.DiskStateMachine, replog.LongPolling, replog.HasMetrics):
 
     def query(self, request: bytes) -> bytes:
         revision = self.counters["revision"]
-        match json.loads(request):
+        match json.decode(request):
             case ["get", str(key)]:
                 value = self.read(f"key/{key}") if len(key.encode()) <= 500 else None
-                return json.dumps({"value": value, "revision": revision}).encode()
+                return json.encode({"value": value, "revision": revision})
             case ["changes", int(after)]:  # null means that the history lacks some of them
                 wanted = [*range(after + 1, min(revision, after + PAGE) + 1)]
                 changes = [self.read(f"change/{each % HISTORY}") for each in wanted]
                 is_whole = after <= revision and [each and each["revision"] for each in changes] == wanted
-                return json.dumps(changes if is_whole else None).encode()
+                return json.encode(changes if is_whole else None)
         raise ValueError("expected get or changes, with its argument")
 
+    def queries_at_once(self, requests: Sequence[bytes]) -> int:
+        return len(requests) if all(each.startswith(b'["get"') for each in requests) else 1  # a page is large
+
     def long_poll_condition(self, request: bytes) -> Callable[[], bool] | None:
-        match json.loads(request):
+        match json.decode(request):
             case ["changes", int(after)]:
                 return lambda: self.counters["revision"] > after
         return None

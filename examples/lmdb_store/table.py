@@ -16,15 +16,18 @@ SIZES = Struct("<II")
 Changes = dict[bytes, bytes | None]  # None is a deletion
 
 
+def local_failure(error: Exception) -> Exception:
+    """An error of this node's disk must not become the result of a command."""
+    is_corrupt = isinstance(error, lmdb.CorruptedError | lmdb.InvalidError | lmdb.PageNotFoundError)
+    return (replog.StateCorrupt if is_corrupt else replog.LocalFailure)(f"LMDB: {error}")
+
+
 @contextmanager
 def local_failures() -> Iterator[None]:
-    """An error of this node's disk must not become the result of a command."""
     try:
         yield
-    except (lmdb.CorruptedError, lmdb.InvalidError, lmdb.PageNotFoundError) as error:
-        raise replog.StateCorrupt(f"LMDB: {error}") from error
     except lmdb.Error as error:
-        raise replog.LocalFailure(f"LMDB: {error}") from error
+        raise local_failure(error) from error
 
 
 class Table:
@@ -39,8 +42,11 @@ class Table:
     def get(self, key: bytes) -> bytes | None:
         if key in self.buffer:
             return self.buffer[key]
-        with local_failures(), self.database.begin() as reading:
-            value: bytes | None = reading.get(key)
+        try:  # `local_failures` would take longer than the read
+            with self.database.begin() as reading:
+                value: bytes | None = reading.get(key)
+        except lmdb.Error as error:
+            raise local_failure(error) from error
         return value
 
     def put(self, key: bytes, value: bytes | None) -> None:

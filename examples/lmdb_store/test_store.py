@@ -29,4 +29,4 @@ def test_only_an_admin_sets_the_limit() -> None:
     with cluster(Store) as nodes:
         assert nodes.http("PUT", "/v1/store/keys/a", b"1", role="writer")[0] == 200
         assert nodes.http("POST", "/v1/store/limit?keys=1", role="writer")[0] == 403
-        assert b'"key": "a"' in nodes.http("GET", "/v1/store/watch?after=0", role="reader")[1]
+        assert b'"key":"a"' in nodes.http("GET", "/v1/store/watch?after=0", role="reader")[1]

@@ -165,7 +165,7 @@ def test_the_example_store_answers_its_http_calls():
     with up("replog up store:Store --port 7001") as (addresses, _):
         printed = shell(re.sub(r"127\.0\.0\.1:700(\d)", lambda found: addresses[int(found[1]) - 1], calls))
 
-    assert '{"value": "ann", "revision": 1}' in printed
+    assert '{"value":"ann","revision":1}' in printed
 
 
 def test_a_client_certificate_works_until_it_is_revoked(monkeypatch):
