@@ -189,7 +189,7 @@ class Disputes:
         """The lowest index at which a part that is still disputed was found to differ."""
         self._tick_ms = tick_ms
         self._open: dict[str, _Dispute] = {}
-        self._cause = ""
+        self.cause = ""
         """The first changes that have differed. Digests may take over before the report is due."""
 
     def __bool__(self) -> bool:
@@ -234,18 +234,17 @@ class Disputes:
             # Changes get half of the room, so that the digests' parts can succeed them.
             due = now_ticks + (0 if is_complete else SETTLING_MS // self._tick_ms)
             since = known.since_index if known is not None else verdict.index
-            self._cause = self._cause or (name if is_of_changes(name) else "")
+            self.cause = self.cause or (name if is_of_changes(name) else "")
             self._open[name] = _Dispute(verdict, since, min(due, known.due_tick if known else due), now_ticks)
 
     def tick(self, now_ticks: int) -> PartVerdict | None:
         """A verdict to report, if the cluster has just become disputed."""
         expired = now_ticks - _EXPIRY_MS // self._tick_ms
         self._open = {name: each for name, each in self._open.items() if each.seen_tick > expired}
-        self._cause = self._cause if self._open else ""
+        self.cause = self.cause if self._open else ""
         due = [each for each in self._open.values() if each.due_tick <= now_ticks]
         is_new, self.since = self.since is None, min((each.since_index for each in due), default=None)
         if not (due and is_new):
             return None
         verdict = due[0].verdict
-        nodes = tuple(sorted({*verdict.right, *verdict.wrong}))
-        return replace(verdict, part=self._cause or verdict.part, right=(), wrong=nodes)
+        return replace(verdict, right=(), wrong=tuple(sorted({*verdict.right, *verdict.wrong})))

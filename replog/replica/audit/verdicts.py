@@ -41,7 +41,7 @@ class Verdicts:
 
     def tick(self, now_ticks: int) -> None:
         if self.disputes and (verdict := self.disputes.tick(now_ticks)) is not None:
-            self.report(verdict)
+            self.report(replace(verdict, part=self.disputes.cause or verdict.part))
             self._stand_by(verdict, now_ticks)
         if self._yielding or self._yielding.since:
             if self._core.membership.all_voters == {self._node_id}:  # an operator has recovered it

@@ -95,7 +95,7 @@ def test_a_dispute_names_its_command_although_digests_have_taken_over():
     disputes.note(replace(disputed, index=10, part="Shop.orders"), 0, is_complete=True)
     disputes.end_changes(10)
 
-    assert disputes.tick(1).part == command
+    assert (disputes.tick(1).part, disputes.cause) == ("Shop.orders", command)
 
 
 def test_a_dispute_ends_when_its_parties_agree_even_without_a_majority():
