@@ -20,7 +20,7 @@ from replog.net.certificates import Certificates
 from replog.net.frames import FramedConnection
 from replog.net.http1.heads import request_head
 from replog.net.http1.parsing import IncomingResponse, Malformed
-from replog.net.scheduling import HandshakeQueue
+from replog.net.scheduling import HandshakeQueue, is_uvloop
 from replog.net.tls import TlsLayer
 from replog.net.transports import switch_protocol
 from replog.security.callers import UNINVITED
@@ -248,8 +248,8 @@ async def _look_up(loop: asyncio.AbstractEventLoop, host: str, port: int) -> lis
     Its threads may all be waiting for this very connection, or for a lookup that hangs. So each
     name gets its own thread, shared by concurrent callers.
     """
-    is_uvloop = type(loop).__module__ == "uvloop"  # libuv runs only two lookups at a time
-    if not is_uvloop and getattr(loop.getaddrinfo, "__func__", None) is not asyncio.BaseEventLoop.getaddrinfo:
+    is_standard = getattr(loop.getaddrinfo, "__func__", None) is asyncio.BaseEventLoop.getaddrinfo
+    if not (is_standard or is_uvloop(loop)):  # libuv runs only two lookups at a time
         return await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)  # a custom resolver
     lookup = partial(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM)
     with suppress(socket.gaierror):

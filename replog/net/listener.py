@@ -22,7 +22,7 @@ from replog.errors import PortTaken
 from replog.net.certificates import HTTP1, HTTP2, Certificates
 from replog.net.http1 import Handle, Http1, Upgrade
 from replog.net.http2.wire import PREFACE
-from replog.net.scheduling import HandshakeQueue
+from replog.net.scheduling import HandshakeQueue, Tasks, is_uvloop
 from replog.net.slots import ConnectionSlot, ConnectionSlots
 from replog.net.tls import TlsLayer
 from replog.net.transports import switch_protocol
@@ -86,6 +86,7 @@ class Listener:
         self._handshakes = HandshakeQueue()
         self._servers: list[tuple[asyncio.Server, str]] = []
         """Each with the address that was asked for."""
+        self._accepting = Tasks()
         self.is_stopping = False
         self.caller = plain_text_caller if certificates is None else ANONYMOUS
         """The identity of a connection before it has presented a certificate."""
@@ -110,10 +111,20 @@ class Listener:
     async def _bind_all(self, address: str, names: tuple[str, ...], port: int, only: MakeProtocol | None) -> int:
         """The same port for each name."""
         bound: list[asyncio.Server] = []
+        loop = asyncio.get_running_loop()
+
+        def first_protocol() -> asyncio.Protocol:
+            return _ProtocolDetector(self) if only is None else _OneProtocol(self, only)
+
+        def on_accepted() -> asyncio.Protocol:
+            if is_uvloop(loop):
+                loop.call_soon(self._accept_more, bound, first_protocol)
+            return first_protocol()
+
         try:
             for name in names:
-                server = await asyncio.get_running_loop().create_server(
-                    lambda: _ProtocolDetector(self) if only is None else _OneProtocol(self, only),
+                server = await loop.create_server(
+                    on_accepted,
                     name,
                     port,
                     backlog=_ACCEPTS_PER_ITERATION,
@@ -128,6 +139,16 @@ class Listener:
             raise
         self._servers += [(server, address) for server in bound]
         return port
+
+    def _accept_more(self, servers: list[asyncio.Server], make: Callable[[], asyncio.Protocol]) -> None:
+        """uvloop accepts one connection per iteration, so a burst takes a busy node seconds."""
+        if self.is_stopping:
+            return
+        for taken in (each for server in servers for each in server.sockets):
+            with suppress(OSError), taken.dup() as listening:  # the queue is empty, or the loop reports it
+                listening.setblocking(False)
+                for _ in range(_ACCEPTS_PER_ITERATION - 1):
+                    self._accepting.start(_adopt(listening.accept()[0], make))
 
     async def start(self) -> None:
         """Start accepting connections. Raises `PortTaken` if another socket has listened first."""
@@ -337,6 +358,13 @@ class _ProtocolDetector(asyncio.Protocol):
         self._transport = None
         if self._deadline is not None:
             self._deadline.cancel()
+
+
+async def _adopt(accepted: socket.socket, make: Callable[[], asyncio.Protocol]) -> None:
+    try:
+        await asyncio.get_running_loop().connect_accepted_socket(make, accepted)
+    except OSError:  # the client has gone
+        accepted.close()
 
 
 def _listen(server: asyncio.Server) -> None:

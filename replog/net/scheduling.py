@@ -430,6 +430,10 @@ async def sleep_unless(event: asyncio.Event, seconds: float) -> None:
             await event.wait()
 
 
+def is_uvloop(loop: asyncio.AbstractEventLoop) -> bool:
+    return type(loop).__module__ == "uvloop"
+
+
 def loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
     """uvloop's where it is installed (the extra `speed`), else asyncio's."""
     if find_spec("uvloop") is None:

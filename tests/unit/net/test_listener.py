@@ -6,12 +6,13 @@ import asyncio
 import gc
 import socket
 import warnings
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 import pytest
 
 from replog.net.http1 import HttpRequest, Response
 from replog.net.listener import Listener
+from replog.net.scheduling import loop_factory
 
 
 @pytest.mark.parametrize("steps", range(5))
@@ -37,3 +38,27 @@ def test_a_client_that_connects_while_a_listener_stops_is_disconnected(steps: in
     with client, suppress(ConnectionResetError):
         assert client.recv(1) == b""
     assert [str(each.message) for each in said] == []
+
+
+@pytest.mark.parametrize("make_loop", [asyncio.SelectorEventLoop, loop_factory()], ids=["asyncio", "serve"])
+@pytest.mark.parametrize("steps", [1, 2, 3, 15])
+def test_a_burst_of_connections_is_accepted_in_few_iterations_and_closed_at_a_stop(make_loop, steps) -> None:
+    async def connect_and_stop(stack):
+        listener = Listener(handle=None, upgrades={}, http2=None)
+        host, _, port = (await listener.bind("127.0.0.1:0")).rpartition(":")
+        await listener.start()
+        clients = [stack.enter_context(socket.create_connection((host, int(port)), 10)) for _ in range(100)]
+        for _ in range(steps):
+            await asyncio.sleep(0)
+        accepted = [slot.transport.get_extra_info("socket") for slot in listener.slots]
+        assert all(each.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY) for each in accepted)
+        await listener.stop(0.0)
+        return clients, len(accepted)
+
+    with ExitStack() as stack, asyncio.Runner(loop_factory=make_loop) as runner:
+        clients, count = runner.run(connect_and_stop(stack))
+
+        assert count == 100 if steps == 15 else count <= 16 * steps
+        for client in clients:
+            with suppress(ConnectionResetError):
+                assert client.recv(1) == b""
