@@ -94,7 +94,7 @@ services:
       context: .
       dockerfile: cluster/Dockerfile
       args:
-        BASE_IMAGE: ${REPLOG_BASE_IMAGE:-python:3.13-slim}
+        BASE_IMAGE: ${REPLOG_BASE_IMAGE:-python:3.14-slim}
     user: "0:0"
     cap_add:
       - CHOWN

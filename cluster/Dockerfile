@@ -6,7 +6,7 @@
 # BASE_IMAGE: any image with Python 3.11 or newer as `python3`, with its `venv` module.
 # replog's own dependencies must have the hashes in cluster/requirements/. Without a package index, put all wheels into
 # cluster/wheels/ (see there); then nothing is downloaded.
-ARG BASE_IMAGE=python:3.13-slim
+ARG BASE_IMAGE=python:3.14-slim
 
 # Separates the application from its requirements and from replog, so that a change of its code installs nothing.
 FROM ${BASE_IMAGE} AS sources

@@ -22,7 +22,7 @@ scratch=$(mktemp -d)
 trap 'rm -r "$scratch"; [ -z "$container" ] || docker rm --force --volumes "$container" >/dev/null' EXIT
 # Backup keys pass through the container's output, so it has no log.
 container=$(docker create --interactive --network none --log-driver none --user 0 --entrypoint python3 \
-    "${image:-python:3.13-slim}" -BP -c "$start" /tmp container "$0" "$checkout" "$@")
+    "${image:-python:3.14-slim}" -BP -c "$start" /tmp container "$0" "$checkout" "$@")
 docker cp "$checkout/replog" "$container:/tmp/replog" >/dev/null
 mkfifo "$scratch/requests" "$scratch/responses"
 newline='

@@ -11,7 +11,7 @@ from pathlib import Path
 from tests import ROOT
 from tests.compat.releases import RELEASES
 
-PULLED = "python:3.13-slim"
+PULLED = "python:3.14-slim"
 """The compose file's own."""
 BUILT = "replog-test-base"
 BUILD = ("env", "DOCKER_BUILDKIT=0", "docker", "build", "--network=none", "--tag")
