@@ -568,7 +568,7 @@ class Backend:
 
         return self.spawn(done())
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    def spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         return self._tasks.start(work)
 
 

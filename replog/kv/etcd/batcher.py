@@ -27,6 +27,7 @@ from msgspec import Struct
 from replog.errors import Busy, CommandFailed, NotLeader, Unavailable
 from replog.kv.etcd.backend import Backend
 from replog.kv.etcd.methods import NEEDS_LEADER, Call, Rpc
+from replog.kv.etcd.pacing import ForwardPacing
 from replog.kv.etcd.plain import PUT_BYTES_MAX, Headers, commands_of, found_one, key_of
 from replog.net.grpc.status import status_name
 from replog.net.quotas import bytes_for
@@ -73,6 +74,7 @@ class RequestBatcher:
         """The puts that wait for the end of this loop iteration."""
         self._requests: list[bytes] = []
         """The request of each call in `_putting`."""
+        self._pacing = ForwardPacing(self._send_puts)
         self._headers = Headers(api.header_begins)
         self._reading: list[Call] = []
         """The reads that wait for the end of this loop iteration."""
@@ -127,9 +129,9 @@ class RequestBatcher:
         self._requests.append(data)
         if len(self._putting) == 1:  # the first call of a batch arranges for it to be sent
             if self._is_unbatched():
-                self._send_puts()
+                self._send_puts_unless_held()
             else:
-                self._loop.call_soon(self._send_puts)
+                self._loop.call_soon(self._send_puts_unless_held)
 
     def _is_traced(self, tracer: spans.Tracing, method: Rpc, call: Call, data: bytes) -> bool:
         """Pass a sampled call to the general path, which has spans. Returns whether it did."""
@@ -145,6 +147,10 @@ class RequestBatcher:
     def _fits_quota(self, size_bytes: int) -> bool:
         waiting_bytes = self._waiting_bytes + size_bytes
         return waiting_bytes <= self._waiting_bytes_max and self._api.fits_quota(waiting_bytes)
+
+    def _send_puts_unless_held(self) -> None:
+        if not self._pacing.holds(self._api.node.term):
+            self._send_puts()
 
     def _send_puts(self) -> None:
         """Propose the pending puts. On the leader this needs no task."""
@@ -162,7 +168,8 @@ class RequestBatcher:
         self._waiting_bytes += size_bytes
         batch = _Puts(self, self._put_counts, perf_counter(), calls, commands, size_bytes)
         if not api.node.is_leader:  # forwarding to the leader needs a task
-            api.spawn(self._write(batch, api.node.propose_many(commands)))
+            self._pacing.began(len(calls))
+            api.spawn(self._forward(batch, api.node.propose_many(commands)))
             return
         self._begin(batch)
         api._replog_context.propose_for(batch, commands, None)
@@ -177,8 +184,19 @@ class RequestBatcher:
                 self._api.answer(self._put_method, call, request)
         return list(compress(calls, commands)), list(filter(None, commands))
 
-    async def _write(self, batch: _Puts, work: Coroutine[Any, Any, Sequence[Result]]) -> None:
-        """Answer a batch that the owner could not take directly. `work` proposes its commands."""
+    async def _forward(self, batch: _Puts, work: Coroutine[Any, Any, Sequence[Result]]) -> None:
+        began = self._loop.time()
+        try:
+            if await self._write(batch, work):
+                self._pacing.succeeded(self._api.node.term, self._loop.time() - began)
+        finally:
+            self._pacing.ended(len(batch.calls))
+
+    async def _write(self, batch: _Puts, work: Coroutine[Any, Any, Sequence[Result]]) -> bool:
+        """Answer a batch that the owner could not take, and return whether it was committed.
+
+        `work` proposes its commands.
+        """
         api = self._api
         try:
             async with asyncio.timeout(api.request_seconds_max):
@@ -186,11 +204,12 @@ class RequestBatcher:
                     results = await work
         except Exception as error:  # noqa: BLE001 - every error is reported to the callers
             self.fail(batch, error)
-            return
+            return False
         finally:
             self._waiting_bytes -= batch.size_bytes
         await api.until_known(max((_revision_of(result) for result in results), default=0))
         self._answer_puts(batch, results)
+        return True
 
     def _answer_puts(self, batch: _Puts, results: Sequence[Result]) -> None:
         """Respond to each put. Its result is the store's new revision, or an error."""

@@ -17,6 +17,7 @@ from replog.kv.etcd.errors import refused
 from replog.kv.store import KeyValueStore
 from replog.node.handlers.request_metrics import RequestCounts
 from replog.rpc.etcd import api_pb2 as pb
+from replog.testing import virtual_time
 
 PUT = b"\x0a\x01k\x12\x01v"
 READ = b"\x0a\x01k"
@@ -180,6 +181,39 @@ async def test_calls_that_come_behind_a_single_caller_share_a_batch_although_it_
 
     (waiter,) = api.node.batches
     assert len(waiter.calls) == 3
+
+
+@pytest.mark.parametrize(
+    ("round_ms", "in_flight", "term", "waits_ms"),
+    [(4, 3, 1, 4), (4, 2, 1, 0), (100, 3, 1, 0), (4, 3, 2, 0), ((4, 3000), 3, 1, 20)],
+    ids=["busy", "nearly idle", "a long link", "another leader", "a stall"],
+)
+@virtual_time
+async def test_a_follower_holds_puts_back_only_while_it_is_busy_and_rounds_are_short(
+    round_ms, in_flight, term, waits_ms
+):
+    (api, batcher), loop, forwarded = make(), asyncio.get_running_loop(), []
+    first_ms, later_ms = round_ms if isinstance(round_ms, tuple) else (round_ms, round_ms)
+
+    async def propose_many(commands):
+        forwarded.append((loop.time(), len(commands)))
+        await asyncio.sleep((first_ms if len(forwarded) == 1 else later_ms) / 1000)
+        return [revision(9)] * len(commands)
+
+    api.node.is_leader, api.node.propose_many = False, propose_many
+    batcher.put(FakeCall(), PUT)
+    await asyncio.sleep(1)
+    api.node.term, calls = term, [FakeCall() for _ in range(in_flight + 2)]
+    for call in calls[:in_flight]:
+        batcher.put(call, PUT)
+    await asyncio.sleep(0.0001)
+    for call in calls[in_flight:]:
+        batcher.put(call, PUT)
+    await asyncio.sleep(4)
+
+    assert [count for _, count in forwarded] == [1, in_flight, 2]
+    assert round(1000 * (forwarded[2][0] - forwarded[1][0])) == waits_ms
+    assert [len(call.ends) for call in calls] == [1] * len(calls)
 
 
 async def test_what_takes_too_long_is_given_up_and_its_late_result_is_dropped() -> None:
