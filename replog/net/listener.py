@@ -23,7 +23,7 @@ from replog.net.certificates import HTTP1, HTTP2, Certificates
 from replog.net.http1 import Handle, Http1, Upgrade
 from replog.net.http2.wire import PREFACE
 from replog.net.scheduling import HandshakeQueue, Tasks, is_uvloop
-from replog.net.slots import ConnectionSlot, ConnectionSlots
+from replog.net.slots import ConnectionSlot, ConnectionSlots, accepts_allowed
 from replog.net.tls import TlsLayer
 from replog.net.transports import switch_protocol
 from replog.security.audit import AuditLog
@@ -40,8 +40,6 @@ GREETING_SECONDS_MAX: Final = 5.0
 _TLS_HANDSHAKE: Final = 0x16
 _BACKLOG: Final = 1024
 """The kernel's accept queue."""
-_ACCEPTS_PER_ITERATION: Final = 16
-"""Connections accepted per loop iteration, so that a reconnect storm does not block the loop."""
 _PORT_TRIES: Final = 16
 
 MakeProtocol = Callable[[ConnectionSlot], asyncio.Protocol]
@@ -127,7 +125,7 @@ class Listener:
                     on_accepted,
                     name,
                     port,
-                    backlog=_ACCEPTS_PER_ITERATION,
+                    backlog=accepts_allowed(),
                     reuse_address=platform.REUSE_ADDRESS,
                     start_serving=False,
                 )
@@ -147,7 +145,7 @@ class Listener:
         for taken in (each for server in servers for each in server.sockets):
             with suppress(OSError), taken.dup() as listening:  # the queue is empty, or the loop reports it
                 listening.setblocking(False)
-                for _ in range(_ACCEPTS_PER_ITERATION - 1):
+                for _ in range(accepts_allowed() - 1):
                     self._accepting.start(_adopt(listening.accept()[0], make))
 
     async def start(self) -> None:

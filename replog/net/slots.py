@@ -349,4 +349,16 @@ def slots_allowed() -> int:
     limit = platform.descriptor_limit()
     if limit is None:
         return SLOTS_MAX
-    return max(1, min(SLOTS_MAX, limit - min(_RESERVED_DESCRIPTORS, limit // 4)))
+    return max(1, min(SLOTS_MAX, limit - _reserve(limit)))
+
+
+def accepts_allowed() -> int:
+    """The connections to accept per loop iteration, so that a storm does not block the loop.
+
+    Each takes a descriptor of the reserve for a few iterations, until it has a slot or is closed.
+    """
+    return max(1, _reserve(platform.descriptor_limit() or 4 * _RESERVED_DESCRIPTORS) // 16)
+
+
+def _reserve(limit: int) -> int:
+    return min(_RESERVED_DESCRIPTORS, limit // 4)

@@ -41,8 +41,13 @@ def test_a_client_that_connects_while_a_listener_stops_is_disconnected(steps: in
 
 
 @pytest.mark.parametrize("make_loop", [asyncio.SelectorEventLoop, loop_factory()], ids=["asyncio", "serve"])
-@pytest.mark.parametrize("steps", [1, 2, 3, 15])
-def test_a_burst_of_connections_is_accepted_in_few_iterations_and_closed_at_a_stop(make_loop, steps) -> None:
+@pytest.mark.parametrize(("descriptors", "at_once"), [(1024, 16), (256, 4)])
+@pytest.mark.parametrize("steps", [1, 2, 3, 6, 40])
+def test_a_burst_of_connections_is_accepted_in_few_iterations_and_closed_at_a_stop(
+    make_loop, descriptors, at_once, steps, monkeypatch
+) -> None:
+    monkeypatch.setattr("replog.system.platform.descriptor_limit", lambda: descriptors)
+
     async def connect_and_stop(stack):
         listener = Listener(handle=None, upgrades={}, http2=None)
         host, _, port = (await listener.bind("127.0.0.1:0")).rpartition(":")
@@ -58,7 +63,7 @@ def test_a_burst_of_connections_is_accepted_in_few_iterations_and_closed_at_a_st
     with ExitStack() as stack, asyncio.Runner(loop_factory=make_loop) as runner:
         clients, count = runner.run(connect_and_stop(stack))
 
-        assert count == 100 if steps == 15 else count <= 16 * steps
+        assert count == 100 if steps == 40 else count <= at_once * steps
         for client in clients:
             with suppress(ConnectionResetError):
                 assert client.recv(1) == b""
