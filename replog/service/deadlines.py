@@ -17,13 +17,14 @@ class Timeout:
     """Like `asyncio.timeout`, for a plain `with` block in a task.
 
     Timeouts of one length expire in the order in which they began, so they share one timer. A timer
-    for each request would cost as much as its proposal.
+    for each request would cost as much as its proposal. Only those of one `owner` share it, because
+    the nodes of a test cluster have one loop, and a crash ends the timers of its node.
     """
 
-    __slots__ = ("_cancelling", "_queue", "_seconds", "_task", "has_expired")
+    __slots__ = ("_cancelling", "_owner", "_queue", "_seconds", "_task", "has_expired")
 
-    def __init__(self, seconds: float) -> None:
-        self._seconds = seconds
+    def __init__(self, seconds: float, owner: object) -> None:
+        self._seconds, self._owner = seconds, owner
         self._task: asyncio.Task[object] | None = None
         self.has_expired = False
 
@@ -33,7 +34,7 @@ class Timeout:
             raise RuntimeError("a timeout must be used inside a task")
         self._task, self._cancelling = task, task.cancelling()
         deadline = loop.time() + self._seconds
-        if (queue := _queues.get(key := (loop, self._seconds))) is None or not queue.deadlines:
+        if (queue := _queues.get(key := (self._owner, self._seconds))) is None or not queue.deadlines:
             queue = _queues[key] = _TimeoutQueue(loop, deadline)
         self._queue = queue
         queue.deadlines[self] = deadline
@@ -62,7 +63,7 @@ class Timeout:
 
 
 class _TimeoutQueue:
-    """The running timeouts of one length on one event loop. An empty queue is not used again."""
+    """The running timeouts of one length and one owner. An empty queue is not used again."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, first_deadline: float) -> None:
         self._loop = loop
@@ -81,7 +82,7 @@ class _TimeoutQueue:
             timeout.expire()
 
 
-_queues: Final = WeakValueDictionary[tuple[asyncio.AbstractEventLoop, float], _TimeoutQueue]()
+_queues: Final = WeakValueDictionary[tuple[object, float], _TimeoutQueue]()
 
 
 async def within(timeout: float | None, work: Awaitable[_T], *, reads: bool = False) -> _T:
@@ -97,12 +98,12 @@ async def within(timeout: float | None, work: Awaitable[_T], *, reads: bool = Fa
         if asyncio.iscoroutine(work):
             work.close()  # avoids the "never awaited" warning
         raise
-    limit = Timeout(timeout)
+    limit = asyncio.timeout(timeout)
     try:
-        with limit:
+        async with limit:
             return await work
     except TimeoutError:
-        if not limit.has_expired:
+        if not limit.expired():
             raise  # raised by the work itself, such as by a query
         raise too_late(timeout, reads=reads) from None
 

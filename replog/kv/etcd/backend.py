@@ -477,7 +477,7 @@ class Backend:
             own = self._seconds_for(request.ByteSize())
             limit = own if seconds is None else min(seconds, own)
         try:
-            with nullcontext() if limit is None else Timeout(limit):
+            with nullcontext() if limit is None else Timeout(limit, self):
                 if method.role is not ClientRole.READER and self.guard.is_early_for(call.caller):
                     await self._confirm_read()
                 await self.query_time.wait()  # thousands of calls may have arrived in one iteration

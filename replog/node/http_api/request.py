@@ -108,7 +108,7 @@ class ServedRequest(Request):
 
     def time_limit(self) -> Timeout:
         """The limit for the route. Raises `HttpError`."""
-        self._limit = Timeout(self.timeout)
+        self._limit = Timeout(self.timeout, self._node)
         return self._limit
 
     async def propose(self, command: bytes, *, timeout: float | None = None, content: bytes | None = None) -> bytes:
