@@ -26,6 +26,7 @@ async def lags(cluster, leader, follower):
     for number in range(40):
         await cluster.nodes[leader].propose(b"key=%500d" % number)
         await asyncio.sleep(0.02)
+    cluster.cut(follower)  # or the transfer might end before the fault is in place
     await cluster.start(follower)
 
 
@@ -47,6 +48,7 @@ async def a_follower_cannot_use_the_snapshot(need, fault):
         leader, follower, _ = await whole(cluster)
         await need(cluster, leader, follower)
         clear_fault = fault(cluster.nodes[follower], fail)
+        cluster.heal()
         await until(lambda: failures, "a transfer fails", 5)
         await asyncio.sleep(10)
         assert 3 <= len(failures) <= 12
