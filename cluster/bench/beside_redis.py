@@ -23,7 +23,7 @@ from cluster.bench.tables import alternating, header, progress, row, with_range
 from replog.errors import OperatorError
 from replog.server.local import SERVE, LocalCluster, free_ports
 
-_EXAMPLE: Final = Path(__file__).parents[2] / "examples" / "lmdb_store"
+EXAMPLE: Final = Path(__file__).parents[2] / "examples" / "lmdb_store"
 _COMMANDS: Final = ("SET", "GET", "INCR")
 _PIPELINES: Final = (1, 16)
 _CLIENTS: Final = 50
@@ -44,14 +44,14 @@ def _store(directory: Path) -> Iterator[str]:
 
     node, process = {"service_bind_address": "127.0.0.1:0"}, {"app": "store:Store"}
     with LocalCluster.create(str(directory), node=node, process=process) as cluster:
-        cluster.command = ("env", "-C", str(_EXAMPLE), *SERVE)
+        cluster.command = ("env", "-C", str(EXAMPLE), *SERVE)
         cluster.start_all()
         leader = asyncio.run(leader_of(cluster))
         yield cluster.service_addresses()[leader].rpartition(":")[2]
 
 
 @contextmanager
-def _redis(directory: Path) -> Iterator[str]:
+def redis(directory: Path) -> Iterator[str]:
     """Yield the port of the primary."""
     primary, *replicas = map(str, free_ports(3))
     with ExitStack() as running:
@@ -87,7 +87,7 @@ def table(directory: Path, *, requests: int, rounds: int) -> str:
     titles = ("replog, per second", "Redis, per second", "Ratio", "replog, p99 in ms", "Redis, p99 in ms")
     directory = directory.resolve()  # the nodes run in the example's directory
     lines = [header("Command", "Pipeline", *titles)]
-    with _store(directory / "replog") as ours, _redis(directory / "redis") as theirs:
+    with _store(directory / "replog") as ours, redis(directory / "redis") as theirs:
         for command, pipeline in product(_COMMANDS, _PIPELINES):
             rates, latencies = defaultdict(list), defaultdict(list)
             for port in alternating([ours, theirs], rounds):

@@ -82,7 +82,7 @@ class Client:
         return len(streams)
 
 
-def _context(tls: CertificateFiles, protocol: str) -> ssl.SSLContext:
+def tls_context(tls: CertificateFiles, protocol: str) -> ssl.SSLContext:
     context = ssl.create_default_context(cafile=tls.authority)
     context.load_cert_chain(tls.certificate, tls.key)
     context.set_alpn_protocols([protocol])
@@ -91,7 +91,7 @@ def _context(tls: CertificateFiles, protocol: str) -> ssl.SSLContext:
 
 @contextmanager
 def connected(system: System, work: Workload, per_node: int = _CONNECTIONS_PER_NODE) -> Iterator[list[Client]]:
-    context = _context(system.tls, "h2")
+    context = tls_context(system.tls, "h2")
     with ExitStack() as stack:
         yield [
             Client(stack.enter_context(PlainConnection(address, context)), work, seed)
@@ -159,7 +159,7 @@ async def fill(system: System, work: Workload) -> None:
 @asynccontextmanager
 async def running_replog(local: LocalCluster) -> AsyncIterator[System]:
     assert local.certificate_files is not None
-    context = _context(local.certificate_files, "http/1.1")
+    context = tls_context(local.certificate_files, "http/1.1")
 
     def snapshots_at(address: str) -> int:
         with urllib.request.urlopen(f"https://{address}/metrics", context=context, timeout=10) as response:

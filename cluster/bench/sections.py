@@ -36,6 +36,7 @@ from cluster.bench.connections import PER_NODE, connections
 from cluster.bench.disk_engine import Workload, engines
 from cluster.bench.etcd_cluster import etcd_version
 from cluster.bench.fast_paths import fast_paths
+from cluster.bench.interfaces import interfaces
 from cluster.bench.object_pauses import CASES, object_pauses
 from cluster.bench.outages import failover
 from cluster.bench.pages import CHART, LATENCY_CHART
@@ -311,6 +312,13 @@ SECTIONS: Final = {
     "wal": Section(_wal, 25),
     "workloads": Section(lambda run: workloads(run.directory, rounds=run.rounds, seconds=0.7 * run.seconds), 85),
     "redis": Section(_redis, 240, [_redis_tools]),
+    "interfaces": Section(
+        lambda run: interfaces(
+            run.directory, in_flight=run.pick(256, 4), seconds=run.seconds, rounds=run.rounds, etcd=run.etcd
+        ),
+        420,
+        [_recent_etcd, _redis_tools],
+    ),
     "watches": Section(lambda run: watches(run.directory, seconds=3 * run.seconds, rate=run.pick(5_000, 200)), 20),
     "connections": Section(_connections, 400, [_recent_etcd]),
     "object-pauses": Section(
