@@ -41,6 +41,8 @@ async def test_it_proceeds_when_a_retried_restore_brings_the_announcement(monkey
         leader, victim, _ = await whole(cluster)
         for _ in range(200):
             await add(cluster.nodes[leader])
+        for node in cluster.nodes.values():  # a follower that lags would need the snapshot too
+            await node.read_barrier()
         await cluster.nodes[leader].take_snapshot()
         wipe(cluster, victim)
         monkeypatch.setattr(ObjectMachine, "restore", fail_once)
