@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cache
 from typing import Final
 from uuid import uuid4
 
@@ -22,6 +23,12 @@ _CONNECT_SECONDS: Final = 2.0
 """Minimum timeout of an attempt to acquire, which may have to connect and find the leader."""
 
 
+@cache
+def locks_stub() -> Locks:
+    """The instance that names the methods of the cluster's locks."""
+    return named(LOCKS_NAME, Locks())
+
+
 class Holder(LeaseKeeper):
     """One contender for a lock of the replicated objects."""
 
@@ -32,7 +39,7 @@ class Holder(LeaseKeeper):
         self.attempt = 0
         """Its position among the attempts to acquire through one lock object."""
         self._access = access
-        self._locks = named(LOCKS_NAME, Locks())
+        self._locks = locks_stub()
         self._ttl_ms = int(ttl * 1000)
         self._limit = limit
         self._identifier = identifier

@@ -6,11 +6,10 @@ from collections.abc import Callable
 from types import MethodType, TracebackType
 from typing import TYPE_CHECKING, Literal, overload
 
-from replog.objects.binding import named
 from replog.objects.interface import ObjectCalls
 from replog.objects.recipes.holds import Holds, KnowsCaller, Users, current_users
-from replog.objects.recipes.lease import Holder
-from replog.objects.recipes.locks import LOCKS_NAME, Locks, check_ttl
+from replog.objects.recipes.lease import Holder, locks_stub
+from replog.objects.recipes.locks import check_ttl
 from replog.service.leases.blocks import Blocks
 from replog.service.leases.keeper import Lease
 from replog.validation.arguments import check_number, check_timeout, check_type
@@ -52,7 +51,7 @@ class Lock:
         self._make_holder: Callable[[], Holder] = lambda: Holder(
             access, name, ttl=ttl, limit=limit, identifier=identifier, is_reader=is_reader
         )
-        self._locks = named(LOCKS_NAME, Locks())
+        self._locks = locks_stub()
         self._holds = Holds(name)
         self._other_side: Lock | None = None
         """In a `ReadWriteLock`, the write lock of a read lock and vice versa."""

@@ -22,7 +22,7 @@ from replog.objects.recipes.retry import RESPONSE_SECONDS, call_with_retries
 from replog.objects.replicated import Replicated, command, query, renews, since_version_4
 from replog.service.leases.blocks import Blocks
 from replog.service.leases.keeper import Lease, LeaseKeeper
-from replog.service.leases.tasks import LEAVE_SECONDS, detached, in_background
+from replog.service.leases.tasks import LEAVE_SECONDS, detached, in_background, until_done
 from replog.validation.arguments import SECONDS_MAX, check_timeout, check_type
 
 _T = TypeVar("_T")
@@ -306,8 +306,7 @@ class _Claim(LeaseKeeper, Generic[_T]):
 
     def end(self) -> bool:
         """Stop renewing. Returns whether the loss, and nothing else, has cancelled the block."""
-        for each in filter(None, (self._timer, *self._tasks)):
-            each.cancel()
+        self._stop_renewing()
         self.lease.lost.set()
         return self._has_cancelled and self._block is not None and self._block.uncancel() <= self._cancelling
 
@@ -426,7 +425,7 @@ class Working(Generic[_T]):
                 raise LeaseLost(claim.name)
             ending.result()
             return
-        await asyncio.wait([in_background(self._end(claim.job, kind))], timeout=LEAVE_SECONDS)
+        await until_done(in_background(self._end(claim.job, kind)), LEAVE_SECONDS)
         if was_cancelled and issubclass(kind, asyncio.CancelledError):
             raise claim.stopped or LeaseLost(claim.name)
 

@@ -20,7 +20,7 @@ from typing import Final
 from replog.errors import LeaseLost, NodeStopped, ReplogError
 from replog.service.leases.renewals import is_renewing
 from replog.service.leases.stalls import HasStalls, Stalls
-from replog.service.leases.tasks import LEAVE_SECONDS, PAUSE_SECONDS, in_background, shielded
+from replog.service.leases.tasks import LEAVE_SECONDS, PAUSE_SECONDS, in_background, shielded, until_done
 
 _SHARE_USED: Final = 0.9
 """The fraction of the TTL that the holder relies on."""
@@ -94,6 +94,7 @@ class LeaseKeeper(ABC):
         self._clock_offset = math.inf
         """`Stalls.now` minus the loop's time. uvloop's time can lag, so the least sample counts."""
         self._timer: asyncio.TimerHandle | None = None
+        self._first_renewal: asyncio.TimerHandle | None = None
         self._block: asyncio.Task[object] | None = None
         """The task inside `async with`, which is cancelled when the lock is lost."""
         self._cancelling = 0
@@ -117,10 +118,19 @@ class LeaseKeeper(ABC):
         lease = self.lease = Lease(self.name, token, loop.time)
         lease._release = self.release
         self._extend(lease, sent)
-        self._tasks.append(loop.create_task(self._renew(lease, sent), name=f"replog-lock-{self.name}"))
+        self._first_renewal = loop.call_at(sent + self._ttl / RENEWALS, self._begin_renewing, lease, sent)
         return lease
 
     # -- renewal ----------------------------------------------------------------------------------
+
+    def _begin_renewing(self, lease: Lease, sent: float) -> None:
+        """Most holds end before their first renewal, and so need no task."""
+        if not lease.lost.is_set():
+            self._tasks.append(asyncio.create_task(self._renew(lease, sent), name=f"replog-lock-{self.name}"))
+
+    def _stop_renewing(self) -> None:
+        for each in filter(None, (self._timer, self._first_renewal, *self._tasks)):
+            each.cancel()
 
     def _extend(self, lease: Lease, sent: float) -> None:
         """Extend the deadline after a successful renewal that was sent at time `sent`."""
@@ -189,17 +199,14 @@ class LeaseKeeper(ABC):
 
     async def _release(self) -> None:
         lease, self.lease = self.lease, None
-        if self._timer is not None:
-            self._timer.cancel()
+        self._stop_renewing()
         tasks, self._tasks = self._tasks, []
-        for task in tasks:
-            task.cancel()
         if tasks:
             await asyncio.wait(tasks)
         if lease is not None:
             lease._release = None
             lease.lost.set()
-        await asyncio.wait([in_background(self._try_to_leave(lease))], timeout=LEAVE_SECONDS)
+        await until_done(in_background(self._try_to_leave(lease)), LEAVE_SECONDS)
 
     async def _try_to_leave(self, lease: Lease | None) -> None:
         with suppress(ReplogError):

@@ -7,6 +7,7 @@ from collections.abc import Coroutine
 from typing import Any, Final, TypeVar
 
 from replog.net.scheduling import Tasks
+from replog.net.transports import wake
 
 _R = TypeVar("_R")
 PAUSE_SECONDS: Final = 0.5
@@ -23,9 +24,23 @@ def detached(work: Coroutine[Any, Any, _R]) -> asyncio.Task[_R]:
     return task
 
 
+async def until_done(task: asyncio.Task[Any], seconds: float | None = None) -> None:
+    """Like `asyncio.wait` for one task, which needs no set and no counter."""
+    loop = task.get_loop()
+    woken = loop.create_future()
+    task.add_done_callback(end := lambda *_: wake(woken))
+    timer = None if seconds is None else loop.call_later(seconds, end)
+    try:
+        await woken
+    finally:
+        task.remove_done_callback(end)
+        if timer is not None:
+            timer.cancel()
+
+
 async def result_of(task: asyncio.Task[_R]) -> _R:
     """Await `task`, which continues if the caller is cancelled."""
-    await asyncio.wait([task])
+    await until_done(task)
     return task.result()
 
 

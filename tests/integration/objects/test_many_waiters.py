@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import weakref
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from unittest.mock import patch
@@ -84,9 +86,20 @@ async def test_many_jobs_wake_as_many_workers_together():
             assert sorted(each.result().item for each in workers if each.done()) == [*range(15)]
             await leader.call(JOBS.put_all, [*range(5)])
             await asyncio.wait(workers)
-        for task in asyncio.all_tasks():
-            if task.get_name().startswith("replog-lock-job"):
-                task.cancel()
+
+
+@virtual_time
+async def test_a_short_hold_has_no_task_and_is_freed_without_the_garbage_collector():
+    async with three_nodes() as nodes, nodes.client() as client:
+        gc.disable()
+        try:
+            async with client.lock("report") as lease:
+                holder = weakref.ref(lease._release.__self__)
+                assert not [each for each in asyncio.all_tasks() if each.get_name().startswith("replog-lock")]
+            await asyncio.sleep(0.1)
+            assert holder() is None
+        finally:
+            gc.enable()
 
 
 @virtual_time
