@@ -28,6 +28,7 @@ _P = ParamSpec("_P")
 _R = TypeVar("_R")
 _ANNOUNCE_PAUSE_SECONDS: Final = 0.02
 
+_CONSISTENCIES: Final = get_args(Consistency)
 SERVICE: Final = ExpectedService(
     kind=MachineKind.OBJECTS, probe=VERSIONS_QUERY, is_answer=lambda response: decode(response, type=Versions).admitted
 )
@@ -45,7 +46,7 @@ class Caller:
         max_age: float | None = None,
     ) -> None:
         check_timeout(timeout)
-        check_choice("consistency", consistency, get_args(Consistency))
+        check_choice("consistency", consistency, _CONSISTENCIES)
         if max_age is not None:
             check_seconds("max_age", max_age)
         self._access = access

@@ -63,7 +63,7 @@ _encode_sorted: Final = msgspec.json.Encoder(decimal_format="number", order="sor
 def parse(text: bytes | str) -> Any:
     """Parse JSON. A fraction becomes a `Decimal`, which keeps its digits. Raises `NotJson`."""
     try:
-        return json.loads(text, parse_float=Decimal, parse_constant=_no_constant, object_pairs_hook=_without_duplicates)
+        return _decode(text if isinstance(text, str) else text.decode("utf-8-sig"))
     except (ValueError, ArithmeticError, RecursionError) as error:
         raise NotJson(f"invalid JSON: {error}") from None
 
@@ -78,6 +78,11 @@ def _without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
         ((name, _),) = Counter(name for name, _ in pairs).most_common(1)
         raise NotJson(f"the name {json.dumps(name):.80} appears twice in one JSON object")
     return found
+
+
+_decode: Final = json.JSONDecoder(
+    parse_float=Decimal, parse_constant=_no_constant, object_pairs_hook=_without_duplicates
+).decode
 
 
 def canonical(tree: Any) -> bytes:
