@@ -44,7 +44,9 @@ _STEP_CHARACTERS: Final = 256 * 1024
 def decode(body: bytes, kind: type[Message], *, many: bool) -> Generator[None, None, list[Message]]:
     """The request in `body`, or the `many` requests of a stream. Raises one of `UNREADABLE`."""
     messages = []
-    for fields in _objects_in(body) if many else [json.loads(body.strip() or b"{}", parse_float=Decimal)]:
+    for fields in (
+        _objects_in(body) if many else [json.loads(body.decode("utf-8-sig").strip() or "{}", parse_float=Decimal)]
+    ):
         messages.append(kind())
         yield
         yield from _parse(fields, messages[-1], 1)

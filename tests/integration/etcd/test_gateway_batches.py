@@ -16,6 +16,14 @@ async def post(api, path, **fields):
     return response.status, json.loads(response.body)
 
 
+async def test_a_body_is_utf_8_with_or_without_a_mark():
+    async with etcd_nodes(1) as (_, caller):
+        bodies = ('{"key": "aw=="}'.encode(each) for each in ("utf-8", "utf-8-sig", "utf-16"))
+        requests = (HttpRequest(method="POST", path="/v3/kv/put", body=each, caller=TRUSTED) for each in bodies)
+
+        assert [(await caller(0).api.page(each)).status for each in requests] == [200, 200, 400]
+
+
 @pytest.mark.parametrize("at", ["leader", "follower"])
 async def test_concurrent_requests_form_one_batch(at, monkeypatch):
     batches = []
