@@ -15,7 +15,8 @@ from typing import Final
 from replog.types import Term
 
 BUSY_PUTS: Final = 3
-SHORT_ROUND_SECONDS: Final = 0.01
+SHORT_ROUND_SECONDS: Final = 0.02
+"""A round has two round trips. Busy nodes on one link may need half of this for their own work."""
 _WAIT_SECONDS_MAX: Final = 0.02
 
 
