@@ -63,7 +63,9 @@ async def from_connections(
         for number in range(callers):
             reader, writer = await asyncio.open_connection(host, int(port), ssl=tls, limit=2**20)
             opened.callback(writer.transport.abort)
-            connections.append((reader, writer, request(number)))
+            connections.append((reader, writer, data := request(number)))
+            writer.write(data)  # a node closes a connection that stays silent while the others open
+            await read(reader)
 
         async def call(number: int) -> None:
             reader, writer, data = connections[number]
