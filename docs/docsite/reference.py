@@ -82,6 +82,8 @@ COMMON_SETTINGS: Final = """
 """
 SHARED_OPTION_USES: Final = 5
 """An option that this many commands have is described once, instead of under each of them."""
+CLUSTER_OPTIONS: Final = ("--endpoints", "--dir", "--certificates", "--env", "--json")
+"""The shared options that nearly every command for a running cluster takes, named as a group."""
 
 
 class Undocumented(Exception):
@@ -220,14 +222,14 @@ def errors() -> Iterator[str]:
         yield f"`{public[error]}` · subclass of {_bases(error, public)}"
         yield _described(f"the error {error.__name__}", error.__doc__)
     yield "## Internal errors"
-    yield "These names can appear in a message or a traceback, but are not exported. Catch the base class."
+    yield "These names can appear in a message or a traceback, but are not exported. Catch their public base class."
+    internal: dict[type, list[str]] = {}
+    for error in sorted(set(hierarchy) - set(public), key=lambda each: each.__name__):
+        base = next(each for each in error.__mro__ if each in public)
+        internal.setdefault(base, []).append(f"`{error.__name__}`")
     yield _table(
-        ("Error", "Subclass of", "Meaning"),
-        sorted(
-            (f"`{error.__name__}`", _bases(error, public), _described(f"the error {error.__name__}", error.__doc__))
-            for error in hierarchy
-            if error not in public
-        ),
+        ("Base class", "Internal errors"),
+        sorted((_error_link(base), ", ".join(names)) for base, names in internal.items()),
     )
 
 
@@ -248,10 +250,11 @@ def _retryable_first(error: type) -> tuple[bool, bool, str]:
 
 
 def _bases(error: type, public: dict[type, str]) -> str:
-    return ", ".join(
-        f"[`{base.__name__}`](#{base.__name__.lower()})" if base in public else f"`{base.__name__}`"
-        for base in error.__bases__
-    )
+    return ", ".join(_error_link(base) if base in public else f"`{base.__name__}`" for base in error.__bases__)
+
+
+def _error_link(error: type) -> str:
+    return f"[`{error.__name__}`](#{error.__name__.lower()})"
 
 
 # -- Command line ---------------------------------------------------------------------------------
@@ -265,10 +268,10 @@ class _Parameter:
     description: str
     name: str = dataclasses.field(compare=False)
     default: str = dataclasses.field(compare=False)
-    """The end of the help text, such as `[default: 10.0]`, if it states only the default."""
+    """The end of the help text that states the default, such as `[default: 10.0]`."""
 
-    def row(self) -> tuple[str, ...]:
-        return f"`{self.usage}`", f"{self.description} {self.default}"
+    def item(self) -> str:
+        return " ".join(f"- `{self.usage}`: {self.description} {self.default}".split())
 
 
 def commands() -> Iterator[str]:
@@ -282,19 +285,26 @@ def command_and_subcommands(command: Any, name: str) -> Iterator[str]:
     shared = _shared_options(contexts)
     if shared:
         yield "## Shared options"
-        yield "Each command's section names the shared options that it takes, with its own defaults for them."
-        yield _table(("Option", "Description"), [(f"`{each.usage}`", each.description) for each in shared])
+        yield "Each command's section names the shared options that it takes, and any default that differs from these."
+        yield "\n".join(each.item() for each in shared)
+        if set(CLUSTER_OPTIONS) <= {each.name for each in shared}:
+            yield f"The *cluster options* are {', '.join(f'`{each}`' for each in CLUSTER_OPTIONS)}."
+    first_uses: dict[_Parameter, str] = {}
     for context in contexts:
-        yield from _command(context, shared)
+        yield from _command(context, shared, first_uses)
 
 
 def _shared_options(contexts: list[Any]) -> list[_Parameter]:
-    """Commands refer to a shared option by its name, so only the commonest meaning is shared."""
-    uses = Counter(each for context in contexts for each in _parameters(context) if each.name.startswith("-"))
+    """Commands refer to a shared option by its name, so only the commonest meaning is shared.
+
+    A shared option has a default if most of its commands agree on one.
+    """
+    options = [each for context in contexts for each in _parameters(context) if each.name.startswith("-")]
     by_name: dict[str, _Parameter] = {}
-    for option, count in uses.most_common():
+    for option, count in Counter(options).most_common():
         if count >= SHARED_OPTION_USES:
-            by_name.setdefault(option.name, option)
+            ((default, uses),) = Counter(each.default for each in options if each == option).most_common(1)
+            by_name.setdefault(option.name, dataclasses.replace(option, default=default if 2 * uses > count else ""))
     return list(by_name.values())
 
 
@@ -311,16 +321,19 @@ def _parameters(context: Any) -> Iterator[_Parameter]:
         if record := parameter.get_help_record(context):
             usage, text = record  # the text includes the default and the variable
             described = _described(f"{usage} of {context.command_path}", text if parameter.help else None)
-            description, opening, rest = described.partition(r"\[default:")
+            description, *default = re.split(r"(?=\\\[default:|Default:)", described, maxsplit=1)
+            if not usage.startswith("-"):  # the usage line shows whether an argument is required
+                usage, description = usage.partition(" <")[0], description.replace(r"\[required]", "")
             yield _Parameter(
-                usage=usage.replace("|", ","),
-                description=description,
+                usage=usage.replace("<int range>", "<int>"),
+                description=description.strip(),
                 name=max(parameter.opts, key=len),
-                default=opening + rest,
+                default="".join(default),
             )
 
 
-def _command(context: Any, shared: list[_Parameter]) -> Iterator[str]:
+def _command(context: Any, shared: list[_Parameter], first_uses: dict[_Parameter, str]) -> Iterator[str]:
+    """The section of one command. `first_uses` says which command has described each parameter."""
     command, path = context.command, context.command_path
     yield f"{'###' if path.count(' ') > 1 else '##'} `{path}`"
     usage = command.collect_usage_pieces(context)
@@ -330,12 +343,31 @@ def _command(context: Any, shared: list[_Parameter]) -> Iterator[str]:
     if usage != ["[OPTIONS]"] and not is_group_without_options:
         yield f"```text\n{' '.join([path, *usage])}\n```"
     yield _help_text(_described(f"the command {path}", command.help))
-    if rows := [each.row() for each in parameters if each not in shared]:
-        yield _table(("Argument or option", "Description"), rows)
-    if names := [f"`{each.name}` {each.default}".rstrip() for each in parameters if each in shared]:
+    if own := [_described_once(each, path, first_uses) for each in parameters if each not in shared]:
+        yield "\n".join(each.item() for each in own)
+    if names := _shared_names([each for each in parameters if each in shared], shared):
         yield f"[Shared options](#shared-options): {', '.join(names)}."
     if command.epilog:
         yield _help_text(_described(path, command.epilog))
+
+
+def _described_once(parameter: _Parameter, path: str, first_uses: dict[_Parameter, str]) -> _Parameter:
+    """Replace a description of more than a line by a link, if an earlier command has it too."""
+    first = first_uses.setdefault(parameter, path)
+    if first == path or len(parameter.description) <= 100:
+        return parameter
+    return dataclasses.replace(parameter, description=f"As for [`{first}`](#{first.replace(' ', '-')}).")
+
+
+def _shared_names(options: list[_Parameter], shared: list[_Parameter]) -> list[str]:
+    """Name a command's shared options, each with its default unless that is the usual one."""
+    usual_defaults = {each: each.default for each in shared}
+    names = [
+        f"`{each.name}` {each.default}".rstrip() if each.default != usual_defaults[each] else f"`{each.name}`"
+        for each in options
+    ]
+    group = {f"`{each}`" for each in CLUSTER_OPTIONS}
+    return ["cluster options", *(each for each in names if each not in group)] if group <= set(names) else names
 
 
 def _help_text(text: str) -> str:

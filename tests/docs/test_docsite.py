@@ -65,16 +65,17 @@ def test_every_error_is_described():
     names = [pkgutil.resolve_name(name).__name__ for name in released("python") if name.startswith("replog.errors.")]
 
     assert [name for name in [*names, "RevisionCompacted", "ReplogFault"] if f"### `{name}`\n" not in text] == []
-    assert "| `InvalidCommand` | [`CallerError`](#callererror) |" in text  # not exported
+    assert re.search(r"(?m)^\| \[`CallerError`\]\(#callererror\) \|.*`InvalidCommand`", text)  # not exported
 
 
 def test_every_command_and_option_is_described():
     sections = dict(re.findall(r"(?ms)^##+ `(.+?)`\n(.*?)(?=^##|\Z)", page("cli")))
+    cluster_options = " ".join(reference.CLUSTER_OPTIONS)
 
     for flag in released("flag"):
         command, _, name = flag.rpartition(" ")
         if not command.startswith("python -m cluster"):
-            assert name in sections[command], flag
+            assert name in sections[command].replace("cluster options", cluster_options), flag
 
 
 def test_an_option_of_many_commands_is_described_once_and_each_keeps_its_default():
@@ -97,6 +98,24 @@ def test_an_option_of_many_commands_is_described_once_and_each_keeps_its_default
     assert r"[Shared options](#shared-options): `--timeout` \[default: 2]." in sections["`app wait-2`"]
     assert r"How long to hold the lock. \[default: 1]" in sections["`app lock`"]
     assert "Shared options" not in sections["`app lock`"]
+
+
+def test_a_long_description_and_the_usual_default_are_stated_once():
+    app = typer.Typer(add_completion=False, help="A program.")
+    long_help = "The file to read." * 10
+    for number in range(reference.SHARED_OPTION_USES):
+
+        @app.command(f"read-{number}", help="Read.")
+        def read(file: str = typer.Argument(help=long_help), wait: int = typer.Option(min(number, 1), help="Wait.")):
+            pass
+
+    text = "\n".join(reference.command_and_subcommands(typer.main.get_command(app), "app"))
+    sections = dict(re.findall(r"(?ms)^##+ (.+?)\n(.*?)(?=^##|\Z)", text))
+
+    assert text.count(long_help) == 1
+    assert "As for [`app read-0`](#app-read-0)." in sections["`app read-1`"]
+    assert text.count(r"\[default: 1]") == sections["Shared options"].count(r"\[default: 1]") == 1
+    assert r"`--wait` \[default: 0]" in sections["`app read-0`"]
 
 
 def test_every_export_is_on_an_api_page():
