@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 import typer
 
@@ -22,7 +22,7 @@ from replog.errors import ApplicationOutdated, ConfigError
 from replog.filesystem import OS_FILE_SYSTEM
 from replog.kv.store import KeyValueStore
 from replog.restore import RestorePlan, plan_restore, restore_node
-from replog.restore.commands import logged_commands
+from replog.restore.commands import CodeChange, LoggedCommand, logged_commands
 from replog.restore.times import parse_time
 from replog.server.config_file import PREFIX, load
 from replog.storage.restore import check_target
@@ -32,8 +32,6 @@ from replog.text.escaping import quote
 
 QUIET_SECONDS: Final = 1.0
 """A faster pass over the backup shows no progress."""
-
-_T = TypeVar("_T")
 
 app = Commands()
 
@@ -269,7 +267,8 @@ def log(
 
     Commands of objects, the key-value store, SQL and the event log are decoded, without their data.
     --json has that text as `summary`. Its `command` has the escaped bytes of objects and events.
-    A command that was refused when it was applied is shown too.
+    A command that was refused when it was applied is shown too. A line marks each change of the
+    code, also with --grep; --json gives each command's `code_version` instead.
     """
     start, end = _time("--since", since), _time("--until", until)
     catalog = keys.catalog(source)
@@ -281,8 +280,15 @@ def log(
     shown = _last(limit, matching) if limit else matching
     if as_json:
         rows = (
-            {"index": each.index, "time": format_time(each.time), "command": each.text, "summary": each.summary}
+            {
+                "index": each.index,
+                "time": format_time(each.time),
+                "command": each.text,
+                "summary": each.summary,
+                "code_version": each.code_version,
+            }
             for each in shown
+            if isinstance(each, LoggedCommand)
         )
         emit(Form.JSON, rows)
         return
@@ -290,9 +296,19 @@ def log(
         say(f"{each.index:>10}  {format_time(each.time)}  {each.summary}")
 
 
-def _last(limit: int, matching: Iterable[_T]) -> list[_T]:
-    """Return the last `limit` matches, and say how many earlier ones there are."""
-    kept = deque(enumerate(matching), maxlen=limit)
-    if kept and (omitted := kept[0][0]):
-        say(f"{omitted} earlier matches are not shown; omit --limit to see all", stderr=True)
-    return [each for _, each in kept]
+def _last(limit: int, matching: Iterable[LoggedCommand | CodeChange]) -> list[LoggedCommand | CodeChange]:
+    """Return the last `limit` commands, with the changes of the code since the one before them."""
+    commands: deque[LoggedCommand] = deque(maxlen=limit + 1)
+    changes, count = [], 0
+    for each in matching:
+        if isinstance(each, CodeChange):
+            changes.append(each)
+        else:
+            commands.append(each)
+            count += 1
+    if count > limit:
+        say(f"{count - limit} earlier matches are not shown; omit --limit to see all", stderr=True)
+        last_omitted = commands.popleft()
+        changes = [each for each in changes if each.index > last_omitted.index]
+    kept: list[LoggedCommand | CodeChange] = [*commands, *changes]
+    return sorted(kept, key=lambda each: each.index)

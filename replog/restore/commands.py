@@ -22,9 +22,11 @@ from replog.kv.commands import (
     end_of,
 )
 from replog.kv.store import KeyValueStore
+from replog.replica.sessions.code import CODE_SWITCH, CodeSwitch
 from replog.statemachine.kinds import OBJECTS
+from replog.storage.codec import decode_cluster_version, decode_code_version
 from replog.text.escaping import escape, quote
-from replog.types import EntryKind, Index
+from replog.types import Entry, EntryKind, Index
 
 _SHOWN_MAX: Final = 200
 _INVALID: Final = "(invalid)"
@@ -39,6 +41,23 @@ class LoggedCommand(NamedTuple):
     """The field `command` of the JSON output. For objects and events, these are escaped bytes."""
     summary: str
     """What the table shows: `text`, or for objects and events the operation without its data."""
+    code_version: str
+    """The code that was in force; empty if the entries that were read do not record it."""
+
+
+class CodeChange(NamedTuple):
+    """The entry from which other code has decided the outcome of commands."""
+
+    index: Index  # type: ignore[assignment]  # shadows tuple.index
+    time: datetime
+    code_version: str
+    former_version: str
+    """It is empty if the entries that were read do not record it."""
+
+    @property
+    def summary(self) -> str:
+        former = f", in place of {self.former_version}" if self.former_version else ""
+        return escape(f"---- from here on, the code is {self.code_version}{former} ----")
 
 
 def logged_commands(
@@ -48,21 +67,41 @@ def logged_commands(
     since: datetime | None = None,
     until: datetime | None = None,
     containing: str = "",
-) -> Iterator[LoggedCommand]:
-    """The commands of the backup named `backup`, by default the newest. Raises like `Catalog`."""
+) -> Iterator[LoggedCommand | CodeChange]:
+    """Yield the commands of `backup`, by default of the newest one. Raises like `Catalog`.
+
+    The changes of the code in that period come between them, whatever `containing` is.
+    """
     catalog = source if isinstance(source, Catalog) else Catalog(source)
     found = catalog.newest(backup)
     machine = found.source.state_machine
     search = _SEARCHES.get(machine, _search_bytes)
     summarize = _describe_call if machine.startswith(OBJECTS) else _SUMMARIES.get(machine)
+    code_version, is_founding = "", False
     for entry, time in catalog.entries(found, since, until):
-        if entry.kind is not EntryKind.COMMAND or not (since or time) <= time <= (until or time):
+        is_wanted = (since or time) <= time <= (until or time)
+        is_founding = entry.index == 1 or (is_founding and entry.kind is not EntryKind.COMMAND)
+        if entry.kind is EntryKind.SYSTEM and (version := _in_force_after(entry, code_version)) != code_version:
+            if is_wanted and (code_version or not is_founding):
+                yield CodeChange(entry.index, time, version, code_version)
+            code_version = version
+        if entry.kind is not EntryKind.COMMAND or not is_wanted:
             continue
         text, summary = search(entry.payload, containing), summarize(entry.payload) if summarize else None
         if text is None and summary is not None and containing in summary:
             text = _raw(entry.payload)
         if text is not None:
-            yield LoggedCommand(entry.index, time, text, text if summary is None else escape(_shortened(summary)))
+            shown = text if summary is None else escape(_shortened(summary))
+            yield LoggedCommand(entry.index, time, text, shown, code_version)
+
+
+def _in_force_after(entry: Entry, before: str) -> str:
+    """Return the code version after a system entry. That of a cluster version records the first."""
+    if entry.payload.startswith(CODE_SWITCH):
+        return CodeSwitch.decode(entry.payload).version
+    if not before and decode_cluster_version(entry.payload, f"log entry {entry.index}"):
+        return decode_code_version(entry.payload)
+    return before
 
 
 def _search_bytes(payload: bytes, wanted: str) -> str | None:

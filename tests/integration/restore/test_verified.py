@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from types import SimpleNamespace
@@ -169,6 +170,25 @@ async def test_a_point_that_needs_two_code_versions_says_so(tmp_path):
         path.unlink()
 
     assert "! the code versions int python" in plan_restore(tmp_path / "continuous").describe()
+
+
+async def test_the_log_marks_where_the_code_changed(tmp_path):
+    await back_up(tmp_path)
+    for rounding, amount in ((round, b"0.9"), (int, b"4")):
+        async with started([tmp_path / "old" / "n1.toml"], rounding) as (node,):
+            await node.propose(amount)
+            await shipped(node)
+
+    def log(*options):
+        lines = replog("backup", "log", tmp_path / "continuous", *options).out.splitlines()
+        return [re.sub(r" python-[\d.]+", "", line.split(maxsplit=2)[2]) for line in lines]
+
+    first, second = (f"---- from here on, the code is {each} ----" for each in ("round", "int, in place of round"))
+    assert log("--limit", "3") == ["3", first, "0.9", second, "4"]
+    assert log("--limit", "1") == [second, "4"]
+    assert log("--grep", "2.9") == ["2.9", first, second]
+    rows = map(json.loads, replog("backup", "log", tmp_path / "continuous", "--json").out.splitlines())
+    assert [each["code_version"].split()[0] for each in [*rows][-2:]] == ["round", "int"]
 
 
 def test_the_replay_of_a_backup_without_outcomes_is_called_unverified():
