@@ -546,6 +546,13 @@ class NodeConfig:
     change whenever their behaviour may. In a file, put it in quotes: an unquoted 2.10 is a number,
     and is read as "2.1".
     """
+    project: str = ""
+    """The name of the deployment, for `replog status` and the status page. Compose sets it."""
+    git_commit: str = ""
+    """The commit of this node's code, for the same two places. `replog compose` sets it.
+
+    Unlike `code_version`, it has no effect on a rollout.
+    """
     assume_version_2_log: bool = False
     """Start even if the log has a command that builds before cluster version 3 applied differently.
 
@@ -589,6 +596,9 @@ class NodeConfig:
             elif type(each.default) is int:
                 check_whole(each.name, getattr(self, each.name), *_RANGES.get(each.name, _POSITIVE))
         self._check_code_version()
+        for name in ("project", "git_commit"):
+            if not isinstance(getattr(self, name), str):
+                raise ConfigError(name, getattr(self, name), "text")
         self._check_discard()
         self._check_joining()
         self._check_certificates()

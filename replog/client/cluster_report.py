@@ -78,6 +78,7 @@ class NodeRow:
     cluster_version_max: int | None = None
     """The newest cluster version that it supports."""
     replog_version: str | None = None
+    git_commit: str = ""
     code_version: str = ""
     """Empty for the key-value store."""
     disk_stalls: bool = False
@@ -94,6 +95,8 @@ class ClusterReport:
     """The cluster as its nodes currently see it."""
 
     cluster_id: str | None = None
+    project: str = ""
+    """The name of the deployment; empty if no node has the setting `project`."""
     leader: str | None = None
     """The leader of the highest term, according to itself or to a follower."""
     leaderless_seconds: float | None = None
@@ -171,6 +174,7 @@ def report_of(statuses: Mapping[str, Status | str]) -> ClusterReport:
     rows = tuple(_row(node, best, by_node.get(node), addresses.get(node, ""), silent) for node in nodes)
     return ClusterReport(
         cluster_id=best["cluster_id"],
+        project=next(filter(None, (each.get("project") for each in (best, *by_node.values()))), ""),
         leader=_leader_of(witness) if witness is not None else None,
         leaderless_seconds=_leaderless_seconds(by_node) if witness is None else None,
         term=(witness or best)["term"],
@@ -268,6 +272,7 @@ def _row(node: str, best: Status, status: Status | None, queried_at: str, silent
         "silent_seconds": best["silent_seconds"].get(node),
     }
     if status is not None:  # the other fields are the node's own
+        row["git_commit"] = status.get("git_commit", "")  # a node of 0.18.0 reports none
         row |= {each.name: status[each.name] for each in fields(NodeRow) if each.name not in row}
     return NodeRow(**row)
 

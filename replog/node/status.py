@@ -193,6 +193,10 @@ class NodeStatus:
     """The error that made the node fail; None if it has not failed."""
     replog_version: str = __version__
     """The version of replog that the node runs."""
+    project: str = ""
+    """The setting `project`, which names the deployment."""
+    git_commit: str = ""
+    """The setting `git_commit`, which names the commit of the node's code."""
     sqlite_version: str = ""
     """The version of the SQLite library, if the state machine is a SQLite database."""
     code_version: str = ""
@@ -246,6 +250,8 @@ def describe(owner: Owner, transport: PeerTransport, certificates: Certificates 
         log_bytes=replica.storage.size_bytes,
         incarnation=replica.storage.recovered.incarnation,
         state_machine=machine_name(replica.application.state_machine),
+        project=replica.config.node.project,
+        git_commit=replica.config.node.git_commit,
         sqlite_version=replica.application.hooks.traits.sqlite_version,
         code_version=replica.application.code.version,
         code_version_in_force=replica.application.sessions.code.version,

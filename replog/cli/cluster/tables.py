@@ -41,6 +41,7 @@ def print_status(console: Console, report: ClusterReport) -> None:
         numbers = (row.committed_index, row.applied_index, row.last_index, row.snapshot_index, row.lag)
         table.add_row(row.node, styled(role or "", style), number(row.term), *map(number, numbers))
     print_table(console, table)
+    _print_release(console, report)
     _print_versions(console, report)
     _print_code_versions(console, report)
     if (spare := report.failures_tolerated) is not None:
@@ -102,6 +103,20 @@ def _headline(report: ClusterReport) -> Text:
         styled(voters, "yellow" if report.joint else ""),
         styled(f"{learners}{epoch}"),
     )
+
+
+def _print_release(console: Console, report: ClusterReport) -> None:
+    nodes: dict[str, list[str]] = {}
+    for row in report.nodes:
+        if row.answers:
+            nodes.setdefault(row.git_commit, []).append(row.node)
+    parts = [f"project {report.project}"] if report.project else []
+    if len(nodes) > 1:
+        parts += [f"commit {commit or 'unknown'} on {' '.join(names)}" for commit, names in nodes.items()]
+    elif any(nodes):
+        parts.append(f"commit {next(iter(nodes))}")
+    if parts:
+        console.print(styled(", ".join(parts)), soft_wrap=True)
 
 
 def _print_versions(console: Console, report: ClusterReport) -> None:

@@ -60,7 +60,7 @@ def too_wide_for_a_telephone(tab: Browser) -> list[str]:
 async def test_the_page_names_the_new_leader_when_the_old_one_is_killed(
     tab: Browser, make_cluster: Callable[..., LocalCluster]
 ) -> None:
-    cluster = make_cluster()
+    cluster = make_cluster(node={"project": "<b>shop", "git_commit": "abc123"})
     cluster.start_all()
     await cluster.wait_serving()
     old = await cluster.wait_leader()
@@ -68,6 +68,7 @@ async def test_the_page_names_the_new_leader_when_the_old_one_is_killed(
     watched = next(name for name in cluster.nodes if name != old)
     tab.open(f"http://{cluster.node(watched).address}/")
     await shown(tab, rf"as seen from {watched}\s+{old} is the leader\s+Term \d+\. All 3 voters are reachable\.")
+    await shown(tab, r"Project <b>shop, cluster local(?s:.*)Commit abc123 on n1, n2, n3")
     await shown(tab, r"Failures tolerated now: 1\. Commit latency: [\d.,]+ ms\. No continuous backup\.")
     await shown(tab, rf"{old}\s+replog \d\S+\s+[\d.]+ [kMGT]B(?s:.*){watched} has started")
 

@@ -470,6 +470,17 @@ def test_code_versions_are_listed_and_a_rollout_is_described_once() -> None:
     assert report_of(found).notes == ("the rollout is blocked: start n4",)
 
 
+def test_the_project_and_the_commits_are_named() -> None:
+    found = answers(*(replace(each, project="shop", git_commit="abc") for each in (LEADER, status("n2"), status("n3"))))
+    assert "\nproject shop, commit abc\n" in shown(found)
+
+    found["10.0.0.2:7000"]["git_commit"] = "[red]\x1b"
+    for name in ("project", "git_commit"):  # as from a node of 0.18.0
+        del found["10.0.0.1:7000"][name]
+
+    assert "project shop, commit unknown on n1, commit [red]\\x1b on n2, commit abc on n3\n" in shown(found)
+
+
 def test_the_code_version_in_force_is_named_although_no_node_runs_it() -> None:
     found = answers(replace(LEADER, code_version="v2", code_version_in_force="v1"))
 
