@@ -72,9 +72,11 @@ TASKS: Final = {
 """The exports of `replog`. Each other package serves one task."""
 ENTRY_POINTS: Final = (
     "KeyValueClient KeyValueLock KeyValueStore Catalog cluster check_state_machine SQLiteStateMachine open Log RaftCore"
-    " EventLog"
+    " Ready EventLog"
 )
 """These come first in their packages."""
+SUMMARIZED_PACKAGES: Final = ("replog.raft",)
+"""The overview describes only the entry points of these packages, and names their other exports."""
 COMMON_SETTINGS: Final = """
     cluster_id initial_members node_id data_dir bind_address advertise_address join expected_size certificates
     memory_limit_bytes caller_bytes_max backup_to backup_retention_seconds backup_recipients leader_priority
@@ -404,16 +406,23 @@ def packages() -> Iterator[str]:
     seen = set()
     for title, exports in groups.items():
         rows: list[tuple[str, ...]] = []
+        further: list[str] = []
         for path, value in exports:
             is_definition = inspect.isclass(value) or inspect.isfunction(value)
             if is_definition and not _is_error(value) and value not in seen:
                 seen.add(value)
-                rows.append((f"`{path}`", _first_paragraph(path, value)))
+                package, _, name = path.rpartition(".")
+                if package in SUMMARIZED_PACKAGES and name not in ENTRY_POINTS.split():
+                    further.append(f"`{name}`")
+                else:
+                    rows.append((f"`{path}`", _first_paragraph(path, value)))
         if rows:
             yield f"## {title}"
             if title not in TASKS:
                 yield _summary(title.strip("`"))
             yield _table(("Name", "Purpose"), rows)
+        if further:
+            yield f"The package also exports {', '.join(further)}."
 
 
 def _first_paragraph(path: str, value: Any) -> str:
