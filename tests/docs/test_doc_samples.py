@@ -32,7 +32,7 @@ from tests.docs.test_documentation import PAGES
 
 pytestmark = pytest.mark.long
 
-SAMPLE_MODULES = {"flags", "shop", "stock", "tickets"}
+SAMPLE_MODULES = {"flags", "shop", "stock", "tickets", "visits"}
 """Modules that a page tells the reader to create."""
 
 
@@ -56,6 +56,11 @@ def run_program(source, directory):
 
 def on_a_free_port(source):
     return source.replace(":7000", f":{free_ports(1)[0]}")
+
+
+def with_nodes(source, *addresses):
+    """Replace the sample's list of local nodes."""
+    return re.sub(r'\["127\.0\.0\.1:700[^]]*\]', str(list(addresses)), source)
 
 
 # -- Every sample --
@@ -123,6 +128,7 @@ def test_configuration_samples_load(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("page", ["README.md", "docs/getting-started.md"])
 def test_the_introductory_program_keeps_its_count(page, tmp_path):
+    (tmp_path / "visits.py").write_text(sample("docs/getting-started.md", "class Visits"))
     program = on_a_free_port(sample(page, "# 1, and 2 on the next run"))
 
     assert [run_program(program, tmp_path) for _ in range(2)] == ["1\n", "2\n"]
@@ -164,6 +170,29 @@ def test_the_samples_of_the_key_value_guide_run_in_order(capsys):
     run(main(), seed=1)
 
     assert "fencing token" in capsys.readouterr().out
+
+
+def test_the_mirror_of_the_key_value_guide_reads_all_pages_and_follows_writes():
+    exec(sample("docs/key-value.md", "def mirror"), names := {})
+    large = {b"stock/%d" % number: bytes(replog.kv.commands.PAGE_BYTES_MAX // 2) for number in range(3)}
+
+    async def main():
+        async with VirtualCluster(replog.kv.KeyValueStore, count=1) as cluster:
+            store = names["store"] = replog.kv.KeyValueClient(cluster.client())
+            for key, value in (*large.items(), (b"stock/rice", b"7"), (b"other", b"1")):
+                await store.put(key, value)
+            mirroring = asyncio.create_task(names["mirror"](b"stock/", copy := {}))
+            await asyncio.sleep(5)
+            await store.put(b"stock/tea", b"10")
+            await store.delete(b"stock/rice")
+            await asyncio.sleep(1)
+            mirroring.cancel()
+            with contextlib.suppress(asyncio.CancelledError):
+                await mirroring
+
+            assert copy == large | {b"stock/tea": b"10"}
+
+    run(main(), seed=1)
 
 
 @pytest.mark.slow
@@ -267,7 +296,7 @@ def test_the_sessions_of_the_guide_expire(guide):
 
 def test_the_locks_of_the_guide_expire():
     exec(sample("docs/state-machines.md", "class Locks"), names := {})
-    locks = type("Locks", (names["Locks"],), {"snapshot": None, "restore": None})()
+    locks = names["Locks"]()
     entry = SimpleNamespace(payload=b"report", time=0)
 
     assert [locks.apply(entry), locks.apply(entry)] == [b"yours", b"taken"]
@@ -289,7 +318,7 @@ def test_the_event_log_samples_run():
                 "make_invoice": lambda data: asyncio.sleep(0, data.upper()),
                 "outbox": [SimpleNamespace(stream="account-4", data=b"", number=each) for each in range(900)],
             }
-            for source in (first.replace("127.0.0.1:7000", cluster.addresses["n1"]), *others):
+            for source in (with_nodes(first, cluster.addresses["n1"]), *others):
                 with contextlib.suppress(TimeoutError):  # subscriptions never end
                     async with asyncio.timeout(8):
                         await eval(compile(source, "sample", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), names)
@@ -300,7 +329,6 @@ def test_the_event_log_samples_run():
             assert handled == [b"teapot"] * 2
             assert [each.data async for each in log.read("invoices")] == [
                 b"17",
-                b"TEAPOT",
                 b"PLACED",
                 b"PAID",
                 b"SHIPPED",

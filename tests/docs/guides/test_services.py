@@ -19,7 +19,7 @@ import pytest
 
 from replog.server.local_files import free_ports
 from tests import ROOT
-from tests.docs.test_doc_samples import sample, samples
+from tests.docs.test_doc_samples import sample, samples, with_nodes
 
 pytestmark = [pytest.mark.long, pytest.mark.slow]
 
@@ -94,7 +94,7 @@ def test_the_store_serves_its_own_clients_and_etcdctl():
         (export,) = re.findall(r"export ETCDCTL_API.*\n", printed)
 
         assert shell(native).endswith("hello\n")
-        python(threads.replace("127.0.0.1:7001", addresses[0]))
+        python(with_nodes(threads, *addresses))
         assert shell(export + etcdctl).split() == ["greeting", "hello", "OK"]
         shell(retention)
         assert re.fullmatch(r"greeting\t\d+\tgoodbye\nreport/token\t\d+\t\d+\n", shell("replog kv scan"))
@@ -151,7 +151,7 @@ def test_the_state_machine_is_served_and_passes_its_cluster_test():
     client = sample(page, "ReplogClient")
 
     with up(samples(page, "sh")[0]) as (addresses, _):
-        printed = python(client.replace("127.0.0.1:7001", addresses[0]))
+        printed = python(with_nodes(client, *addresses))
 
     assert printed.splitlines() == re.findall(r"print\(.*\)  # (.*)", client)
     assert "1 passed" in shell("python -m pytest -q -p no:cacheprovider test_sale.py")

@@ -18,7 +18,7 @@ from replog import blocking
 from replog.security.discovery import in_directory
 from replog.server.local import LocalCluster
 from tests import ROOT
-from tests.docs.test_doc_samples import samples
+from tests.docs.test_doc_samples import samples, with_nodes
 from tests.integration.programs.test_cluster_commands import environment
 
 pytestmark = [pytest.mark.long, pytest.mark.slow, pytest.mark.xdist_group("event guide")]
@@ -51,7 +51,8 @@ class Guide:
         self.directory, self.address, self.log = directory, address, log
 
     def run(self, program, source):
-        return running([program, "-c", source.replace("127.0.0.1:7000", self.address)], self.directory)
+        source = with_nodes(source, self.address).replace("127.0.0.1:7000", self.address)
+        return running([program, "-c", source], self.directory)
 
     def invoices_after(self, version):
         return sorted(each.data for each in self.log.read("invoices", start=version + 1))
