@@ -71,7 +71,7 @@ class BlockingAccess(ThreadOwner):
         inner = self._inner
         return self._loop_thread.submit(lambda: inner.propose(command))
 
-    def changes(self, *objects: Replicated, since: Index | str | None = None, reconnect: bool = False) -> Changes:
+    def changes(self, *objects: Replicated, since: Index | str | None = None, reconnect: bool = True) -> Changes:
         """Iterate over applied commands, in order and once each: `for change in node.changes():`.
 
         Iteration blocks until the next change. See `replog.Node.changes` for arguments and errors.

@@ -104,7 +104,7 @@ class ObjectAccess(Requests):
         """
         return self._caller.read_with_index(method, *args, **kwargs)
 
-    def changes(self, *objects: Replicated, since: Index | str | None = None, reconnect: bool = False) -> Changes:
+    def changes(self, *objects: Replicated, since: Index | str | None = None, reconnect: bool = True) -> Changes:
         """Iterate over applied commands, in order and once each: `async for c in node.changes():`.
 
         Iteration starts after `since`: the `position` of the last `Change` seen, or the index that
@@ -123,15 +123,18 @@ class ObjectAccess(Requests):
         - `IndexUnknown` if `since` is a position in another history, or the log ends before it;
         - `UnknownCall` if the cluster has no such object;
         - `NodeStopped` when the node stops;
-        - `Unavailable` if a client cannot reach any node within its `timeout`. With `reconnect`,
-          iteration waits for the end of such an outage instead.
+        - `ClientClosed` when the client is closed.
+
+        Iteration waits for the end of an outage. With `reconnect=False`, it raises `Unavailable`
+        instead if a client cannot reach any node within its `timeout`.
         """
         begin = since if since is not None else self._newest_index()
         if since is None and isinstance(begin, int):
             begin = LogIndex(begin)
         from replog.objects.changes import Changes
 
-        return Changes(self.follow, begin, objects or self._own_objects(), self.query, reconnect=reconnect)
+        followed = objects or self._own_objects()
+        return Changes(self.follow, begin, followed, self.query, reconnect=reconnect, read_barrier=self.read_barrier)
 
     def _own_objects(self) -> Sequence[Replicated] | None:
         """The objects to follow by default; None for all commands."""

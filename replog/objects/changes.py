@@ -81,9 +81,10 @@ class Changes:
         objects: Sequence[Replicated] | None,
         query: Callable[[bytes], Awaitable[bytes]] | None = None,
         *,
-        reconnect: bool = False,
+        reconnect: bool = True,
+        read_barrier: Callable[[], Awaitable[Index]] | None = None,
     ) -> None:
-        """`follow` and `query` are those of `ObjectAccess`. `since` may have to be fetched first.
+        """The functions are those of `ObjectAccess`. `since` may have to be fetched first.
 
         `objects` selects whose calls to report; None reports every command as bytes.
         """
@@ -98,6 +99,7 @@ class Changes:
         else:
             self._history_id, self._index, self._timer = _start_of(since)
         self._follow = follow
+        self._read_barrier = read_barrier
         self._calls = _Calls(objects, query) if objects is not None else None
         self._names = tuple(self._calls.names) if self._calls is not None else ()
         self._page: Iterator[_Item] = iter(())
@@ -132,6 +134,15 @@ class Changes:
                     raise
             await asyncio.sleep(_RETRY_SECONDS)
 
+    async def _first_index(self, fetching: asyncio.Future[Index]) -> Index:
+        """A stream that was opened in an outage begins when that has ended."""
+        try:
+            return await asyncio.shield(fetching)
+        except TryLater:
+            if not self._reconnects or self._read_barrier is None:
+                raise
+        return await self._patiently(self._read_barrier)
+
     def __aiter__(self) -> Self:
         return self
 
@@ -141,7 +152,7 @@ class Changes:
         self._is_waiting = True
         try:
             if self._begin is not None:
-                self._upto = await asyncio.shield(self._begin)
+                self._upto = await self._first_index(self._begin)
                 self._begin = None
             while True:
                 for item in self._page:

@@ -110,17 +110,20 @@ def test_a_retained_log_stays_readable_after_many_failed_commands(monkeypatch):
 
 
 @virtual
-async def test_a_stream_that_reconnects_outlasts_an_outage_until_its_client_is_closed():
+async def test_a_stream_outlasts_an_outage_until_its_client_is_closed():
     async with VirtualCluster(Pairs, count=1) as cluster:
         async with cluster.client(timeout=2) as client:
-            patient = client.changes(since=0, reconnect=True)
-            waiting, plain = (asyncio.create_task(anext(each)) for each in (patient, client.changes(since=0)))
+            patient = client.changes(since=0)
+            impatient = client.changes(since=0, reconnect=False)
+            waiting, plain = (asyncio.create_task(anext(each)) for each in (patient, impatient))
             cluster.kill("n1")
+            late = asyncio.create_task(anext(client.changes()))
             await asyncio.sleep(60)
             await cluster.start("n1")
+            await asyncio.sleep(3)
             await write(cluster.nodes["n1"], 1)
 
-            assert (await waiting).command == b"k=0"
+            assert (await waiting).command == (await late).command == b"k=0"
             assert isinstance(plain.exception(), Unavailable)
             waiting = asyncio.create_task(anext(patient))
             await asyncio.sleep(1)
