@@ -7,9 +7,10 @@ import socket
 import ssl
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from contextvars import ContextVar
 from functools import partial
 from http import HTTPStatus
 from typing import Any, Final
@@ -43,6 +44,10 @@ _handshakes: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, HandshakeQueue]]
 """One queue per loop. Otherwise many clients in one process would block it for seconds."""
 _lookups: Final[dict[tuple[asyncio.AbstractEventLoop, str, int], asyncio.Future[list[Any]]]] = {}
 """Name lookups in flight."""
+connector: Final[ContextVar[Callable[[str], Awaitable[asyncio.Transport]] | None]] = ContextVar(
+    "replog_connector", default=None
+)
+"""It replaces the name lookup and TCP, for the clients of a test cluster."""
 _RENEW: Final = "renew it where its CA is (`replog cert renew CERT_DIR`)"
 _THEIRS: Final = {
     9: "peer certificate is not yet valid: compare the clocks of both machines",
@@ -189,6 +194,8 @@ async def diagnose_certificates(address: str, certificates: Certificates | None)
 
 async def _connected(address: str, on_shared_name: Callable[[], None] | None = None) -> asyncio.Transport:
     """Try the addresses of a name one after another, each with a short timeout."""
+    if (replacement := connector.get()) is not None:
+        return await replacement(address)
     loop = asyncio.get_running_loop()
     failure = "the host name has no address"
     endpoints = await _endpoints(address)

@@ -65,6 +65,10 @@ class Clock:
             self._now_ms += counted
             self._counted_until_ms = now_ms - elapsed + counted
 
+    def skip(self, ms: int) -> None:
+        """Count time that has not passed. Only a test cluster may do this, as leases end early."""
+        self._now_ms += ms
+
     def set_stopped(self, *, is_stopped: bool) -> None:
         self.is_stopped = is_stopped
 

@@ -23,12 +23,14 @@ does::
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Callable, Coroutine, Iterator, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from functools import wraps
 from itertools import pairwise
 from typing import Any, Final, ParamSpec, Self, TypeVar, overload
 
+from replog import blocking
 from replog.client import ReplogClient
 from replog.node.node import Node
 from replog.objects import moments
@@ -40,7 +42,9 @@ from replog.security.identity import ClientRole
 from replog.statemachine import StateMachine
 from replog.system.shifted_clocks import DISTANT_SECONDS, shifted_clocks
 from replog.system.wall_clock import clocks, unix_ms
+from replog.testing.bridge import Bridge
 from replog.testing.machines.hooks import StateMachineFault
+from replog.testing.shell.clients import VirtualClient
 from replog.testing.shell.cluster import VirtualCluster
 from replog.testing.shell.hosts import HOST
 from replog.testing.shell.loop import VirtualLoop
@@ -55,7 +59,8 @@ __tracebackhide__ = True
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
 SECONDS_MAX: Final = 3600.0
-"""The limit of virtual time for one call or one `async def` test: about ten real seconds."""
+"""The limit of virtual time for one call or one `async def` test."""
+_BRIDGING: Final = threading.Lock()
 _POLLS_MAX: Final = 10
 _POLL_SECONDS: Final = 0.1
 _NEEDS_TIME: Final = (
@@ -77,7 +82,8 @@ _TIMES: Final[Mapping[str, Any]] = {
 class Cluster:
     """A running test cluster with a synchronous interface. Create it with `cluster`.
 
-    Virtual time passes only while one of its methods runs. Calls go to the leader through a client.
+    Virtual time passes only while one of its methods runs, until an application connects with
+    `client` or `blocking_client`. Calls go to the leader through a client.
     When the block ends without an error, all nodes must have the same state and no service may
     have failed, or `StateMachineFault` is raised.
     """
@@ -90,6 +96,8 @@ class Cluster:
         self._steps: Steps | None = None
         self._inner: VirtualCluster | None = None
         self._client: ReplogClient | None = None
+        self._bridge: Bridge | None = None
+        self._blocking_clients = ExitStack()
         self._clocks = ExitStack()
         self._is_making = False
 
@@ -143,7 +151,11 @@ class Cluster:
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         assert self._steps is not None
         try:
-            self.run(self._stop(error))
+            with ExitStack() as steps:  # they run in reverse order, even if one fails
+                steps.callback(lambda: self.run(self._stop(error)))
+                if self._bridge is not None:
+                    steps.callback(self._bridge.close)
+                self._blocking_clients.close()
         finally:
             self._clocks.close()
             left = self._steps.end()
@@ -201,7 +213,24 @@ class Cluster:
         if self._steps is None or asyncio._get_running_loop() is not None:
             work.close()
             raise _misplaced()
-        return self._steps.run(work, seconds_max)
+        with self._bridge.taking_turn() if self._bridge is not None else nullcontext():
+            return self._steps.run(work, seconds_max)
+
+    def client(self, **options: Any) -> ReplogClient:
+        """Create an asyncio client for your application, as under FastAPI's test client.
+
+        It works on any event loop, and takes the options of `ReplogClient`. From its first request
+        on, the cluster also runs in real time between the calls of the test.
+        """
+        assert self._steps is not None, "use it in a `with` block"
+        assert self._inner is not None
+        with _BRIDGING:  # an application may create its clients in several threads
+            self._bridge = bridge = self._bridge or Bridge(self._steps, self._inner)
+        return VirtualClient(list(self._inner.addresses.values()), self._steps.loop, bridge.connect, **options)
+
+    def blocking_client(self, **options: Any) -> blocking.ReplogClient:
+        """Like `client`, for threads, as in Flask and Django. It closes with the cluster."""
+        return self._blocking_clients.enter_context(_BlockingClient(self.client(**options)))
 
     def call(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
         """Run a command of a replicated object, like `Node.call`."""
@@ -268,8 +297,16 @@ class Cluster:
         return self.run(self.virtual.leader())
 
     def advance(self, seconds: float) -> None:
-        """Advance virtual time by `seconds`."""
+        """Advance virtual time by `seconds`, with every heartbeat. `skip` is faster."""
         self.run(self.virtual.advance(seconds), seconds_max=seconds + SECONDS_MAX)
+
+    def skip(self, seconds: float) -> None:
+        """Move cluster time and the date forward by `seconds`. An idle day takes almost no time.
+
+        The state's timers fire in order, each at its time. Nothing renews a lease meanwhile, and a
+        sleeping task does not wake earlier.
+        """
+        self.run(self.virtual.skip(seconds), seconds_max=float("inf"))
 
     # -- faults -----------------------------------------------------------------------------------
 
@@ -288,6 +325,12 @@ class Cluster:
     def heal(self) -> None:
         """End all partitions."""
         self.run(_now(self.virtual.heal))
+
+
+class _BlockingClient(blocking.ReplogClient):
+    def __init__(self, inner: ReplogClient) -> None:
+        super().__init__([inner.leader_address], tls="")
+        self._inner = inner
 
 
 def _misplaced() -> RuntimeError:

@@ -26,6 +26,7 @@ from pathlib import Path
 from random import Random
 from shutil import rmtree
 from tempfile import mkdtemp
+from threading import get_ident
 from typing import Any, Final, Self
 from weakref import finalize
 
@@ -42,9 +43,11 @@ from replog.statemachine import DiskStateMachine, StateMachine
 from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import Storage
 from replog.testing.disks.virtual import VirtualDisk, open_virtual_storage
+from replog.testing.shell.clients import VirtualClient
 from replog.testing.shell.hosts import HOST, Host
 from replog.testing.shell.running import virtual_loop
 from replog.types import NodeId
+from replog.validation.arguments import check_seconds
 
 PORT: Final = 7000
 LEADER_SECONDS_MAX: Final = 30.0
@@ -293,7 +296,7 @@ class VirtualCluster:
 
         It runs on the host that makes its first request; see `machine`.
         """
-        return ReplogClient(addresses or list(self.addresses.values()), **options)
+        return VirtualClient(addresses or list(self.addresses.values()), self._loop, **options)
 
     def machine(self, name: str) -> Host:
         """A host for client code, used as `with cluster.machine("c1"):`."""
@@ -311,8 +314,34 @@ class VirtualCluster:
         return leaders[0]
 
     async def advance(self, seconds: float) -> None:
-        """Advance virtual time by `seconds`."""
+        """Advance virtual time by `seconds`, with every heartbeat. `skip` is faster."""
         await asyncio.sleep(seconds)
+
+    async def skip(self, seconds: float) -> None:
+        """Move cluster time and the date forward by `seconds`, in almost no time.
+
+        The state's timers fire in order, each at its time. Nothing renews a lease meanwhile, and a
+        sleeping task does not wake earlier. Raises `TimeoutError` if there is no leader.
+        """
+        check_seconds("seconds", seconds)
+        left_ms = round(seconds * 1000)
+        while left_ms > 0:
+            node = self.nodes[await self.leader()]
+            replica = node._group.started().replica
+            with self.network.host(self._host_name(node.config.node_id)):
+                wakes_at = replica.application.wakes_at()
+            step_ms = left_ms if wakes_at is None else min(left_ms, max(0, wakes_at - node.cluster_time()))
+            replica.log.clock.skip(step_ms)
+            self._loop.skipped_seconds += step_ms / 1000
+            await asyncio.sleep(self.config.tick_ms / 1000)  # the leader logs the time at its next tick
+            left_ms -= step_ms + self.config.tick_ms
+        await asyncio.sleep(self.config.tick_ms / 1000)
+
+    def _move_to_this_thread(self) -> None:
+        """Let the nodes accept calls from the current thread, which is about to run their loop."""
+        for node in self.nodes.values():
+            if (affinity := node._group.loop_affinity).thread:
+                affinity.thread = get_ident()
 
     # -- faults -----------------------------------------------------------------------------------
 

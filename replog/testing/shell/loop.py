@@ -94,6 +94,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
         """A run that gets there fails with `TimeOver`."""
         self.callbacks = 0
         """Callbacks that ran so far."""
+        self.skipped_seconds = 0.0
+        """How much further the date has moved than the clock; see `VirtualCluster.skip`."""
         self._step = int(START_SECONDS * _STEPS_PER_SECOND)
         self._now = START_SECONDS
         self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []
@@ -170,6 +172,12 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
     def time(self) -> float:
         return self._now
+
+    def _seconds_to_next_timer(self) -> float:
+        """How long the loop could rest without delaying anything."""
+        if self._ready:
+            return 0.0
+        return max(0.0, self._timers[0][0] - self._now) if self._timers else float("inf")
 
     def call_soon_threadsafe(
         self, callback: Callable[[*_Ts], object], *args: *_Ts, context: Context | None = None

@@ -105,7 +105,7 @@ class Steps:
             clocks.virtual.remove(self._unix_seconds)
 
     def _unix_seconds(self) -> float:
-        return _BEGINNING + self.loop.time()
+        return _BEGINNING + self.loop.time() + self.loop.skipped_seconds
 
     def run(self, work: Coroutine[Any, Any, _T], seconds_max: float) -> _T:
         """Run `work` to its end. Raises what it raises, and as the function `run`."""
