@@ -65,6 +65,8 @@ class ThreadedNode(NodeInThread, ObjectAccess):
     query_with_index = threaded(Node.query_with_index)
     follow = threaded(Node.follow)
     wait_for = threaded(Node.wait_for)
+    _replog_propose_keyed = threaded(Node._replog_propose_keyed)
+    _replog_hold = threaded(Node._replog_hold)
 
     def submit(self, command: bytes) -> asyncio.Future[bytes]:
         """Start proposing `command`, and return a future for its result or error.

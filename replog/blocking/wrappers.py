@@ -24,7 +24,7 @@ _P = ParamSpec("_P")
 _R = TypeVar("_R")
 _T = TypeVar("_T")
 
-_WRITES: Final = {"propose", "propose_many"}
+_WRITES: Final = {"propose", "propose_many", "_replog_propose_keyed"}
 _READS: Final = {"query", "query_with_index", "read_barrier", "lease_read", "take_snapshot", "scrub"}
 """In these and `_WRITES`, `timeout` limits the whole call, so it holds even if the loop stalls."""
 _WITHOUT_LOOP: Final = {"status", "not_ready_reason"}

@@ -33,20 +33,22 @@ from replog.client.requests import (
     ConnectCall,
     Consistency,
     HandedOnCall,
+    KeyedCall,
     ProposeCall,
     QueryCall,
     ResendCall,
     Result,
     in_parts,
 )
-from replog.client.sessions import NumberedBatch, SessionSource
+from replog.client.sessions import KeyedBatch, NumberedBatch, SessionSource
 from replog.client.shorter_timeouts import ShorterTimeout
 from replog.config import check_address, check_choice
-from replog.errors import ClientClosed, ConfigError, TryLater, Unavailable
+from replog.errors import ClientClosed, CommandFailed, ConfigError, TryLater, Unavailable
 from replog.net.certificates import Certificates
 from replog.security.audit import on_behalf_of
 from replog.security.discovery import Tls, chosen
 from replog.service.check import ExpectedService
+from replog.service.idempotency import Keyed, checked_key, error_of_keyed, keyed
 from replog.service.leases.renewals import is_renewing
 from replog.service.leases.stalls import Stalls
 from replog.types import INDEX_MAX, Index, LogIndex, Numbers, Page
@@ -168,19 +170,33 @@ class ReplogClient(ObjectAccess):
 
     # -- requests ---------------------------------------------------------------------------------
 
-    async def propose(self, command: bytes, *, timeout: float | None = None) -> bytes:
+    async def propose(
+        self, command: bytes, *, timeout: float | None = None, idempotency_key: str | None = None
+    ) -> bytes:
         """Commit `command`, and return the result of the state machine's `apply`.
 
-        The command is applied exactly once, however often it is retried.
+        The command is applied exactly once, however often the client retries it. With an
+        `idempotency_key`, your program may repeat it too; see `options`.
         """
         if type(command) is not bytes:
             check_bytes("command", command)
         if timeout is not None:
             check_seconds("timeout", timeout)
+        if idempotency_key is not None:
+            return await self._replog_propose_keyed(keyed(checked_key(idempotency_key), command), command, timeout)
         call = self._open_proposals.get(timeout)
         if call is not None and call.open and not is_renewing.get():
             return await call.add(command)
         return await self._propose_first(command, timeout)
+
+    async def _replog_propose_keyed(self, key: Keyed, command: bytes, timeout: float | None) -> bytes:
+        self._enter()
+        batch = KeyedBatch(self._sessions, key)
+        call = KeyedCall(batch, timeout=self._seconds(timeout), on_failure=self._attempts.on_failure)
+        (result,) = await self._replog_send_whole(call, [command])
+        if not isinstance(result, bytes):
+            raise error_of_keyed(CommandFailed(result.kind, result.message))
+        return result
 
     def _replog_submit_within(self, command: bytes, timeout: float) -> asyncio.Future[bytes]:
         call = self._open_proposals.get(timeout)
@@ -475,6 +491,12 @@ class ReplogClient(ObjectAccess):
         """
         if self._loop is not None and not self._loop.is_closed():
             self._enter()
+        try:
+            await self._replog_end_loops()
+        finally:  # a loop's own function may be the caller, and has then been cancelled
+            await self._disconnect()
+
+    async def _disconnect(self) -> None:
         self._attempts.closed = True
         if self._loop is None or self._loop.is_closed():
             return  # it never connected, or its tasks ended with their loop

@@ -14,6 +14,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from replog.service.check import ExpectedService
+from replog.service.idempotency import Keyed
 from replog.service.leases.stalls import Stalls
 from replog.service.requests import Requests
 from replog.types import Consistency, Index, LogIndex, Page
@@ -145,15 +146,32 @@ class ObjectAccess(Requests):
         """An index at or after every acknowledged command, and before every future one."""
 
     def options(
-        self, *, timeout: float | None = None, consistency: Consistency = "linearizable", max_age: float | None = None
+        self,
+        *,
+        timeout: float | None = None,
+        consistency: Consistency = "linearizable",
+        max_age: float | None = None,
+        idempotency_key: str | None = None,
     ) -> Caller:
         """Return a `Caller` with custom options: `node.options(timeout=2).call(flags.put, ...)`.
 
-        The options have the same meaning as for `propose` and `query`.
+        A command with an `idempotency_key` runs once, whichever process repeats it within ten
+        minutes. Each repeat gets the first result or exception, and another call with the same key
+        raises `IdempotencyKeyReused`. None stands for no key. The other options have the same
+        meaning as for `propose` and `query`.
         """
         from replog.objects.caller import Caller
 
-        return Caller(self, timeout=timeout, consistency=consistency, max_age=max_age)
+        key = None
+        if idempotency_key is not None:
+            from replog.objects.call_keys import CallKey
+
+            key = CallKey(idempotency_key, self._replog_propose_keyed)
+        return Caller(self, timeout=timeout, consistency=consistency, max_age=max_age, key=key)
+
+    @abstractmethod
+    async def _replog_propose_keyed(self, key: Keyed, command: bytes, timeout: float | None) -> bytes:
+        """Like `propose`, but return the first result if the key has been used for this call."""
 
     @abstractmethod
     async def wait_for(

@@ -15,7 +15,7 @@ from replog.client.connection import REQUESTS_BYTES_TARGET
 from replog.client.futures import make_ahead, set_error, set_result, set_results
 from replog.client.sessions import NumberedBatch
 from replog.config import MIB
-from replog.errors import Busy, CommandFailed, ProposalTooLarge, QueryFailed, ReplogError, Unavailable
+from replog.errors import Busy, CommandFailed, ProposalTooLarge, QueryFailed, ReplogError, Unavailable, UpgradePending
 from replog.rpc import client_pb2 as pb
 from replog.rpc.failures import error_of
 from replog.types import CommandError, Index
@@ -236,6 +236,16 @@ class HandedOnCall(ProposeCall):
     def fits(self, welcome: pb.Welcome) -> bool:
         if (error := self.last_error) is not None:
             self.end(error if isinstance(error, Busy) else Unavailable(f"forwarding to the leader failed: {error}"))
+            return False
+        return super().fits(welcome)
+
+
+class KeyedCall(ProposeCall):
+    """A command with an idempotency key. It has its own session, so it keeps no order."""
+
+    def fits(self, welcome: pb.Welcome) -> bool:
+        if not welcome.takes_keys:
+            self.end(UpgradePending(f"{welcome.node} takes no idempotency key from Python; upgrade the nodes first"))
             return False
         return super().fits(welcome)
 

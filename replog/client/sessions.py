@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from replog.rpc import client_pb2 as pb
+from replog.service.idempotency import Keyed
 from replog.types import Numbers, Time
 
 _IDLE_SECONDS_MAX: Final = 300.0
@@ -183,3 +184,22 @@ class NumberedBatch:
     def settle(self) -> None:
         if self._session is not None:
             self._session.settle(self._first)
+
+
+class KeyedBatch(NumberedBatch):
+    """A single command with an idempotency key, from which the node derives its numbers."""
+
+    def __init__(self, sessions: SessionSource, keyed: Keyed) -> None:
+        super().__init__(sessions)
+        self._keyed = keyed
+        self._drawn: Time | None = None
+
+    def fill(self, propose: pb.Propose) -> None:
+        if self._drawn is None:
+            self._drawn = self._sessions.cluster_time
+        propose.key, propose.fingerprint = self._keyed
+        propose.drawn = self._drawn
+
+    def renew(self) -> bool:
+        self._drawn = None
+        return True

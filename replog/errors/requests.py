@@ -237,6 +237,16 @@ class QueryFailed(CallerError):
         super().__init__(f"{kind}: {message}")
 
 
+class IdempotencyKeyReused(CallerError):
+    """Another call has used this idempotency key in the last ten minutes, so this one did not run.
+
+    Give each operation its own key, and repeat it with the same arguments.
+    """
+
+    def __init__(self) -> None:
+        super().__init__("this idempotency key was used for another call, so this one was not run")
+
+
 class UnknownCall(CallerError):
     """The cluster has no such object, command or query. Fix the call, or upgrade the nodes."""
 

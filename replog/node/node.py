@@ -22,7 +22,7 @@ from replog.backup.catalog import Backup
 from replog.backup.create import create_backup
 from replog.client.requests import READ_ATTEMPT_SECONDS_MAX, Consistency
 from replog.config import ClusterConfig, NodeConfig
-from replog.errors import ConfigError, DirectoryLocked, NodeStopped, ReplogError, Unavailable
+from replog.errors import CommandFailed, ConfigError, DirectoryLocked, NodeStopped, ReplogError, Unavailable
 from replog.filesystem import OS_FILE_SYSTEM, StrPath
 from replog.node import on_sigterm, operations
 from replog.node.backup.exporter import Exporter
@@ -36,6 +36,7 @@ from replog.node.handlers.membership_plans import MembershipPlan
 from replog.node.host import Host
 from replog.node.joining.joiner import Joiner
 from replog.node.joining.service import JoinService
+from replog.node.keyed_commands import numbers_of_key, propose_keyed
 from replog.node.machine_kind.held import hosted_kinds
 from replog.node.operations import query
 from replog.node.paths import with_absolute_paths
@@ -46,13 +47,14 @@ from replog.replica.application.queries import answers_of
 from replog.replica.effects import Result
 from replog.service import Service
 from replog.service.deadlines import within
+from replog.service.idempotency import Keyed, checked_key, error_of_keyed, keyed
 from replog.service.leases.stalls import Stalls
 from replog.service.query_deadline import run_query
 from replog.statemachine import StateMachine
 from replog.storage import hard_state
 from replog.storage.interface import Storage
 from replog.storage.repairs import Repair, ScrubReport
-from replog.types import EntryId, Index, NodeId, Page, SnapshotMeta, Term, Time
+from replog.types import EntryId, Index, NodeId, Page, Refusal, SnapshotMeta, Term, Time
 from replog.validation.arguments import check_bytes, check_many_bytes, check_seconds, check_timeout, check_type
 
 if TYPE_CHECKING:
@@ -302,12 +304,15 @@ class Node(EmbeddedAccess):
 
     # -- writing ----------------------------------------------------------------------------------
 
-    async def propose(self, command: bytes, *, timeout: float | None = None) -> bytes:
+    async def propose(
+        self, command: bytes, *, timeout: float | None = None, idempotency_key: str | None = None
+    ) -> bytes:
         """Commit `command`, and return the result of the state machine's `apply`.
 
         On return, the command is durable on a majority, and applied here or on the leader. It is
         applied exactly once, and after the commands that were started on this node before it, even
-        across leader changes. By default there is no timeout.
+        across leader changes. By default there is no timeout. With an `idempotency_key`, your
+        program may repeat the command; see `options`.
 
         Raises:
 
@@ -318,12 +323,24 @@ class Node(EmbeddedAccess):
         """
         if type(command) is not bytes:
             check_bytes("command", command)
+        if idempotency_key is not None:
+            return await self._replog_propose_keyed(keyed(checked_key(idempotency_key), command), command, timeout)
         if timeout is not None:
             return await within(timeout, Node.propose(self, command))  # a subclass has seen it already
         inbox = self._group.running().inbox
         if len(command) <= inbox.command_bytes_max:  # the last turn has made all checks
             return await inbox.add(command if type(command) is bytes else bytes(command))
         return await self._group.writes.own.submit(command)
+
+    async def _replog_propose_keyed(self, key: Keyed, command: bytes, timeout: float | None) -> bytes:
+        """The programs that embed the nodes have one set of keys, since any may get a retry."""
+        self._group.running()
+        result = await within(timeout, propose_keyed(self._group, command, numbers_of_key(key, None)))
+        if isinstance(result, bytes):
+            return result
+        if isinstance(result, Refusal):
+            raise result.error
+        raise error_of_keyed(CommandFailed(result.kind, result.message))
 
     def submit(self, command: bytes) -> asyncio.Future[bytes]:
         """Start proposing `command`, and return a future for its result or error.

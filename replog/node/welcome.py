@@ -26,6 +26,7 @@ def cluster_view(owner: Owner, referrals: Sequence[str]) -> pb.Welcome:
         origin=core.membership.origin,
         checks_order=replica.application.cluster_version >= VERSION_16,
         cluster_version_min=OLDEST_SERVED_VERSION,
+        takes_keys=True,
     )
     if (history := admission.identity.history) is not None:
         view.history, view.parent_history = history.id, history.parent

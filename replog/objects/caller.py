@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Final, NoReturn, ParamSpec, TypeVar, get_args
+from typing import TYPE_CHECKING, Any, Final, NoReturn, ParamSpec, TypeVar, get_args
 
 from msgspec.msgpack import decode
 
@@ -24,11 +24,14 @@ from replog.statemachine.kinds import MachineKind
 from replog.types import Consistency, LogIndex
 from replog.validation.arguments import WrongArgument, check_seconds, check_timeout
 
+if TYPE_CHECKING:
+    from replog.objects.call_keys import CallKey
+
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
 _ANNOUNCE_PAUSE_SECONDS: Final = 0.02
 
-_CONSISTENCIES: Final = get_args(Consistency)
+CONSISTENCIES: Final = get_args(Consistency)
 SERVICE: Final = ExpectedService(
     kind=MachineKind.OBJECTS, probe=VERSIONS_QUERY, is_answer=lambda response: decode(response, type=Versions).admitted
 )
@@ -44,15 +47,17 @@ class Caller:
         timeout: float | None = None,
         consistency: Consistency = "linearizable",
         max_age: float | None = None,
+        key: CallKey | None = None,
     ) -> None:
         check_timeout(timeout)
-        check_choice("consistency", consistency, _CONSISTENCIES)
+        check_choice("consistency", consistency, CONSISTENCIES)
         if max_age is not None:
             check_seconds("max_age", max_age)
         self._access = access
         self._timeout = timeout
         self._consistency: Consistency = consistency
         self._max_age = max_age
+        self._key = key
 
     async def call(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
         """See `ObjectAccess.call`."""
@@ -63,10 +68,11 @@ class Caller:
         access, payload, timeout = self._access, known.encode_exact(*args, **kwargs), self._timeout
         if not access._objects_ready:
             timeout = await access._replog_prepare_call(timeout)
+        propose = access.propose if self._key is None else self._key.proposer(known, args, kwargs)
         is_new = True
         while True:
             try:
-                data = await access.propose(payload, timeout=timeout)
+                data = await propose(payload, timeout=timeout)
             except CommandFailed as failure:
                 if failure.kind == NOT_ANNOUNCED:
                     await asyncio.sleep(_ANNOUNCE_PAUSE_SECONDS)

@@ -12,10 +12,10 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from typing import Any, Final, cast, get_args
+from typing import Any, Final, cast
 
 from replog.errors import CommandFailed, QueryFailed, ReplogError, Unavailable, UnknownCall
-from replog.objects.caller import Caller
+from replog.objects.caller import CONSISTENCIES, Caller
 from replog.objects.encoding.json_values import NotJson, canonical, parse, render, to_json
 from replog.objects.evolution.versions import VERSIONS_QUERY
 from replog.objects.execution.commands import BUGS
@@ -30,7 +30,6 @@ from replog.text.escaping import readable
 from replog.types import Consistency, Index
 
 _DUMP: Final = ":dump"
-_CONSISTENCIES: Final = get_args(Consistency)
 _STATUSES: Final[tuple[tuple[Any, int], ...]] = (
     (BUGS, 500),
     (LookupError, 404),
@@ -78,12 +77,9 @@ class ObjectRoutes:
         return render({"objects": describe_objects(self._machine)})
 
     async def _dump(self, name: str, request: Request) -> bytes:
-        lineage, context = lineage_of(self._machine, name), self._context
+        lineage = lineage_of(self._machine, name)
         async with self._dumping:
-            context.gate.admit()
-            index = await context.read_barrier(timeout=0.9 * request.timeout)  # fail as a read
-            if context.forwards_reads:
-                raise Unavailable(f"the code of {context.node_id} is not in force yet; use another node")
+            index = await until_current(self._context, request)
             try:
                 content = {"index": index, "state": state_of(lineage)}
             except TypeError as error:
@@ -93,8 +89,8 @@ class ObjectRoutes:
     async def _call(self, method: JsonMethod, request: Request) -> bytes:
         parameters = request.parameters
         consistency = cast("Consistency", parameters.get("consistency", "linearizable"))
-        if consistency not in _CONSISTENCIES:
-            raise wrong_argument("consistency", f"expected one of {', '.join(_CONSISTENCIES)}")
+        if consistency not in CONSISTENCIES:
+            raise wrong_argument("consistency", f"expected one of {', '.join(CONSISTENCIES)}")
         max_age = seconds_in(parameters, "max_age")
         args, kwargs, content = await converted(len(request.body), partial(_read, request, method))
         sender = _Sender(self._context.requests, request, content)
@@ -111,6 +107,15 @@ class ObjectRoutes:
                 raise _of_application(error) from None
             result = untyped_result(sender.result)  # it has run, under code with another return type
         return await converted(len(sender.result or b""), partial(render, {"result": result}))
+
+
+async def until_current(context: BuiltInContext, request: Request) -> Index:
+    """Wait until a direct read of the state is linearizable, and return its index."""
+    context.gate.admit()
+    index = await context.read_barrier(timeout=0.9 * request.timeout)  # fail as a read
+    if context.forwards_reads:
+        raise Unavailable(f"the code of {context.node_id} is not in force yet; use another node")
+    return index
 
 
 def _read(request: Request, method: JsonMethod) -> tuple[list[Any], dict[str, Any], bytes]:

@@ -65,7 +65,7 @@ class Hello(_message.Message):
     def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., oldest_version: _Optional[int] = ..., wants_leader: bool = ..., wants_changes: bool = ...) -> None: ...
 
 class Propose(_message.Message):
-    __slots__ = ("commands", "together", "hand_on", "session", "first_number", "opens", "settled", "drawn", "history", "on_behalf_of", "is_ordered", "after")
+    __slots__ = ("commands", "together", "hand_on", "session", "first_number", "opens", "settled", "drawn", "history", "on_behalf_of", "is_ordered", "after", "key", "fingerprint")
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
     TOGETHER_FIELD_NUMBER: _ClassVar[int]
     HAND_ON_FIELD_NUMBER: _ClassVar[int]
@@ -78,6 +78,8 @@ class Propose(_message.Message):
     ON_BEHALF_OF_FIELD_NUMBER: _ClassVar[int]
     IS_ORDERED_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    FINGERPRINT_FIELD_NUMBER: _ClassVar[int]
     commands: _containers.RepeatedScalarFieldContainer[bytes]
     together: bool
     hand_on: bool
@@ -90,7 +92,9 @@ class Propose(_message.Message):
     on_behalf_of: str
     is_ordered: bool
     after: int
-    def __init__(self, commands: _Optional[_Iterable[bytes]] = ..., together: bool = ..., hand_on: bool = ..., session: _Optional[int] = ..., first_number: _Optional[int] = ..., opens: bool = ..., settled: _Optional[int] = ..., drawn: _Optional[int] = ..., history: _Optional[str] = ..., on_behalf_of: _Optional[str] = ..., is_ordered: bool = ..., after: _Optional[int] = ...) -> None: ...
+    key: bytes
+    fingerprint: int
+    def __init__(self, commands: _Optional[_Iterable[bytes]] = ..., together: bool = ..., hand_on: bool = ..., session: _Optional[int] = ..., first_number: _Optional[int] = ..., opens: bool = ..., settled: _Optional[int] = ..., drawn: _Optional[int] = ..., history: _Optional[str] = ..., on_behalf_of: _Optional[str] = ..., is_ordered: bool = ..., after: _Optional[int] = ..., key: _Optional[bytes] = ..., fingerprint: _Optional[int] = ...) -> None: ...
 
 class Query(_message.Message):
     __slots__ = ("requests", "consistency", "staleness_max_ms", "timeout_ms", "wanted_ms", "wants_index", "wait_ms")
@@ -145,7 +149,7 @@ class Reply(_message.Message):
     def __init__(self, id: _Optional[int] = ..., welcome: _Optional[_Union[Welcome, _Mapping]] = ..., results: _Optional[_Union[Results, _Mapping]] = ..., barrier: _Optional[_Union[BarrierReached, _Mapping]] = ..., failure: _Optional[_Union[Failure, _Mapping]] = ..., applied: _Optional[_Union[Applied, _Mapping]] = ...) -> None: ...
 
 class Welcome(_message.Message):
-    __slots__ = ("version", "cluster_id", "node", "leader", "leader_address", "entry_bytes_max", "query_bytes_max", "election_timeout_ms", "other_addresses", "time", "tells_changes", "term", "members", "history", "parent_history", "origin", "busy", "machine_kinds", "checks_order", "cluster_version_min")
+    __slots__ = ("version", "cluster_id", "node", "leader", "leader_address", "entry_bytes_max", "query_bytes_max", "election_timeout_ms", "other_addresses", "time", "tells_changes", "term", "members", "history", "parent_history", "origin", "busy", "machine_kinds", "checks_order", "cluster_version_min", "takes_keys")
     class MembersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -173,6 +177,7 @@ class Welcome(_message.Message):
     MACHINE_KINDS_FIELD_NUMBER: _ClassVar[int]
     CHECKS_ORDER_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_VERSION_MIN_FIELD_NUMBER: _ClassVar[int]
+    TAKES_KEYS_FIELD_NUMBER: _ClassVar[int]
     version: int
     cluster_id: str
     node: str
@@ -193,7 +198,8 @@ class Welcome(_message.Message):
     machine_kinds: _containers.RepeatedScalarFieldContainer[str]
     checks_order: bool
     cluster_version_min: int
-    def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., node: _Optional[str] = ..., leader: _Optional[str] = ..., leader_address: _Optional[str] = ..., entry_bytes_max: _Optional[int] = ..., query_bytes_max: _Optional[int] = ..., election_timeout_ms: _Optional[int] = ..., other_addresses: _Optional[_Iterable[str]] = ..., time: _Optional[int] = ..., tells_changes: bool = ..., term: _Optional[int] = ..., members: _Optional[_Mapping[str, str]] = ..., history: _Optional[str] = ..., parent_history: _Optional[str] = ..., origin: _Optional[str] = ..., busy: _Optional[_Iterable[_Union[BusyNode, _Mapping]]] = ..., machine_kinds: _Optional[_Iterable[str]] = ..., checks_order: bool = ..., cluster_version_min: _Optional[int] = ...) -> None: ...
+    takes_keys: bool
+    def __init__(self, version: _Optional[int] = ..., cluster_id: _Optional[str] = ..., node: _Optional[str] = ..., leader: _Optional[str] = ..., leader_address: _Optional[str] = ..., entry_bytes_max: _Optional[int] = ..., query_bytes_max: _Optional[int] = ..., election_timeout_ms: _Optional[int] = ..., other_addresses: _Optional[_Iterable[str]] = ..., time: _Optional[int] = ..., tells_changes: bool = ..., term: _Optional[int] = ..., members: _Optional[_Mapping[str, str]] = ..., history: _Optional[str] = ..., parent_history: _Optional[str] = ..., origin: _Optional[str] = ..., busy: _Optional[_Iterable[_Union[BusyNode, _Mapping]]] = ..., machine_kinds: _Optional[_Iterable[str]] = ..., checks_order: bool = ..., cluster_version_min: _Optional[int] = ..., takes_keys: bool = ...) -> None: ...
 
 class BusyNode(_message.Message):
     __slots__ = ("node", "activity", "runs_query")

@@ -32,11 +32,13 @@ from replog.net.streams import Stream
 from replog.node.group import Group
 from replog.node.handlers.replies import ReplyWriter, Results
 from replog.node.handlers.roles import Roles
+from replog.node.keyed_commands import numbers_of_key
 from replog.node.staleness import has_caught_up
 from replog.replica.sessions.table import CLIENT_SESSION_MIN, KEYED_NUMBER_MIN
 from replog.rpc import client_pb2 as pb
 from replog.security.audit import GIVEN_UP
 from replog.service.deadlines import too_late
+from replog.service.idempotency import Keyed
 from replog.text.loggers import named_logger
 from replog.types import INDEX_MAX, NO_NUMBERS, CommandError, Numbers, Refusal
 
@@ -79,12 +81,12 @@ class SessionProposals:
         commands_bytes = sum(map(len, commands))
         size = commands_bytes + _KEEPING_BYTES * len(commands)
         self._replies.open(size)
-        numbers = _numbers_of(propose)
+        numbers = self._keyed_numbers(propose) if (key := propose.key) else _numbers_of(propose)
         waiter = _Waiter(self, request_id, size, {})
         try:
             if propose.history or self._is_early:
                 self._check_state(propose.history)
-            if numbers.first + len(commands) > KEYED_NUMBER_MIN:
+            if numbers.first + len(commands) > KEYED_NUMBER_MIN and not key:
                 self._check_may_use_keys()
             self._budget.check(self._client, size)
             if commands_bytes > self._entry_bytes_max:
@@ -101,6 +103,12 @@ class SessionProposals:
             self._forward(commands, numbers, waiter)
         else:
             self._group.writes.propose_for(waiter, commands, numbers)
+
+    def _keyed_numbers(self, propose: pb.Propose) -> Numbers:
+        if len(propose.commands) != 1 or propose.session:
+            raise MalformedMessage("propose.key: a request with a key has one command, and no session")
+        numbers = numbers_of_key(Keyed(propose.key, propose.fingerprint), self._stream.caller.identity)
+        return numbers._replace(drawn=propose.drawn)
 
     def _check_state(self, history: str) -> None:
         if history and (own := self._group.peers.history_id()) not in ("", history):
