@@ -38,6 +38,7 @@ MODULES: Final = (
     "replog.cli.config",
     "replog.cli.cert",
     "replog.cli.objects",
+    "replog.cli.locks",
     "replog.cli.kv",
     "replog.cli.alarm",
     "replog.cli.sql",
@@ -53,7 +54,7 @@ _ABOUT: Final = "Run and operate a Raft cluster, its key-value store and its wri
 _TASKS: Final = {
     "Start and deploy a cluster": ("up", "init", "compose", "serve", "config", "cert", "check"),
     "Read and write data": ("objects", "kv", "sql", "events", "etcd"),
-    "Operate a cluster": ("status", "member", "transfer-leader", "alarm"),
+    "Operate a cluster": ("status", "member", "transfer-leader", "alarm", "locks"),
     "Back up and restore": ("backup", "snapshot"),
     "Repair and recover": ("scrub", "accept", "reset", "moved", "recover", "wal"),
 }

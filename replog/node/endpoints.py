@@ -164,7 +164,9 @@ class Endpoints:
         self._alarms: dict[str, str] = {}
         """The text of each kind of alarm that has been logged; empty once it is disarmed."""
         self._health_service = HealthService()
-        self._status_page = StatusPage(self._read, group.peers.peer_addresses, certificates, self._events)
+        self._status_page = StatusPage(
+            self._read, group.peers.peer_addresses, certificates, self._events, group.services.built_in.page_figures
+        )
         self._pages = MonitoringPages(
             registry,
             alive=self._not_alive_reason,

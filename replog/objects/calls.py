@@ -49,7 +49,7 @@ from replog.objects.encoding.records import Variables
 from replog.objects.encoding.shapes import RECORDS, Command
 from replog.objects.encoding.values import UNENCODABLE, ValueCodec, decode_extension, describe
 from replog.objects.exceptions import exception_of
-from replog.objects.replicated import NEEDS_VERSION_4, RENEWS, Exported, Replicated, exported
+from replog.objects.replicated import NEEDS_VERSION_4, NEEDS_VERSION_17, RENEWS, Exported, Replicated, exported
 from replog.objects.rules import rules_of
 from replog.validation.arguments import WrongArgument
 
@@ -81,6 +81,7 @@ class ObjectMethod:
         hints = method_types(cls, function, variables)
         self.kind, self.since, self.undo = noted.kind, noted.since, noted.undo
         self.needs_version_4 = hasattr(function, NEEDS_VERSION_4)
+        self.needs_version_17 = hasattr(function, NEEDS_VERSION_17)
         self.renews = hasattr(function, RENEWS)
         self.frees_space = noted.frees_space
         self.name = name

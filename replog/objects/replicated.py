@@ -42,6 +42,7 @@ MARK: Final = "__replog__"
 """The attribute of a method that holds its `Exported`."""
 RENEWS: Final = "_replog_renews"
 NEEDS_VERSION_4: Final = "_replog_needs_version_4"
+NEEDS_VERSION_17: Final = "_replog_needs_version_17"
 HOW_TO_REFER: Final = (
     "To use another object, keep it in an attribute of its own, and give both to the node:"
     " `mails = Queue[str]()`, and then `[Shop(mails), mails]`"
@@ -259,6 +260,12 @@ def renews(function: _F, /) -> _F:
 def since_version_4(function: _F, /) -> _F:
     """Mark a built-in command that is refused until cluster version 4, so that rollback works."""
     setattr(function, NEEDS_VERSION_4, True)
+    return function
+
+
+def since_version_17(function: _F, /) -> _F:
+    """Like `since_version_4`, for cluster version 17."""
+    setattr(function, NEEDS_VERSION_17, True)
     return function
 
 

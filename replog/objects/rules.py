@@ -111,6 +111,8 @@ class Rules:
         """An attribute without sets also has a checksum of its exact encoding."""
         self.voids_holds_after_recovery: Final = version >= VERSION_14
         """A recovery ends all holds of locks and queues."""
+        self.revokes_holds: Final = version >= VERSION_17
+        """An eviction can end one hold in the same way."""
 
 
 @cache

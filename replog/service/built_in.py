@@ -7,7 +7,7 @@ command. Whatever another service could use belongs in `Service`.
 from __future__ import annotations
 
 from asyncio import Future
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any, Protocol
@@ -166,6 +166,10 @@ class BuiltInService(Service):
     def alarms(self) -> tuple[ActiveAlarm, ...]:
         """The conditions in the state that make it refuse writes until an operator acts."""
         return ()
+
+    def page_figures(self) -> Mapping[str, object]:
+        """What the status page shows of this service. Monitors see it, so it holds no user data."""
+        return {}
 
     def feed_names(self) -> set[str] | None:
         """The names by which a reader may filter the change feed; None if any may exist."""

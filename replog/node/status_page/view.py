@@ -44,11 +44,13 @@ class StatusPage:
         other_addresses: Callable[[], Sequence[str]],
         certificates: Certificates | None = None,
         events: Iterable[Happening] = (),
+        service_figures: Callable[[], Mapping[str, object]] = dict,
     ) -> None:
         """`other_addresses` returns the addresses of the other members."""
         self.refused_for_room = 0
         self._read = read
         self._recent = events
+        self._service_figures = service_figures
         self._other_addresses = other_addresses
         self._certificates = certificates
         self._others: dict[str, _Other] = {}
@@ -70,8 +72,8 @@ class StatusPage:
 
     async def sample(self) -> str:
         """One line of JSON with `page` (its version), `node`, `report` (a `ClusterReport`),
-        `commands_per_second`, `bytes_per_second` and `events`. The rates are null in the first
-        sample. Each event is its Unix time in milliseconds and its text.
+        `commands_per_second`, `bytes_per_second`, `service` and `events`. The rates are null in the
+        first sample. Each event is its Unix time in milliseconds and its text.
         """
         await self._ask_others()
         status, counts = self._read()
@@ -83,6 +85,7 @@ class StatusPage:
                 "report": report_of(self._answers(status)).as_json(),
                 "commands_per_second": commands,
                 "bytes_per_second": size_bytes,
+                "service": self._service_figures(),
                 "events": list(self._recent),
             }
         )

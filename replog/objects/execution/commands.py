@@ -39,10 +39,13 @@ class Commands:
         """Prepare a runner for each of `methods` that the cluster has admitted."""
         self._methods = methods
         self._runners.clear()  # `apply` may hold this very dict
-        versions, has_exact_calls = self._machine.versions, self._machine._replog_rules.has_exact_calls
+        versions, rules = self._machine.versions, self._machine._replog_rules
         for arguments, (_, method) in methods.by_call.items():
             needs_version_4 = method.needs_version_4 or arguments is method.exact_arguments
-            if versions.admits(method.tag) and (has_exact_calls or not needs_version_4):
+            is_early = (needs_version_4 and not rules.has_exact_calls) or (
+                method.needs_version_17 and not rules.revokes_holds
+            )
+            if versions.admits(method.tag) and not is_early:
                 self._runners[arguments] = self._runner(arguments)
 
     def _runner(self, arguments: type[msgspec.Struct]) -> Runner:

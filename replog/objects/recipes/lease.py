@@ -15,6 +15,7 @@ from replog.objects.interface import ObjectCalls
 from replog.objects.recipes.locks import LOCKS_NAME, Locks
 from replog.objects.recipes.retry import RESPONSE_SECONDS, InFlight, is_transient, shared_in_flight
 from replog.service.leases.keeper import RENEWALS, Lease, LeaseKeeper
+from replog.service.leases.names import process_name
 from replog.service.leases.tasks import PAUSE_SECONDS, in_background, result_of
 
 _ABANDONED_MAX: Final = 8
@@ -42,7 +43,7 @@ class Holder(LeaseKeeper):
         self._locks = locks_stub()
         self._ttl_ms = int(ttl * 1000)
         self._limit = limit
-        self._identifier = identifier
+        self._identifier = identifier or process_name()
         self._is_reader = is_reader
         self._owner = ""
         self._entries = InFlight()

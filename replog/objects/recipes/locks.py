@@ -19,7 +19,7 @@ import msgspec
 
 from replog.objects.recipes.expiries import Expiries
 from replog.objects.recipes.wakeups import keyed, notify
-from replog.objects.replicated import Replicated, command, query, renews, since_version_4
+from replog.objects.replicated import Replicated, command, query, renews, since_version_4, since_version_17
 from replog.validation.arguments import WrongArgument
 
 LOCKS_NAME: Final = "replog_locks"
@@ -28,8 +28,8 @@ TTL_MS_MAX: Final = 7 * 24 * 3600 * 1000
 TTL_SECONDS_MIN: Final = 1
 """A leader election takes a second or two, during which no lock can be renewed."""
 _NAME_CHARACTERS_MAX: Final = 512
-_VOID: Final = "\0void:"
-"""The prefix of the owner of a place that a restore or recovery has voided."""
+VOID: Final = "\0void:"
+"""The prefix of the owner of a place that an eviction, a restore or a recovery has voided."""
 
 
 def check_ttl(ttl: object) -> None:
@@ -93,8 +93,8 @@ class Locks(Replicated):
         if limit < 1 or (queue is not None and queue.limit != limit):
             allowed = f"{queue.limit}, as others use it" if queue is not None else "1 or more"
             raise ValueError(f"{name}: found the limit {limit}, allowed: {allowed}")
-        if queue is not None and _VOID + owner in queue.places:
-            self.leave(name, _VOID + owner)
+        if queue is not None and VOID + owner in queue.places:
+            self.leave(name, VOID + owner)
             queue = self.queues.get(name)
         if queue is None:
             queue = self.queues[name] = WaitQueue(limit, {})
@@ -125,8 +125,8 @@ class Locks(Replicated):
     def leave(self, name: str, owner: str) -> bool:
         """Leave the queue. Returns whether `owner` was in it, with a place that is not void."""
         queue = self.queues.get(name)
-        if queue is not None and _VOID + owner in queue.places:
-            self.leave(name, _VOID + owner)
+        if queue is not None and VOID + owner in queue.places:
+            self.leave(name, VOID + owner)
             return False
         contender = queue.places.pop(owner, None) if queue is not None else None
         if queue is None or contender is None:
@@ -141,6 +141,21 @@ class Locks(Replicated):
         self.expiries.settle(self._end_of)
         return True
 
+    @command(since=2, frees_space=True)
+    @since_version_17
+    def revoke(self, name: str, owner: str) -> bool:
+        """Void the place of `owner`, as `_replog_void_holds` does. Returns whether it had one.
+
+        Whoever knows an owner could also `leave` for it, so this needs no further role.
+        """
+        queue = self.queues.get(name)
+        if queue is None or owner not in queue.places:
+            return False
+        queue.places = {VOID + each if each == owner else each: place for each, place in queue.places.items()}
+        self.expiries.add(queue.places[VOID + owner].until, (name, VOID + owner))
+        self.expiries.settle(self._end_of)
+        return True
+
     @query
     @keyed(2)
     def token(self, name: str, owner: str) -> int:
@@ -149,7 +164,7 @@ class Locks(Replicated):
         A void place counts, so that its waiter wakes up and enters again.
         """
         queue = self.queues.get(name)
-        contender = queue.places.get(owner) or queue.places.get(_VOID + owner) if queue is not None else None
+        contender = queue.places.get(owner) or queue.places.get(VOID + owner) if queue is not None else None
         return contender.token if contender is not None else 0
 
     @query
@@ -178,7 +193,7 @@ class Locks(Replicated):
     def _grant(self, name: str, owner: str, contender: Contender) -> None:
         self.last_token += 1
         contender.token = self.last_token
-        notify(self, name, owner.removeprefix(_VOID))
+        notify(self, name, owner.removeprefix(VOID))
 
     def _replog_void_holds(self) -> None:
         """Void every place after a restore or recovery, which may have undone a holder's writes.
@@ -189,7 +204,7 @@ class Locks(Replicated):
         """
         self.expiries = Expiries()
         for name, queue in self.queues.items():
-            queue.places = {_VOID + owner.removeprefix(_VOID): each for owner, each in queue.places.items()}
+            queue.places = {VOID + owner.removeprefix(VOID): each for owner, each in queue.places.items()}
             for owner, contender in queue.places.items():
                 self.expiries.add(contender.until, (name, owner))
 
