@@ -2,7 +2,8 @@
 
 `Node` and `ReplogClient` mirror `replog.Node` and `replog.ReplogClient`, but their methods block.
 Each runs an event loop in a background thread (`loop_thread`). `recipes` has the blocking locks,
-elections, barriers and jobs. `threaded_node` offers the same background thread to asyncio code.
+barriers and jobs, and `loops` the threads of `lead`, `work` and `watch`. `threaded_node` offers the
+same background thread to asyncio code.
 """
 
 from typing import TYPE_CHECKING
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
     from replog.blocking.kv import KeyValueClient, KeyValueLock
     from replog.blocking.lease import Lease
     from replog.blocking.node import Node
-    from replog.blocking.recipes import Barrier, Changes, DoubleBarrier, Election, Lock, ReadWriteLock
+    from replog.blocking.recipes import Barrier, Changes, DoubleBarrier, Lock, ReadWriteLock
 else:  # a client does not need the server, nor a `StateMachine` the objects
     __getattr__, __dir__ = lazy(
         __name__,
@@ -24,7 +25,7 @@ else:  # a client does not need the server, nor a `StateMachine` the objects
             "kv": ["KeyValueClient", "KeyValueLock"],
             "lease": ["Lease"],
             "node": ["Node"],
-            "recipes": ["Barrier", "Changes", "DoubleBarrier", "Election", "Lock", "ReadWriteLock"],
+            "recipes": ["Barrier", "Changes", "DoubleBarrier", "Lock", "ReadWriteLock"],
         },
     )
 
@@ -33,7 +34,6 @@ __all__ = [
     "Changes",
     "Consumer",
     "DoubleBarrier",
-    "Election",
     "EventLog",
     "KeyValueClient",
     "KeyValueLock",

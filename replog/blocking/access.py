@@ -16,9 +16,10 @@ from replog.client.object_access import ObjectAccess
 from replog.types import Index, LogIndex
 
 if TYPE_CHECKING:
-    from replog.blocking.recipes import Changes, Election, Working
+    from replog.blocking.lease import Lease
+    from replog.blocking.recipes import Changes, Working
     from replog.objects import caller  # noqa: F401 - the base class of `Caller` names it
-    from replog.objects.recipes.queue import Queue
+    from replog.objects.recipes.queue import Job, Queue
     from replog.objects.replicated import Replicated
 
 _P = ParamSpec("_P")
@@ -78,9 +79,52 @@ class BlockingAccess(ThreadOwner):
         """
         return replog.blocking.Changes(self, self._changes(*objects, since=since, reconnect=reconnect))
 
-    def election(self, name: str, *, ttl: float = 10.0, identifier: str = "") -> Election:
-        """Return a leader election: `for leading in node.election("cron"):`."""
-        return replog.blocking.Election(lambda: self.lock(name, ttl=ttl, identifier=identifier))
+    def lead(
+        self, name: str, function: Callable[[Lease], object], *, ttl: float = 10.0, identifier: str = ""
+    ) -> Future[None]:
+        """Run `function(lease)` in one process at a time: `node.lead("scheduler", schedule)`.
+
+        The function runs in a thread, and must return when `lease` becomes false. That happens
+        before another process can be elected, and when the loop is to end. Cancel the returned
+        future to end it, or wait for its `result`. The other rules are those of `replog.Node.lead`.
+        """
+        from replog.blocking.loops import InThreads
+        from replog.objects.loops.leading import start_leading
+
+        return InThreads(self, function, ["lease"]).run_loop(
+            lambda threads: start_leading(self._inner._replog_loops(), name, threads, ttl=ttl, identifier=identifier)
+        )
+
+    def work(
+        self, queue: Queue[_R], function: Callable[[Job[_R], Lease], object], *, concurrency: int = 1, ttl: float = 30.0
+    ) -> Future[None]:
+        """Run `function(job, lease)` for the jobs of a queue, in up to `concurrency` threads.
+
+        A long job should return when `lease` becomes false, and is then delivered again. Cancel the
+        returned future to end the loop, or wait for its `result`. The other rules are those of
+        `replog.Node.work`.
+        """
+        from replog.blocking.loops import InThreads
+        from replog.objects.loops.working import start_working
+
+        return InThreads(self, function, ["job", "lease"]).run_loop(
+            lambda threads: start_working(self._inner._replog_loops(), queue, threads, concurrency=concurrency, ttl=ttl)
+        )
+
+    def watch(
+        self, function: Callable[[_R], object], method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs
+    ) -> Future[None]:
+        """Call `function` with each result of a query: `node.watch(show, flags.all)`.
+
+        The function runs in a thread. Cancel the returned future to end the loop, or wait for its
+        `result`. The other rules are those of `replog.Node.watch`.
+        """
+        from replog.blocking.loops import InThreads
+        from replog.objects.loops.watching import start_watching
+
+        return InThreads(self, function, ["result"]).run_loop(
+            lambda threads: start_watching(self._inner._replog_loops(), threads, method, args, kwargs)
+        )
 
     def job(self, queue: Queue[_R], *, ttl: float = 30.0, timeout: float | None = None) -> Working[_R]:
         """Take the next job of a queue: `with node.job(queue) as job: send(job.item)`."""

@@ -1,4 +1,4 @@
-"""Blocking locks, elections, jobs and barriers.
+"""Blocking locks, jobs and barriers.
 
 They wrap `replog.objects.recipes`, which runs on the background loop and keeps renewing while the
 holding thread is busy. A thread cannot be cancelled, so a lock holder has to check its `Lease`
@@ -8,13 +8,11 @@ regularly.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator
 from contextlib import suppress
 from types import TracebackType
-from typing import Literal, ParamSpec, Self, TypeVar, overload
+from typing import Literal, Self, TypeVar, overload
 from weakref import WeakKeyDictionary
 
-from replog.blocking.calls import wait_in_slices
 from replog.blocking.lease import Lease
 from replog.blocking.wrappers import Proxy, Wrapper, blocking
 from replog.errors import LeaseLost, ReplogError
@@ -25,8 +23,6 @@ from replog.service.leases.blocks import Blocks
 from replog.types import LogIndex
 
 _T = TypeVar("_T")
-_P = ParamSpec("_P")
-_R = TypeVar("_R")
 
 
 class Lock(Proxy[lock.Lock]):
@@ -127,50 +123,6 @@ class ReadWriteLock(Proxy[lock.ReadWriteLock]):
         """The shared side."""
         self.write = Lock(access, inner.write)
         """The exclusive side. It is the same lock as `node.lock(name)`."""
-
-
-class Election:
-    """A leader election that reports when this participant gains and loses leadership.
-
-    ::
-
-        for leading in node.election("scheduler"):
-            while leading:
-                run_what_is_due()
-                leading.lost.wait(1)
-
-    Each item is a `Lease`, which is true while this participant leads. When leadership is lost, the
-    same lease is yielded again, now false, which allows `if leading: start() else: stop()`. Leaving
-    the loop resigns leadership.
-    """
-
-    def __init__(self, make_lock: Callable[[], Lock]) -> None:
-        """`make_lock` is a factory because each candidacy needs its own lock."""
-        make_lock()  # validate the arguments now rather than at the first use
-        self._make_lock = make_lock
-
-    def run(self, function: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
-        """Wait for leadership, call `function`, and resign when it returns.
-
-        If leadership was lost meanwhile, `LeaseLost` is raised after `function` returns.
-        """
-        with self._make_lock():
-            return function(*args, **kwargs)
-
-    def contenders(self) -> list[str]:
-        """Return the identifiers of all participants, the leader first."""
-        return self._make_lock().contenders()
-
-    def __iter__(self) -> Iterator[Lease]:
-        while True:
-            lock = self._make_lock()
-            leading = lock.acquire()
-            try:
-                yield leading
-                wait_in_slices(leading.lost.wait)
-                yield leading
-            finally:
-                lock.release()
 
 
 class Changes(Proxy[changes.Changes]):

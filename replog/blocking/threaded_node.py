@@ -92,7 +92,10 @@ class ThreadedNode(NodeInThread, ObjectAccess):
     async def stop(self) -> None:
         """See `replog.Node.stop`."""
         if self._started is not None:
-            await self._started.aclose()
+            try:
+                await self._replog_end_loops()
+            finally:
+                await self._started.aclose()
             on_sigterm.reset_handler()
 
     async def __aenter__(self) -> Self:

@@ -422,6 +422,11 @@ class ReplogClient(ObjectAccess):
                 return False
         return await wait_for(self._attempts, seconds, query, *args, **kwargs)
 
+    async def _replog_hold(self, request: bytes, seconds: float) -> bytes:
+        if not self._objects_ready:
+            await self._replog_prepare_call(None)
+        return await self._long_polls.query(request, None, hold_seconds=seconds)
+
     async def follow(self, since: Index, objects: Sequence[str] = ()) -> Page:
         """Return the next page of commands applied after index `since`. See also `changes`."""
         check_number("since", int(since) if isinstance(since, LogIndex) else since, 0, INDEX_MAX)
@@ -487,7 +492,8 @@ class ReplogClient(ObjectAccess):
     async def close(self) -> None:
         """Close all connections. Closing twice is harmless.
 
-        Requests in flight fail with `OutcomeUnknown` or `Unavailable`.
+        The loops of `lead`, `work` and `watch` end first, within three seconds. Other requests in
+        flight fail with `OutcomeUnknown` or `Unavailable`.
         """
         if self._loop is not None and not self._loop.is_closed():
             self._enter()

@@ -95,30 +95,42 @@ async def wait_for(attempts: Attempts, seconds: float, method: ObjectMethod, /, 
 
 
 class LongPolls:
-    """Stale queries that the node holds, for a few seconds at most, until the result changes."""
+    """Queries that the node holds until their results change."""
 
     def __init__(self, attempts: Attempts, timeout: float, check_loop: Callable[[], object]) -> None:
         self._attempts = attempts
-        self._timeout = timeout + READ_ATTEMPT_SECONDS_MAX
+        self._timeout = timeout
         self._check_loop = check_loop
         self._count = 0
 
-    async def query(self, request: bytes, max_age: float | None, timeout: float | None = None) -> bytes:
+    async def query(
+        self,
+        request: bytes,
+        max_age: float | None,
+        timeout: float | None = None,
+        *,
+        hold_seconds: float = READ_ATTEMPT_SECONDS_MAX,
+    ) -> bytes:
         """Like `ReplogClient.query`. It may return early with an unchanged result."""
         self._check_loop()
-        seconds = self._timeout if timeout is None else timeout + READ_ATTEMPT_SECONDS_MAX
+        seconds = (self._timeout if timeout is None else timeout) + hold_seconds
         self._count += 1
         try:
-            return await _poll(self._attempts, request, seconds, max_age, waits=self._count <= LONG_POLLS_MAX)
+            held = hold_seconds if self._count <= LONG_POLLS_MAX else 0.0
+            return await _poll(self._attempts, request, seconds, max_age, held)
         finally:
             self._count -= 1
 
 
 async def _poll(
-    attempts: Attempts, request: bytes, seconds: float, max_age: float | None = None, *, waits: bool = True
+    attempts: Attempts,
+    request: bytes,
+    seconds: float,
+    max_age: float | None = None,
+    hold_seconds: float = READ_ATTEMPT_SECONDS_MAX,
 ) -> bytes:
     call = QueryCall(timeout=seconds, on_failure=attempts.on_failure)
-    call.waits, call.may_block_node = waits, False  # watches and locks must move on from a stuck node
+    call.hold_seconds, call.may_block_node = hold_seconds, False  # watches and locks must move on from a stuck node
     if max_age is not None:
         call.consistency, call.staleness_max_ms = "stale", round(max_age * 1000)
         call.is_stale_read = True

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import abstractmethod
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
@@ -23,11 +23,12 @@ if TYPE_CHECKING:
     from replog.objects.caller import Caller
     from replog.objects.calls import ObjectMethod as ObjectMethod
     from replog.objects.changes import Changes
+    from replog.objects.loops.supervisor import Supervisor
     from replog.objects.recipes.barriers import Barrier, DoubleBarrier
-    from replog.objects.recipes.election import Election
     from replog.objects.recipes.lock import Lock, ReadWriteLock
-    from replog.objects.recipes.queue import Queue, Working
+    from replog.objects.recipes.queue import Job, Queue, Working
     from replog.objects.replicated import Replicated
+    from replog.service.leases.keeper import Lease
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
@@ -183,6 +184,83 @@ class ObjectAccess(Requests):
         node that it contacts does this.
         """
 
+    # -- loops ------------------------------------------------------------------------------------
+
+    def lead(
+        self, name: str, function: Callable[[Lease], Awaitable[object]], *, ttl: float = 10.0, identifier: str = ""
+    ) -> asyncio.Task[None]:
+        """Run `function(lease)` in one process at a time: `node.lead("scheduler", schedule)`.
+
+        The function starts when this process is elected, and is cancelled before another one can
+        be. This process then stands again, as it does after an exception, which is logged. The
+        election is the `lock` of that name, with the same options.
+
+        The loop runs in the returned task. It ends when the function returns, when the task is
+        cancelled, or when this node or client closes.
+        """
+        from replog.objects.loops.functions import InTask
+        from replog.objects.loops.leading import start_leading
+
+        return start_leading(self._replog_loops(), name, InTask(function, ["lease"]), ttl=ttl, identifier=identifier)
+
+    def work(
+        self,
+        queue: Queue[_R],
+        function: Callable[[Job[_R]], Awaitable[object]],
+        *,
+        concurrency: int = 1,
+        ttl: float = 30.0,
+    ) -> asyncio.Task[None]:
+        """Run `function(job)` for the jobs of a queue: `node.work(mails, deliver, concurrency=4)`.
+
+        Up to `concurrency` jobs run at once, each as in a block of `job`. An exception is logged,
+        and its job is retried with exponential backoff.
+
+        The loop runs in the returned task, until that is cancelled or this node or client closes.
+        Running jobs then get one second to finish, after which they return to the queue.
+        """
+        from replog.objects.loops.functions import InTask
+        from replog.objects.loops.working import start_working
+
+        return start_working(self._replog_loops(), queue, InTask(function, ["job"]), concurrency=concurrency, ttl=ttl)
+
+    def watch(
+        self, function: Callable[[_R], object], method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs
+    ) -> asyncio.Task[None]:
+        """Call `function` with each result of a query: `node.watch(show, flags.all)`.
+
+        The function may be plain or `async`. It gets the present result, and then the newest one
+        whenever that differs, so it can miss those in between. After an exception, which is
+        logged, it gets the newest result again.
+
+        The loop runs in the returned task, until that is cancelled or this node or client closes.
+        """
+        from replog.objects.loops.functions import InTask
+        from replog.objects.loops.watching import start_watching
+
+        in_task = InTask(function, ["result"], may_be_plain=True)
+        return start_watching(self._replog_loops(), in_task, method, args, kwargs)
+
+    _replog_supervisor: Supervisor | None = None
+
+    def _replog_loops(self) -> Supervisor:
+        from replog.objects.loops.supervisor import Supervisor
+
+        if self._replog_supervisor is None:
+            self._replog_supervisor = Supervisor(self)
+        return self._replog_supervisor
+
+    async def _replog_end_loops(self) -> None:
+        if self._replog_supervisor is not None:
+            await self._replog_supervisor.close()
+
+    @abstractmethod
+    async def read_barrier(self, *, timeout: float | None = None) -> Index: ...
+
+    @abstractmethod
+    async def _replog_hold(self, request: bytes, seconds: float) -> bytes:
+        """Run a linearizable query, which the objects' service may hold for up to `seconds`."""
+
     # -- what every cluster has -------------------------------------------------------------------
 
     def lock(self, name: str, *, ttl: float = 10.0, timeout: float | None = None, identifier: str = "") -> Lock:
@@ -190,7 +268,8 @@ class ObjectAccess(Requests):
 
         The lock is renewed automatically. If its holder dies, the next waiter gets it within `ttl`
         seconds. Acquiring it raises `TimeoutError` after `timeout` seconds (None waits forever, 0
-        does not wait). `identifier` names this contender in `Lock.contenders`.
+        does not wait). `identifier` names this contender in `Lock.contenders` and `replog locks`.
+        The default is `HOST:PID`.
         """
         from replog.objects.recipes.lock import Lock
 
@@ -214,12 +293,6 @@ class ObjectAccess(Requests):
         from replog.objects.recipes.lock import ReadWriteLock
 
         return ReadWriteLock(self, name, ttl=ttl, timeout=timeout, identifier=identifier)
-
-    def election(self, name: str, *, ttl: float = 10.0, identifier: str = "") -> Election:
-        """Return a leader election: `async for leading in node.election("cron"):`."""
-        from replog.objects.recipes.election import Election
-
-        return Election(lambda: self.lock(name, ttl=ttl, identifier=identifier))
 
     def barrier(self, name: str) -> Barrier:
         """Return a barrier that blocks its waiters until it is removed."""

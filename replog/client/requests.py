@@ -259,8 +259,8 @@ class QueryCall(BatchCall):
     affinity: Affinity | None = None
     """The affinity records which node has answered."""
     staleness_max_ms = 0
-    waits = False
-    """A long poll: the node may wait until the query returns a true value."""
+    hold_seconds = 0.0
+    """For a long poll: how long the node may wait until the query is due."""
     wants_index = False
     index: Index = 0
     """The log index of the state that gave the last response, if `wants_index`."""
@@ -281,8 +281,8 @@ class QueryCall(BatchCall):
         query.wants_index = self.wants_index
         query.staleness_max_ms = self.staleness_max_ms
         query.timeout_ms = _attempt_ms(self.deadline)
-        if self.waits:
-            query.wait_ms = _attempt_ms(self.deadline)
+        if self.hold_seconds:
+            query.wait_ms = min(_left_ms(self.deadline), int(self.hold_seconds * 1000))
         query.wanted_ms = _left_ms(self.deadline)
 
 

@@ -64,7 +64,7 @@ _P = ParamSpec("_P")
 _SERVICE_CALLS_SECONDS_MAX = 1.0
 _ONE_NODE_PER_DIRECTORY = (
     "only one node can use a directory. For a server with several workers, such as gunicorn, run the node with"
-    " `replog serve MACHINE --config FILE` and give each worker a ReplogClient, as in examples/shop_gunicorn.py"
+    " `replog serve MACHINE --config FILE` and give each worker a ReplogClient, as in examples/shop"
 )
 
 
@@ -230,8 +230,9 @@ class Node(EmbeddedAccess):
     async def stop(self) -> None:
         """Transfer leadership, finish the work in flight, and close everything.
 
-        If the cluster has a standby, a voter first gives it its vote, for which it waits up to
-        three election timeouts. The clients of a service's port get two seconds for their replies.
+        The loops of `lead`, `work` and `watch` end first, within three seconds. If the cluster has
+        a standby, a voter then gives it its vote, for which it waits up to three election timeouts.
+        The clients of a service's port get two seconds for their replies.
         Services get up to eight seconds to drain, and then HTTP requests and etcd's calls get one
         second. The writes that were forwarded to the leader then get one second, and further ones
         are refused.
@@ -249,6 +250,7 @@ class Node(EmbeddedAccess):
         if self._start_is_over is not None:
             await self._start_is_over.wait()
         try:
+            await self._replog_end_loops()
             await self._joiner.stop()
             if self._group.is_running:
                 await operations.give_up_vote(self._group)
@@ -498,6 +500,10 @@ class Node(EmbeddedAccess):
                 return True
             if not left() or not group.forwarded_reads.are_needed(may_be_stale=True):
                 return False
+
+    async def _replog_hold(self, request: bytes, seconds: float) -> bytes:
+        self._replog_running_objects()
+        return await self.query(await self._group.reads.hold_query(request, seconds))
 
     # -- change feed ------------------------------------------------------------------------------
 

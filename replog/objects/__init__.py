@@ -20,7 +20,6 @@ from replog.objects.replicated import Replicated, command, query
 if TYPE_CHECKING:
     from replog.objects.changes import Change, Changes
     from replog.objects.recipes.barriers import Barrier, DoubleBarrier
-    from replog.objects.recipes.election import Election
     from replog.objects.recipes.lock import Lock, ReadWriteLock
     from replog.service.leases.keeper import Lease
 else:
@@ -29,7 +28,6 @@ else:
         {
             "changes": ["Change", "Changes"],
             "recipes.barriers": ["Barrier", "DoubleBarrier"],
-            "recipes.election": ["Election"],
             "recipes.lease": ["Lease"],
             "recipes.lock": ["Lock", "ReadWriteLock"],
         },
@@ -42,7 +40,6 @@ __all__ = [
     "Counter",
     "Dict",
     "DoubleBarrier",
-    "Election",
     "Job",
     "Lease",
     "Lock",

@@ -118,6 +118,8 @@ class Hosted:
         self.is_built_in = cls.__module__.startswith("replog.objects.recipes.")
         self.is_internal = name.startswith("replog")
         """Every node has this object, and no code of the application reaches it."""
+        self.changes = 0
+        """It grows whenever the state may have changed. Each node has its own count."""
         self._has_reported_failure = False
         instance._replog = Binding(name, self.methods, machine)
 

@@ -1,11 +1,12 @@
-"""The part of a node's or client's API on which locks, barriers and queues are built."""
+"""The part of a node's or client's API on which the recipes and the loops are built."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import ParamSpec, Protocol, TypeVar
+from typing import Any, ParamSpec, Protocol, TypeVar
 
 from replog.service.leases.stalls import Stalls
+from replog.types import Index
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
@@ -32,3 +33,16 @@ class ObjectCalls(MethodCalls, Protocol):
     async def wait_for(
         self, seconds: float, method: Callable[_P, object], /, *args: _P.args, **kwargs: _P.kwargs
     ) -> bool: ...
+
+
+class LoopCalls(ObjectCalls, Protocol):
+    """What `lead`, `work` and `watch` need besides."""
+
+    @property
+    def _replog_known_results(self) -> dict[Any, Any]: ...
+
+    async def query(self, request: bytes) -> bytes: ...
+
+    async def read_barrier(self, *, timeout: float | None = None) -> Index: ...
+
+    async def _replog_hold(self, request: bytes, seconds: float) -> bytes: ...

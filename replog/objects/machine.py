@@ -8,8 +8,10 @@ their schema changes.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+import os
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from threading import get_ident
 from typing import Any, BinaryIO, Final
 
@@ -61,6 +63,7 @@ from replog.objects.snapshot import (
     discarded,
     prepare_restore,
 )
+from replog.objects.watch_protocol import MARKER, decode_watch, digest_of
 from replog.objects.whole_digest import whole_digest
 from replog.service import Service, ServiceContext
 from replog.statemachine import CommandError, SnapshotWriter, beyond_loss
@@ -218,6 +221,8 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         finally:
             self.thread = 0
             executor.end()
+            if executor is not self.__host.transactions:  # only a transaction knows what it has changed
+                self.__mark_changed()
 
     def __target_of(self, payload: bytes) -> Hosted | None:
         lineage = self.code.by_any_name.get(object_of(tag_of(payload) or ""))
@@ -391,7 +396,14 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
     def _replog_has_skipped(self) -> bool:
         return self.__foreign.take_skipped()
 
+    def __mark_changed(self) -> None:
+        for each in self.hosted.values():
+            each.changes += 1
+
     def _admit(self) -> None:
+        """A snapshot or an announcement may have replaced the states, or the objects themselves."""
+        self.__mark_changed()
+        self.__stamp_salt = os.urandom(8)
         self._host_active()
         self.__effects.review(self.code.lineages.values(), self.versions)
         self.__commands.admit(self.__methods)
@@ -473,7 +485,25 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
     def query(self, request: bytes) -> bytes:
         if request == VERSIONS_QUERY:
             return encode(described_versions(self.code, self.versions, self.commands))
-        call = self._query_call(request)
+        if request[:1] == MARKER:
+            watch = decode_watch(request)
+            result, sources = self.query_with_sources(watch.query)
+            return watch.response(self.stamp_of(sources), result)
+        return self.__answer(self._query_call(request))
+
+    def query_with_sources(self, request: bytes) -> tuple[bytes, Collection[Hosted]]:
+        """Return the result of a query, and the objects on which it depends."""
+        call, transactions = self._query_call(request), self.__host.transactions
+        if self.__host.executor is not transactions:
+            return self.__answer(call), list(self.hosted.values())
+        result, sources = transactions.with_sources(partial(self.__answer, call))
+        return result, dict.fromkeys([self.__methods.by_call[type(call)][0], *sources])
+
+    def stamp_of(self, sources: Collection[Hosted]) -> bytes:
+        """See `replog.objects.watch_protocol`."""
+        return digest_of(self.__stamp_salt + encode([(each.name, each.changes) for each in sources]))
+
+    def __answer(self, call: msgspec.Struct) -> bytes:
         hosted, method = self.__methods.by_call[type(call)]
         try:
             return hosted.query(method, _as_tuple(call), method.result_encoder(type(call), self.cluster_version))

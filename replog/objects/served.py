@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any, Protocol
 
 from replog.objects.calls import ObjectMethod
@@ -33,3 +33,7 @@ class ServedObjects(Protocol):
     def in_older_words(self, payload: bytes) -> bytes | None: ...
 
     def read_query(self, request: bytes) -> tuple[Hosted, ObjectMethod, tuple[Any, ...]]: ...
+
+    def query_with_sources(self, request: bytes) -> tuple[bytes, Collection[Hosted]]: ...
+
+    def stamp_of(self, sources: Collection[Hosted]) -> bytes: ...

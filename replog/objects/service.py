@@ -7,12 +7,15 @@ which calls must wait for.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from replog.errors import NodeStopped, QueryFailed
+from replog.objects.lock_routes import LockRoutes
 from replog.objects.routes import ObjectRoutes
 from replog.objects.served import ServedObjects
 from replog.objects.waiters import ObjectWaiters
+from replog.objects.watch_protocol import MARKER
+from replog.objects.watchers import Watchers
 from replog.service import Request, Route, ServiceContext
 from replog.service.built_in import BuiltInService
 from replog.service.deadlines import within
@@ -33,12 +36,18 @@ class ObjectService(BuiltInService, HostedObjects):
         self._may_call = asyncio.Event()
         """Set once the commands are announced, and while the node would refuse a call anyway."""
         self.waiters = ObjectWaiters(self.context, machine)
-        self.hold_query = self._hold_until_true
+        self._watchers = Watchers(self.context, machine)
+        self._locks = LockRoutes(self.context, machine)
+        machine.changed = self._on_change
+        self.hold_query = self._hold_until_due
         if not self.context.cluster.state_digest_entries:  # otherwise no caller has seen those values
             machine._replog_on_reset = self._log_reset
 
     def routes(self) -> dict[str, Callable[[Request], Route]]:
-        return {"objects": ObjectRoutes(self.context, self.machine)}
+        return {"objects": ObjectRoutes(self.context, self.machine), "locks": self._locks}
+
+    def page_figures(self) -> Mapping[str, object]:
+        return self._locks.summary() if self.context.gate.refusal() is None else {}
 
     def connect(self) -> None:
         self.context.call_on_tick(self._follow_node)  # a snapshot can bring the announcement too
@@ -57,9 +66,13 @@ class ObjectService(BuiltInService, HostedObjects):
     async def wait_for(self, seconds: float, request: bytes) -> object:
         return await self.waiters.wait_for(seconds, request)
 
-    async def _hold_until_true(self, request: bytes, seconds: float) -> bytes:
+    def _on_change(self) -> None:
+        self.waiters.poll()
+        self._watchers.check_objects()
+
+    async def _hold_until_due(self, request: bytes, seconds: float) -> bytes:
         try:
-            await self.waiters.wait_for(seconds, request)
+            await (self._watchers.hold if request[:1] == MARKER else self.waiters.wait_for)(seconds, request)
         except NodeStopped:
             raise
         except QueryOverdue as overdue:  # a client repeats a poll that has merely timed out
@@ -82,6 +95,7 @@ class ObjectService(BuiltInService, HostedObjects):
             asyncio.get_running_loop().call_soon(self._follow_node)
 
     def _follow_node(self) -> None:
+        self._watchers.check_node()
         self._is_announced = self._is_announced or self.machine.is_announced(self.context.node_id)
         if isinstance(refusal := self.context.gate.refusal(), NodeStopped):
             self.waiters.end_waiting(refusal)

@@ -58,7 +58,6 @@ class ObjectWaiters:
         for each in machine.hosted.values():
             assert each.instance._replog is not None
             each.instance._replog.on_notify = self._notify
-        machine.changed = self._poll
 
     async def wait_for(self, seconds: float, request: bytes) -> object:
         """Wait until a local query returns a true value, and return True; None after `seconds`.
@@ -84,7 +83,7 @@ class ObjectWaiters:
             with self._node.commit_waiters:
                 if not _may_read(self._node.gate):
                     self._notify(key)
-                    self._poll()
+                    self.poll()
                 elif is_worker:
                     self._offer_jobs()
                 else:
@@ -116,16 +115,16 @@ class ObjectWaiters:
 
     def _offer_again(self) -> None:
         self._offers_again = None
-        self._poll()
+        self.poll()
 
     def _poll_anyway(self) -> None:
         self._poll_timer = None
         if self._waiting:
             self._poll_timer = asyncio.get_running_loop().call_later(_POLL_SECONDS, self._poll_anyway)
             self._notified = dict.fromkeys(self._by_key)
-            self._poll()
+            self.poll()
 
-    def _poll(self) -> None:
+    def poll(self) -> None:
         """The state has changed: re-evaluate the waiters, within their time budget."""
         if not self._waiting:
             return

@@ -50,6 +50,11 @@ BREAKS: dict[str, str] = {
     **dict.fromkeys(_ONLY_FOR_REPLOG_ITSELF, "the wheel holds only what users use"),
     "*replog.service.HasServices*": "no forgotten mixin disables roles",
     "*replog.service.HasLifecycle*": "no forgotten mixin skips a start",
+    **dict.fromkeys(
+        ("*replog.*.Election*", "*replog.*.election"), "`lead` never lets two leaders work, and stands again"
+    ),
+    "replog.*.changes(reconnect)": "a stream outlasts an outage",
+    "replog.*Changes.__init__(reconnect)": "a stream outlasts an outage",
     "replog.*Storage.persist(*)": "each kind of change has a type, in place of one record with sixteen fields",
 }
 """Maps each name to what users gain. The changelog must have its upgrade step.

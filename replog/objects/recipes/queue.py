@@ -18,7 +18,7 @@ from replog.objects.copying import Copier
 from replog.objects.interface import ObjectCalls
 from replog.objects.recipes.expiries import Expiries
 from replog.objects.recipes.locks import TTL_MS_MAX, check_ttl
-from replog.objects.recipes.retry import RESPONSE_SECONDS, call_with_retries
+from replog.objects.recipes.retry import RESPONSE_SECONDS, InFlight, call_with_retries
 from replog.objects.replicated import Replicated, command, query, renews, since_version_4
 from replog.service.leases.blocks import Blocks
 from replog.service.leases.keeper import Lease, LeaseKeeper
@@ -53,8 +53,8 @@ class Queue(Replicated, Generic[_T]):
     """A replicated priority queue of jobs, with at-least-once delivery.
 
     Lower priority numbers come first, and equal ones in FIFO order. `Queue[Mail]()` holds items of
-    type `Mail`. Take jobs with `ObjectAccess.job`, or manually with `get` followed by `consume` or
-    `release`.
+    type `Mail`. Take jobs with `ObjectAccess.work` or `job`, or manually with `get` followed by
+    `consume` or `release`.
     """
 
     jobs: dict[int, Job[_T]]
@@ -332,6 +332,8 @@ class Working(Generic[_T]):
         self._ttl, self._ttl_ms = ttl, int(ttl * 1000)
         self._timeout = timeout
         self._blocks = Blocks[_Claim[_T]]()
+        self._returns = InFlight()
+        """The tasks that return jobs whose workers have stopped waiting for them."""
 
     @property
     def lease(self) -> Lease:
@@ -364,7 +366,7 @@ class Working(Generic[_T]):
         try:
             await claim.begin(sent)
         except asyncio.CancelledError:
-            in_background(claim.release())
+            self._returns.start(claim.release())
             raise
         self._blocks.enter(user, claim)
         return job
@@ -384,12 +386,17 @@ class Working(Generic[_T]):
         try:
             answered, _ = await asyncio.wait([getting], timeout=min(attempt_seconds, SECONDS_MAX))
         except asyncio.CancelledError:
-            in_background(self._refuse(getting))
+            self._returns.start(self._refuse(getting))
             raise
         if not answered:
-            in_background(self._refuse(getting))
+            self._returns.start(self._refuse(getting))
             raise TimeoutError("no leader responded before the timeout, so no job was claimed")
         return getting.result()
+
+    async def _until_returned(self) -> None:
+        """Wait briefly for `_returns`. Such a job would otherwise have to wait for its `ttl`."""
+        if self._returns:
+            await asyncio.wait(self._returns, timeout=LEAVE_SECONDS)
 
     async def _refuse(self, getting: asyncio.Task[Job[_T] | None]) -> None:
         """Release a job that arrives after its worker was cancelled or timed out."""

@@ -257,6 +257,15 @@ class Transactions:
                 " @replog.command. The change was undone"
             ) from None
 
+    def with_sources(self, read: Callable[[], _R]) -> tuple[_R, list[Hosted]]:
+        """Return the result of `read`, and the objects that its queries have used."""
+        with self._lock:
+            sources = self._workspace.sources = {}
+            try:
+                return read(), list(sources)
+            finally:
+                self._workspace.sources = None
+
     def wakes_at(self, hosted: Hosted) -> object:
         return self.read(hosted, f"{hosted.name}.wakes_at", type(hosted.instance).wakes_at, (), plain_copy)
 

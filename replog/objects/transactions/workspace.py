@@ -41,7 +41,7 @@ class ReadHasChanged(Exception):
 class Workspace(Context):
     """Runs one call at a time, in the thread whose `step.workspace` it is."""
 
-    __slots__ = ("_annotations", "_failure", "_roots", "_stored_of", "owner", "used")
+    __slots__ = ("_annotations", "_failure", "_roots", "_stored_of", "owner", "sources", "used")
 
     def __init__(self, owner: object, stored_of: Callable[[Hosted], dict[str, Any]]) -> None:
         """`owner` tells the handles of its node from others. `stored_of` returns a stored state."""
@@ -49,6 +49,8 @@ class Workspace(Context):
         self.owner = owner
         self.used: dict[Hosted, TrackedMapping] = {}
         """The working attributes of each object that the running call has used."""
+        self.sources: dict[Hosted, object] | None = None
+        """Unless it is None, it collects the objects that calls have used."""
         self._stored_of = stored_of
         self._roots: dict[Hosted, TrackedMapping] = {}
         self._annotations: dict[Hosted, Annotation] = {}
@@ -112,6 +114,7 @@ class Workspace(Context):
                     commit.writes.append((set_state, (hosted.instance, stored)))
                 if commit.checksum != before:
                     changed.append(hosted)
+                    hosted.changes += 1
         except BaseException as error:
             problem = _problem(error, hosted) if isinstance(error, Mismatch | RecursionError) else None
             commit.writes.clear()
@@ -200,6 +203,8 @@ class Workspace(Context):
         for hosted in used:
             if sys.getrefcount(used[hosted]) > UNSHARED + 1:  # the program has kept `vars(self)`
                 del roots[hosted]
+        if self.sources is not None:
+            self.sources |= dict.fromkeys(used)
         used.clear()
         self.stop_watching()
 

@@ -86,7 +86,6 @@ CALLS = {
         lambda access: access.wait_for(5, Counter().get),
         lambda access: enter(access.lock("l")),
         lambda access: enter(access.read_write_lock("l").read),
-        lambda access: next(iter(access.election("e"))),
         lambda access: access.barrier("b").wait(),
     ],
 }

@@ -266,15 +266,6 @@ def test_threads_that_share_one_object_get_a_job_each(node: blocking.Node) -> No
     assert node.read(queue.qsize) == 0
 
 
-def test_who_leaves_the_loop_of_an_election_resigns(node: blocking.Node) -> None:
-    for leading in node.election("cron", identifier="ann"):
-        assert leading
-        assert node.election("cron").contenders() == ["ann"]
-        break
-    assert node.election("cron").contenders() == []
-    assert node.election("cron").run(lambda: "done") == "done"
-
-
 def test_all_threads_pass_a_barrier_together(node: blocking.Node) -> None:
     with ThreadPoolExecutor(3) as threads:
         barrier = node.barrier("upgrade")

@@ -91,7 +91,7 @@ async def test_whoever_waits_for_something_is_told_at_once(place: str) -> None:
             async with user.job(JOBS):
                 pass
 
-        async def lead() -> None:
+        async def lead(_lease) -> None:
             return
 
         for wait, change in (
@@ -103,7 +103,7 @@ async def test_whoever_waits_for_something_is_told_at_once(place: str) -> None:
 
         async with other.lock("chief") as lease:
             assert lease
-            leading = asyncio.create_task(user.election("chief").run(lead))
+            leading = user.lead("chief", lead)
             await asyncio.sleep(0.73)
             released = asyncio.get_running_loop().time()
         await leading

@@ -1,7 +1,7 @@
 """Every kind of lock under cancellation, partitions and stalls."""
 
 import asyncio
-from contextlib import aclosing, asynccontextmanager
+from contextlib import asynccontextmanager
 
 import pytest
 
@@ -14,13 +14,7 @@ from tests.unit.objects.samples import Flags
 
 pytestmark = pytest.mark.long
 
-every_kind = pytest.mark.parametrize("kind", ["lock", "semaphore", "reader", "election", "store"])
-
-
-@asynccontextmanager
-async def elected(election):
-    async with aclosing(aiter(election)) as terms:
-        yield await anext(terms)
+every_kind = pytest.mark.parametrize("kind", ["lock", "semaphore", "reader", "store"])
 
 
 @asynccontextmanager
@@ -34,7 +28,6 @@ async def rivals(kind, ttl):
             "reader": lambda client: getattr(
                 client.read_write_lock("a", ttl=ttl), "read" if client is first else "write"
             ),
-            "election": lambda client: elected(client.election("a", ttl=ttl)),
             "store": lambda client: KeyValueLock(KeyValueClient(client), b"a", ttl=ttl),
         }[kind]
         await cluster.leader()
@@ -113,7 +106,7 @@ async def test_a_partitioned_holder_learns_of_its_loss_before_its_successor_begi
         assert successor.token > lease.token
         cluster.heal()
         (outcome,) = await asyncio.gather(holder, return_exceptions=True)
-        assert kind == "election" or isinstance(outcome, LeaseLost)
+        assert isinstance(outcome, LeaseLost)
 
 
 @every_kind
@@ -138,7 +131,7 @@ async def test_a_waiter_that_has_expired_does_not_hold_beside_a_later_one(kind):
 
 @virtual
 async def test_a_lease_that_was_false_is_not_revived_by_a_late_renewal():
-    """Otherwise `while leading:` ends, and the election waits for a loss that never comes."""
+    """Otherwise a thread's `while lease:` ends, and `lead` takes its function to have finished."""
     loop = asyncio.get_running_loop()
 
     class Stalling(LeaseKeeper):

@@ -202,51 +202,6 @@ def test_three_may_hold_a_semaphore_of_three() -> None:
 
 
 @pytest.mark.long
-def test_one_leads_at_a_time_and_another_one_when_it_is_cut_off() -> None:
-    async def main() -> None:
-        async with VirtualCluster(Flags) as cluster:
-            changes: list[tuple[str, bool]] = []
-
-            async def take_part(node: replog.Node) -> None:
-                async for leading in node.election("cron", ttl=TTL, identifier=node.config.node_id):
-                    changes.append((node.config.node_id, bool(leading)))  # noqa: PERF401 - it has no end
-
-            for name in cluster.names:
-                start(cluster, name, take_part)
-            await cluster.advance(5.0)
-            ((first, _),) = changes
-            cluster.cut(first)
-            await cluster.advance(10.0)
-            cluster.heal()
-            await cluster.advance(5.0)
-
-            assert changes[1] == (first, False)
-            assert len(changes) == 3
-            assert changes[2][1]
-            assert (await cluster.nodes[first].election("cron").contenders())[0] == changes[2][0] != first
-
-    run(main(), seed=5, may_leave=True)  # an election has no end
-
-
-@pytest.mark.long
-def test_an_election_runs_a_function_on_one_at_a_time() -> None:
-    async def main() -> None:
-        async with VirtualCluster(Flags) as cluster:
-            running = list[str]()
-
-            async def collect(name: str) -> str:
-                running.append(name)
-                await asyncio.sleep(1)
-                assert running[-1] == name
-                return name
-
-            elections = [(name, cluster.nodes[name].election("cron")) for name in cluster.names]
-            assert await asyncio.gather(*(each.run(collect, name) for name, each in elections)) == [*cluster.names]
-
-    run(main(), seed=9)
-
-
-@pytest.mark.long
 def test_workers_that_share_one_object_get_a_job_each() -> None:
     async def main() -> None:
         async with VirtualCluster(lambda: Queue[int]()) as cluster:

@@ -336,8 +336,9 @@ EXEMPT = {
         Auth/RoleRevokePermission Node.propose Node.propose_many Node.submit Node.call
     """,
     "it is made of commands and of `wait_for`, as `Node.lock`; or it is a step of `Node.changes`": """
-        Node.barrier Node.double_barrier Node.election Node.job Node.semaphore Node.follow Node.read_write_lock
+        Node.barrier Node.double_barrier Node.lead Node.job Node.semaphore Node.follow Node.read_write_lock Node.work
     """,
+    "it is a loop around `Node.query`, and outlasts a refusal": "Node.watch",
     "it operates the node or the cluster, which must work on a node that does not serve": """
         Cluster/MemberAdd Cluster/MemberRemove Cluster/MemberUpdate Cluster/MemberPromote Maintenance/Defragment
         Maintenance/MoveLeader Maintenance/Downgrade Admin/ChangeMembership Admin/ReplaceMember

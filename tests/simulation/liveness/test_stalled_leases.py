@@ -1,7 +1,7 @@
 """A holder keeps its lease while the cluster is stalled, and never holds it beside another."""
 
 import asyncio
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from itertools import product
 from random import Random
@@ -57,12 +57,15 @@ async def hold(block, seconds):
         await asyncio.sleep(seconds)
 
 
-async def lead(election, seconds):
-    async with aclosing(aiter(election)) as terms:
-        leading = await anext(terms)
-        for _ in range(seconds * 10):
-            assert leading
-            await asyncio.sleep(0.1)
+async def lead(access, name, seconds):
+    terms = []
+
+    async def rule(lease):
+        terms.append(lease.token)
+        await asyncio.sleep(seconds)
+
+    await access.lead(name, rule)
+    assert len(terms) == 1
 
 
 STALLS = {
@@ -82,7 +85,7 @@ async def holders_meet_a_stall(cause, count=3):
                 await other.call(Work().put, 1)
                 holders.append(on(cluster, host, hold(access.job(Work(), ttl=10), seconds)))
             holders.append(on(cluster, host, hold(access.lock(host), 36)))
-            holders.append(on(cluster, host, lead(access.election(f"{host} leads"), 36)))
+            holders.append(on(cluster, host, lead(access, f"{host} leads", 36)))
         await asyncio.sleep(3)
         await other.call(Work().crunch, 0.1)  # so that the next commands are applied singly
         await STALLS[cause](other)

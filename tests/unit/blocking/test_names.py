@@ -15,12 +15,14 @@ from replog.blocking.access import Caller
 from replog.blocking.recipes import Working
 from replog.client import object_access as access
 from replog.objects import caller, changes
-from replog.objects.recipes import barriers, election, lease, lock, queue
+from replog.objects.recipes import barriers, lease, lock, queue
 
 OF_THE_NODE_ITSELF = {"propose_again", "connect_in"}
 """What only replog's own services and its event loop can use."""
 FOR_SUBCLASSES = {"ask"}
 """A synonym of `execute`, which subclasses of the store's asyncio client override."""
+WITH_PLAIN_FUNCTIONS = {"lead", "work", "watch"}
+"""With threads, these take another kind of function, and return another kind of future."""
 PAIRS = [
     (replog.Node, blocking.Node),
     (replog.Node, replog.ThreadedNode),
@@ -33,7 +35,6 @@ PAIRS = [
     (lock.Lock, blocking.Lock),
     (lock.ReadWriteLock, blocking.ReadWriteLock),
     (lease.Lease, blocking.Lease),
-    (election.Election, blocking.Election),
     (queue.Working, Working),
     (changes.Changes, blocking.Changes),
     (barriers.Barrier, blocking.Barrier),
@@ -70,6 +71,7 @@ def test_what_threads_use_has_the_names_and_signatures_of_asyncio(own: type, oth
         name: (parameters(getattr(own, name)), parameters(getattr(other, mine)))
         for name, mine in renamed.items()
         if callable(getattr(own, name))
+        and not (to_thread and name in WITH_PLAIN_FUNCTIONS)
         and mine in names(other)
         and parameters(getattr(own, name)) != parameters(getattr(other, mine))
     }
