@@ -28,6 +28,10 @@ class Flags(replog.Replicated):
     def put(self, name: str, on: bool) -> None:
         self.flags[name] = on
 
+    @replog.query
+    def all(self) -> dict[str, bool]:
+        return self.flags
+
 
 name, port, *members = sys.argv[1:]
 addresses = dict(member.split("=") for member in members)
@@ -47,7 +51,7 @@ async def put(flag: str, on: bool) -> None:
 async def live() -> AsyncIterator[dict[str, bool]]:
     changes = node.changes(flags)
     while True:
-        yield flags.flags
+        yield flags.all()
         await anext(changes)
 
 

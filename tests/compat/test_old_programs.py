@@ -1,6 +1,7 @@
 """The examples and README programs of the latest release run against the built wheel."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -9,8 +10,9 @@ import pytest
 
 from replog.server.local_files import plan_nodes
 from tests import ROOT
+from tests.compat import old_servers
 from tests.compat.releases import RELEASES, extract, python_blocks
-from tests.docs import test_example_gunicorn, test_example_servers
+from tests.docs import test_example_servers, test_example_shop
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600), pytest.mark.xdist_group("old_programs")]
 
@@ -26,12 +28,10 @@ PRINTS = {
 }
 SERVERS = {
     "flags_fastapi.py": test_example_servers.test_a_page_shows_each_flag_at_once_whichever_server_it_was_set_on,
-    "jobs_flask.py": test_example_servers.test_each_job_is_done_and_one_server_at_a_time_writes_the_report,
-    "scheduler.py": test_example_servers.test_one_machine_runs_the_jobs_and_another_one_goes_on_if_it_dies,
-    "shop_gunicorn.py": lambda directory: (
-        test_example_gunicorn.test_workers_share_the_objects_and_no_order_is_lost_in_a_reload(
-            tmp_path=directory, options=""
-        )
+    "jobs_flask.py": old_servers.each_job_is_done_and_one_server_at_a_time_writes_the_report,
+    "scheduler.py": old_servers.one_machine_runs_the_jobs_and_another_one_goes_on_if_it_dies,
+    "shop_gunicorn.py": lambda directory: old_servers.workers_share_the_objects_and_no_order_is_lost_in_a_reload(
+        directory, options="--preload --worker-class gevent"
     ),
 }
 
@@ -67,13 +67,18 @@ def run(tree, directory, *arguments):
 
 
 def with_upgrade_steps(program):
-    """Follow the changelog: a node without certificates needs a choice to serve others."""
+    """Follow the changelog: choose plaintext explicitly, and replace an election by `lead`."""
+    program = re.sub(
+        r"( +)async for leading in node\.election(\(.*?)(, .*)\):\n((?:\1 .*\n)+)",
+        r"\1async def lead(leading):\n\4\1await node.lead\2, lead\3)\n",
+        program,
+    )
     return program.replace("NodeConfig(", "NodeConfig(insecure=True, ")
 
 
 def test_the_examples(tree, tmp_path_factory, monkeypatch):
     monkeypatch.setattr(test_example_servers, "ROOT", tree)
-    monkeypatch.setattr(test_example_gunicorn, "ROOT", tree)
+    monkeypatch.setattr(test_example_shop, "ROOT", tree)
     examples = sorted(tree.glob("examples/*.py"))
     assert examples
     for example in examples:

@@ -262,7 +262,8 @@ def test_a_fragment_runs_on_a_node(source, guide, caplog):
 
     assert bool(guide["calls"]) == bool(re.search("write_report|run_what_is_due|send", source))
     assert ("change" in guide) == ("changes" in source)
-    assert "a job failed" not in caplog.text
+    assert "has failed" not in caplog.text
+    assert guide.get("cache") == ({"flags": {"dark": True}} if "watch" in source else None)
 
 
 @pytest.mark.slow

@@ -1,17 +1,14 @@
-"""The examples that run on three machines, as three processes. One of them is killed."""
+"""An example that runs on three machines, as three processes. One of them is killed."""
 
 from __future__ import annotations
 
 import http.client
 import json
 import os
-import re
 import subprocess
 import sys
 import time
-from collections import Counter
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
@@ -118,38 +115,3 @@ def test_a_page_shows_each_flag_at_once_whichever_server_it_was_set_on(tmp_path:
                 running.kill("n3")
                 assert running.ask("n2", "PUT", "/flags/dark?on=false")[0] == 200
                 assert shown(events) == {"dark": False}
-
-
-def test_each_job_is_done_and_one_server_at_a_time_writes_the_report(tmp_path: Path) -> None:
-    pytest.importorskip("flask", reason="Flask belongs to the extra `dev`")
-    with servers("jobs_flask.py", tmp_path) as running, ThreadPoolExecutor() as threads:
-        running.until_all_answer()
-        for number in range(9):
-            assert running.ask(running.names[number % 3], "POST", f"/mails/reader{number}")[0] == 200
-        until(lambda: len(running.lines("sends a mail")) >= 9)
-
-        reports = list(threads.map(lambda name: running.ask(name, "POST", "/report")[0], running.names))
-
-        # Flask writes to the same file, so that a line of its own may follow without a newline.
-        sent = re.findall(r"mail to (reader\d, attempt \d)", "\n".join(running.lines("sends a mail")))
-        assert Counter(sent) == Counter(f"reader{number}, attempt 1" for number in range(9))
-        assert sorted(reports) == [200, 409, 409]
-        running.kill("n1")
-        assert running.ask("n2", "POST", "/mails/last")[0] == 200
-        until(lambda: running.lines("a mail to last"))
-        # This takes two seconds, so the job is no longer in flight when the servers stop.
-        assert running.ask("n2", "POST", "/report")[0] == 200
-
-
-def test_one_machine_runs_the_jobs_and_another_one_goes_on_if_it_dies(tmp_path: Path) -> None:
-    with servers("scheduler.py", tmp_path, web=False) as running:
-        until(lambda: len(running.lines("runs collect")) >= 3)
-        first = running.lines("runs collect")[0].split()[0]
-        assert {line.split()[0] for line in running.lines(" runs ")} == {first}
-
-        running.kill(first)
-        until(lambda: [line for line in running.lines("runs collect") if not line.startswith(first)][2:])
-
-        runs = Counter(line.split(" runs ")[1] for line in running.lines(" runs "))
-        assert set(runs.values()) == {1}
-        assert len({line.split()[0] for line in running.lines(" runs ")}) == 2

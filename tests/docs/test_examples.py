@@ -29,8 +29,8 @@ SAYS = {
     "sqlalchemy_bank.py": ["ann has 70", "bob has 30"],
     "three_nodes.py": ["over 'first'", "read: 'second'"],
 }
-SERVERS = {"flags_fastapi.py", "jobs_flask.py", "scheduler.py", "shop_gunicorn.py"}
-"""Run by `tests/docs/test_example_servers.py` and `tests/docs/test_example_gunicorn.py`."""
+SERVERS = {"flags_fastapi.py"}
+"""Run by `tests/docs/test_example_servers.py`."""
 
 
 @pytest.mark.slow
@@ -57,7 +57,6 @@ def test_every_example_is_short_and_has_a_test() -> None:
     here = {path.name: len(path.read_text(encoding="utf-8").splitlines()) for path in EXAMPLES.glob("*.py")}
 
     assert all(lines < 80 for lines in here.values()), here
-    assert all(here[name] < 60 for name in SERVERS - {"shop_gunicorn.py"}), here  # that one has two programs
     others = set(here) - set(SAYS)
     tested_elsewhere = {"wal_only.py", *SERVERS}
     assert others <= tested_elsewhere, f"examples without a test: {others - tested_elsewhere}"
