@@ -51,6 +51,7 @@ from cluster.bench.rows import Comparison
 from cluster.bench.schema_changes import ORDERS, schema_changes
 from cluster.bench.sustained import slower_disks, sustained
 from cluster.bench.tables import Lines, header, progress, row
+from cluster.bench.watched_queries import watched_queries
 from cluster.bench.watches import watches
 from cluster.bench.workloads import workloads
 from replog.cli.wal import bench as wal_bench
@@ -326,6 +327,12 @@ SECTIONS: Final = {
             run.directory, run.pick([*CASES], [(1_000, "pydantic")]), steady_seconds=run.pick(40.0, 0.2)
         ),
         700,
+    ),
+    "watched-queries": Section(
+        lambda run: watched_queries(
+            run.directory, watches=run.pick(1_000, 10), seconds=run.seconds, rounds=run.pick(7, 1)
+        ),
+        120,
     ),
     "rollback": Section(lambda run: rollback(run.pick(LARGE_ITEMS, 1_000)), 90),
     "rollout": Section(lambda run: rollout(run.directory, state_bytes=run.pick(STATE_BYTES, 100_000)), 300),
