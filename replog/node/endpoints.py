@@ -165,7 +165,7 @@ class Endpoints:
         """The text of each kind of alarm that has been logged; empty once it is disarmed."""
         self._health_service = HealthService()
         self._status_page = StatusPage(
-            self._read, group.peers.peer_addresses, certificates, self._events, group.services.built_in.page_figures
+            self._read, group.peers.peer_addresses, group.services.built_in.page_figures, certificates, self._events
         )
         self._pages = MonitoringPages(
             registry,

@@ -42,9 +42,9 @@ class StatusPage:
         self,
         read: Callable[[], tuple[NodeStatus, Counts]],
         other_addresses: Callable[[], Sequence[str]],
+        service_figures: Callable[[], Mapping[str, object]],
         certificates: Certificates | None = None,
         events: Iterable[Happening] = (),
-        service_figures: Callable[[], Mapping[str, object]] = dict,
     ) -> None:
         """`other_addresses` returns the addresses of the other members."""
         self.refused_for_room = 0

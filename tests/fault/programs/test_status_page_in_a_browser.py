@@ -12,8 +12,10 @@ import pytest
 
 from cluster.tools import browser
 from cluster.tools.browser import Browser
+from replog import ReplogClient
 from replog.net.http1 import HttpRequest, Response
 from replog.node.status_page.view import load_page
+from replog.objects import Queue
 from replog.server.local import LocalCluster
 from tests.fault.operations.test_code_rollout import release
 from tests.fault.programs.test_edit_after_a_kill import start_with_a_typo
@@ -141,3 +143,18 @@ async def test_a_rollout_needs_attention_only_once_it_is_blocked(
 
     await shown(tab, r"Not serving(?s:.*)run replog accept (?s:.*) on no reachable node \(in force\)", 60)
     assert not too_wide_for_a_telephone(tab)
+
+
+async def test_the_page_shows_locks_and_queues_with_their_names_as_text(make_cluster, tab):
+    cluster = make_cluster(process={"app": "replog.objects:Queue[str]"})
+    cluster.start_all()
+    await cluster.wait_serving()
+
+    async with ReplogClient(cluster.addresses, tls="") as client:
+        await client.call(Queue[str]().put_all, ["a", "b", "c"])
+        async with client.lock("<b>report</b>", identifier="<i>ann</i>"):
+            await asyncio.to_thread(tab.open, f"http://{cluster.addresses[0]}/")
+
+            await shown(tab, r"<b>report</b>\s+<i>ann</i>\s+0\s+In use: 1\.")
+            await shown(tab, r"Queue\s+3\s+0\s+0\s+0")
+            assert await asyncio.to_thread(too_wide_for_a_telephone, tab) == []

@@ -93,7 +93,7 @@ async def test_only_so_many_pages_are_open_at_a_time(monkeypatch: pytest.MonkeyP
         await anext(second)
 
     monkeypatch.setattr(feed, "WATCHERS_MAX", 0)
-    refused = StatusPage(lambda: (status("n1", {}), counts()), list).pages["/events"]()
+    refused = StatusPage(lambda: (status("n1", {}), counts()), list, dict).pages["/events"]()
     assert (refused.status, refused.parts) == (503, None)
     assert b"the limit is 0" in refused.body
 
@@ -188,7 +188,7 @@ async def test_a_member_that_answers_rubbish_costs_its_own_row_alone(
         monkeypatch.setattr(view, "ANSWER_SECONDS_MAX", 0.3)
     async with answering(body) as strange, answering(json.dumps({**GOOD, "node_id": "n3"}).encode()) as well:
         own = status("n1", {"n1": "127.0.0.1:1", "n2": strange, "n3": well})
-        shown = StatusPage(lambda: (own, counts()), lambda: [strange, well])
+        shown = StatusPage(lambda: (own, counts()), lambda: [strange, well], dict)
 
         report = json.loads(await shown.sample())["report"]
         shown.rest()
@@ -202,7 +202,7 @@ async def test_rates_are_of_the_time_between_samples_and_a_snapshot_is_no_rate()
         (status("n1", {}, committed_index=committed), counts(persisted_bytes=size, snapshots_installed=installed))
         for committed, size, installed in ((10, 0, 0), (10, 0, 0), (30, 4_000, 0), (9_000, 5_000, 1))
     ]
-    shown = StatusPage(lambda: now.pop(0), list)
+    shown = StatusPage(lambda: now.pop(0), list, dict)
 
     samples = [json.loads(await shown.sample()) for _ in range(4)]
 
