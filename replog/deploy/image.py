@@ -127,8 +127,10 @@ def install_dependencies(pip: Pip) -> None:
             tool.add_replog(origin)
     elif pinned.exists():
         pip.install_file(pinned, requirements.rewrite(pinned))
+        pip.fit_replog(lines)
     else:
         pip.install(listed)
+        pip.fit_replog(listed)
 
 
 def install_project(pip: Pip) -> None:
@@ -158,6 +160,7 @@ def install_project(pip: Pip) -> None:
     pip.install(required)
     if wheel:
         pip("install", "--no-deps", "--force-reinstall", str(wheel), PIP_CONSTRAINT="")
+    pip.fit_replog([*lines, *required, *([str(wheel)] if wheel else [])])
     # uv has checked the project's packages, and pip does not know its overrides.
     itself = {name_of(_pyproject(pip.directory).get("project", {}).get("name", ""))}
     pip.check(exempt=pip.pinned | itself if isinstance(tool, Uv) else set())
@@ -171,11 +174,8 @@ def _report_unused(directory: Path, origin: str | None, tool: Uv | Poetry | None
     else:
         reason = f"{origin} takes precedence" if origin in ("uv.lock", "poetry.lock") else "replog cannot install it"
     unused = [lock.name for lock in locks.lock_files(directory) if not tool or lock.name != origin]
-    warnings = [f"the lock file {name} is not used, since {reason}; export it to requirements.txt" for name in unused]
-    for warning in warnings:
-        warn(warning)
-    # Docker hides the output of a step that succeeds, so `replog compose upgrade` shows this file.
-    Path(sys.prefix, "build-warnings.txt").write_text("".join(f"warning: {each}\n" for each in warnings), "utf-8")
+    for name in unused:
+        warn(f"the lock file {name} is not used, since {reason}; export it to requirements.txt")
     if origin in ("[tool.uv]", "[tool.poetry]") and not tool:
         warn(f"pip installs the project, and follows only the local paths in {origin}")
 

@@ -12,6 +12,7 @@ import sys
 import sysconfig
 from collections import Counter
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import cached_property, partial
 from importlib import invalidate_caches, metadata
 from pathlib import Path
@@ -27,6 +28,11 @@ _UNAVAILABLE: Final = "file:///not-in-the-build-context"
 """The location of a missing library. It fails the build only if something requires the library."""
 _EXTRAS: Final = ("speed", "s3", "age", "otel", "disk")
 """The extras of replog that a Dockerfile may have installed."""
+_CONFLICT: Final = re.compile(
+    r"(?P<package>\S+) \S+ has requirement .*, but you have (?P<needed>\S+) (?P<version>\S+)\.$"
+)
+"""A line of `pip check`."""
+_INDEX_OPTION: Final = re.compile(r"-[if]|--(?:(?:extra-)?index-url|no-index|find-links|trusted-host|pre\b)")
 
 
 class Pip:
@@ -122,6 +128,8 @@ class Pip:
 
         `resolve` replaces pip for the extras, where pip may take minutes to find a conflict.
         """
+        if resolve is None:
+            self.fit_replog(())
         if self._extras:
             extras = f"replog[{','.join(self._extras)}]"
             try:
@@ -133,12 +141,40 @@ class Pip:
         except subprocess.CalledProcessError:
             sys.exit(f"ERROR: replog cannot be installed with the versions of {origin}; see above")
 
-    def check(self, exempt: set[str]) -> None:
-        """Fail if a requirement of an installed package is not met, unless it is `exempt`."""
+    def fit_replog(self, listed: Iterable[str]) -> None:
+        """Give replog the versions of its dependencies that suit the project's `listed` ones.
+
+        replog was installed first, with the newest versions. pip reconsiders an installed package
+        only if the request names it, so a pin of one leaves the others in conflict with it. Those
+        are replaced one at a time, because pip can search for hours if it gets them together.
+        """
+        lines = [line.partition(" --hash")[0].strip() for line in listed]
+        named = [line for line in lines if name_of(line) and not requirements.located_name(line)]
+        limits = [re.sub(r"\[.*?\]", "", line) for line in named if name_of(line) != "replog"]
+        own = {name_of(line): line for line in _requirements_of_replog(self._extras)}
+        settled = {"replog", *self._pins, *map(name_of, named), *map(name_of, map(requirements.located_name, lines))}
+        while conflicts := [each for each in map(_CONFLICT.match, self._conflicts()) if each]:
+            if not (movable := {name_of(each["package"]) for each in conflicts} - settled):
+                return
+            name = min(movable, key=lambda each: (each not in own, each))
+            settled.add(name)
+            present = installed()
+            if not any(name in map(name_of, each.requires or ()) for each in present.values()):
+                self("uninstall", "--yes", name)  # only a version that has been replaced needed it
+                continue
+            kept = [f"{each['needed']}=={each['version']}" for each in conflicts if name_of(each["package"]) == name]
+            wanted = self.write("fitting.txt", [*filter(_INDEX_OPTION.match, lines), own.get(name, name)])
+            with suppress(subprocess.CalledProcessError):  # no version suits both, which `check` reports
+                self._resolve("--constraint", self.write("limits.txt", [*limits, *kept]), "--requirement", wanted)
+
+    def _conflicts(self) -> list[str]:
         command = [sys.executable, "-Pm", "pip", "check", "--disable-pip-version-check"]
         done = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False)
-        problems = [line for line in done.stdout.splitlines() if name_of(line) not in exempt]
-        if done.returncode and (problems or not done.stdout):
+        return (done.stdout.splitlines() or ["`pip check` has failed"]) if done.returncode else []
+
+    def check(self, exempt: set[str]) -> None:
+        """Fail if a requirement of an installed package is not met, unless it is `exempt`."""
+        if problems := [line for line in self._conflicts() if name_of(line) not in exempt]:
             sys.exit("\n".join(["ERROR: the packages of the project and of replog conflict:", *problems]))
 
     def provide_tool(self, requirement: str) -> Path:
@@ -210,6 +246,13 @@ def origin_of(package: metadata.Distribution) -> str:
     return package.read_text("direct_url.json") or ""
 
 
+def _requirements_of_replog(extras: Iterable[str]) -> list[str]:
+    """Return what replog needs with these extras. pip would take the marker of one for false."""
+    chosen = re.compile(f"extra == ['\"]({'|'.join(extras)})['\"]")
+    lines = (chosen.sub("python_version > '0'", line) for line in metadata.requires("replog") or [])
+    return [line for line in lines if "extra ==" not in line]
+
+
 def _has_extra(extra: str) -> bool:
     lines = (line for line in metadata.requires("replog") or [] if re.search(f"extra == ['\"]{extra}['\"]", line))
     return {*map(name_of, lines)} <= installed().keys()
@@ -226,4 +269,8 @@ def provide_git(lines: Iterable[str]) -> None:
 
 
 def warn(message: str) -> None:
+    """A deployment hides the output of a build that succeeds, and shows this file instead."""
     sys.stderr.write(f"WARNING: {message}\n")
+    path, line = Path(sys.prefix, "build-warnings.txt"), f"warning: {message}\n"
+    if line not in (former := path.read_text(encoding="utf-8") if path.exists() else ""):
+        path.write_text(former + line, encoding="utf-8")

@@ -91,6 +91,34 @@ def test_a_project_that_needs_another_version_of_replog_is_refused(install):
     assert (done.returncode, "replog>=99" in done.stdout + done.stderr) == (1, True)
 
 
+PIN = "opentelemetry-api==1.38.0"
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"requirements.txt": f"{PIN}\nprotobuf\n"},
+        {"pyproject.toml": f'{PROJECT}dependencies = ["{PIN}"]\n{SETUPTOOLS}'},
+        {"pyproject.toml": f'{PROJECT}dependencies = ["{PIN}"]\n[tool.uv]\nprerelease = "disallow"\n'},
+    ],
+    ids=["requirements", "package", "uv"],
+)
+def test_a_pin_that_replog_supports_is_installed(files, tmp_path):
+    """replog's extras come first, and the newest SDK requires exactly the newest API."""
+    write_wheel(wheels := tmp_path / "wheels")
+    python, source = tmp_path / "venv/bin/python", tmp_path / "app"
+    source.mkdir()
+    for name, text in files.items():
+        (source / name).write_text(text)
+    subprocess.run([sys.executable, "-m", "venv", tmp_path / "venv"], check=True)
+    subprocess.run([python, "-m", "pip", "install", "--no-compile", f"{next(wheels.glob('*.whl'))}[otel]"], check=True)
+
+    subprocess.run([python, "-c", STEP, "project", source, wheels], cwd=source, check=True, timeout=300)
+
+    frozen = subprocess.check_output([python, "-m", "pip", "freeze"], text=True).lower().replace("_", "-").split()
+    assert {PIN, PIN.replace("api", "sdk")} <= set(frozen)
+
+
 @pytest.mark.parametrize("version", ["3.11", "3.15"])
 def test_the_extras_that_every_image_gets_have_wheels(version, tmp_path):
     """The base images have no compiler."""

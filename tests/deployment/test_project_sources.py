@@ -149,8 +149,8 @@ def build(wheels, tmp_path, served):
             build.warnings += [line for line in done.stderr.splitlines() if line.startswith("WARNING: the lock")]
         assert requirements or settings or then or not build.warnings
         if not only_dependencies:
-            kept = Path(python).parents[1].joinpath("build-warnings.txt").read_text().splitlines()
-            assert {line.lower() for line in build.warnings} == {line.lower() for line in kept}
+            kept = "".join(path.read_text() for path in tmp_path.glob("venv/build-warnings.txt")).splitlines()
+            assert {line.lower() for line in build.warnings} <= {line.lower() for line in kept}
         return done.stdout.strip()
 
     build.warnings = []
