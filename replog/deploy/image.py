@@ -1,17 +1,20 @@
 """Installs the user's project in the build stage of the Dockerfile that `replog init` writes.
 
-Users keep that Dockerfile, so these two command lines must keep working::
+Users keep that Dockerfile, so these command lines must keep working::
 
     python -m replog.deploy.image dependencies DIRECTORY
     python -m replog.deploy.image project DIRECTORY
+    python -m replog.deploy.image release DIRECTORY
 
 The first gets only `pyproject.toml`, `requirements.txt`, `uv.toml` and lock files, so Docker caches
 its result while the code changes. It leaves whatever needs more files to the second. A
 project's Dockerfile may give it fewer files, so the second never relies on the first.
 
 In both, the project's own tool installs the dependencies, and replog is added under their versions.
+The third is like the second, and then moves the project's files to `/release`, for a layer of their
+own.
 
-A third command installs the project on a server, from a directory that `replog init` wrote::
+A further command installs the project on a server, from a directory that `replog init` wrote::
 
     python -m replog.deploy.image server DIRECTORY
 """
@@ -19,6 +22,7 @@ A third command installs the project on a server, from a directory that `replog 
 from __future__ import annotations
 
 import email
+import json
 import os
 import re
 import shutil
@@ -28,18 +32,21 @@ import sysconfig
 import tempfile
 import zipfile
 from collections.abc import Callable
+from importlib.util import cache_from_source
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from replog.deploy import locks, requirements
 from replog.deploy.build_context import copy_context
 from replog.deploy.host import Host
 from replog.deploy.layout import HOME_PREFIX, LOCAL, SUBDIRECTORY, WHEELS, is_below_project
-from replog.deploy.pip_installer import Pip, installed, warn
+from replog.deploy.pip_installer import Pip, installed, origin_of, warn
 from replog.deploy.poetry_installer import Poetry
 from replog.deploy.requirements import name_of
 from replog.deploy.sources import local_libraries, read_toml, sources_of, tool_table, uv_folders, uv_settings
 from replog.deploy.uv_installer import Uv
+
+_EARLIEST_ZIP_TIME: Final = "315532800"
 
 
 def _origin(directory: Path) -> str | None:
@@ -253,17 +260,38 @@ def _install_on_server(home: Path) -> None:
     _add_to_import_path(target, target / "src")
 
 
-def main(step: str, source: Path, wheels: Path = Path("/wheels")) -> None:
+def _separate_project(source: Path, wheels: Path, target: Path) -> None:
+    """Move `source`, and each package that was built from it, to the same path below `target`."""
+    moved = [source]
+    for package in installed().values():
+        url = json.loads(origin_of(package) or "{}")
+        if "vcs_info" not in url and url.get("url", "").startswith("file:") and wheels.as_uri() not in url["url"]:
+            paths = [Path(os.path.normpath(str(each.locate()))) for each in package.files or ()]
+            moved += [*paths, *(Path(cache_from_source(str(each))) for each in paths if each.suffix == ".py")]
+    for path in filter(os.path.lexists, moved):
+        (new := target / path.relative_to(path.anchor)).parent.mkdir(parents=True, exist_ok=True)
+        shutil.move(path, new)
+        if path != source and not os.listdir(path.parent):  # or a new subpackage would change the libraries
+            os.removedirs(path.parent)
+
+
+def main(step: str, source: Path, wheels: Path = Path("/wheels"), release: Path = Path("/release")) -> None:
     if step == "server":
         _install_on_server(source.resolve())
         return
-    _install({"dependencies": install_dependencies, "project": install_project}[step], source, wheels)
-    if step == "project":
+    # Bytecode then records the hash of its source, and not its time. A library that is installed
+    # again thus gives the same files, and Docker keeps its layer.
+    os.environ.setdefault("SOURCE_DATE_EPOCH", _EARLIEST_ZIP_TIME)
+    steps = {"dependencies": install_dependencies, "project": install_project, "release": install_project}
+    _install(steps[step], source, wheels)
+    if step != "dependencies":
         _add_to_import_path(source / "src")
         # Run as a file, the health check does not import all of replog every few seconds.
         package = Path(__file__).parents[1]
         for program in ("server/healthcheck.py", "deploy/page_proxy.py"):
             shutil.copy(package / program, sys.prefix)
+    if step == "release":
+        _separate_project(source, wheels, release)
 
 
 if __name__ == "__main__":

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 
@@ -58,14 +59,15 @@ def install(wheels, tmp_path, request):
     pip = [sys.executable, "-m", "pip", "--python", python, "install", "--quiet", "--find-links", wheels]
     subprocess.run([*pip, getattr(request, "param", "pip"), next(wheels.glob("replog-*"))], check=True, env=environment)
 
-    def run(files):
+    def run(files, steps=3):
         for name, text in files.items():
             (source / name).parent.mkdir(parents=True, exist_ok=True)
             (source / name).write_text(text)
         (early := tmp_path / "dependencies").mkdir()
         for name in files.keys() & {"pyproject.toml", "requirements.txt"}:
             (early / name).write_text(files[name])
-        for arguments in ([STEP, "dependencies", early, wheels], [STEP, "project", source, wheels], ["import shop"]):
+        programs = [STEP, "dependencies", early, wheels], [STEP, "project", source, wheels], ["import shop"]
+        for arguments in programs[:steps]:
             done = subprocess.run(
                 [python, "-c", *arguments], cwd=source, env=environment, capture_output=True, text=True
             )
@@ -89,6 +91,31 @@ def test_a_project_that_needs_another_version_of_replog_is_refused(install):
     done = install({"pyproject.toml": PROJECT + 'dependencies = ["replog>=99"]\n'})
 
     assert (done.returncode, "replog>=99" in done.stdout + done.stderr) == (1, True)
+
+
+def files_in(directory):
+    return {path.relative_to(directory): path.is_file() and path.read_bytes() for path in directory.rglob("*")}
+
+
+@pytest.mark.parametrize("kind", ["hatch", "requirements"])
+def test_a_change_of_the_code_leaves_the_layer_of_the_libraries_as_it_is(install, wheels, tmp_path, kind):
+    """The first step installs the dependencies of the one project, but not those of the other."""
+    environment, built = {"PATH": os.environ["PATH"], "PIP_NO_INDEX": "1"}, []
+    assert install(PROJECTS[kind], steps=1).returncode == 0
+    for name in ("venv", "app"):
+        shutil.copytree(tmp_path / name, tmp_path / "cached" / name, symlinks=True)
+    for number in range(2):
+        module = next(tmp_path.glob("app/**/shop/__init__.py"), tmp_path / "app/shop.py").with_name(f"v{number}.py")
+        module.write_text("NEW = True\n")
+        step = [STEP, "release", tmp_path / "app", wheels, release := tmp_path / f"release{number}"]
+        subprocess.run([tmp_path / "venv/bin/python", "-c", *step], env=environment, check=True)
+        built.append(files_in(tmp_path / "venv"))
+        assert len([*release.rglob(module.name)]) == (2 if kind == "hatch" else 1)
+        assert not [*release.rglob("slugify")]
+        shutil.rmtree(tmp_path / "venv")
+        shutil.copytree(tmp_path / "cached", tmp_path, symlinks=True, dirs_exist_ok=True)
+
+    assert [path for path in {*built[0], *built[1]} if built[0].get(path) != built[1].get(path)] == []
 
 
 PIN = "opentelemetry-api==1.38.0"
