@@ -19,6 +19,10 @@ services:
     security_opt:
       - no-new-privileges:true
     restart: unless-stopped
+    healthcheck: # a deployment waits for this, and fails unless it passes
+      test: [CMD, python3, -c, "import urllib.request as r; r.urlopen('http://127.0.0.1:8000/')"]
+      interval: 5s
+      start_period: 20s
     depends_on:
       certificates:
         condition: service_completed_successfully

@@ -240,7 +240,7 @@ def _describe(deployment: Deployment, environment: Environment, report: dict[str
     return [
         f"The project {report['project']} hosts {what}.",
         *([hint] if deployment.is_provisional else []),
-        f"Start it with: {'' if home == Path() else f'cd {home} && '}docker compose up --detach",
+        f"Start it with: {'' if home == Path() else f'cd {home} && '}replog compose up",
         f"Its first node will be at {report['endpoint']}, and your client certificate in {report['certificates']}.",
     ]
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import posixpath
-import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Final
 
+from replog.deploy import git
 from replog.deploy.cluster import Cluster
 from replog.deploy.host import Failure, Host, Result, Streams
 from replog.deploy.layout import is_below_project
@@ -82,29 +82,12 @@ def keygen(cluster: Cluster, path: str) -> None:
     _, heading, key = output.rpartition("# public key: ")
     if not heading:
         raise Failure("the container has printed no key; nothing was changed")
-    _keep_out_of_git(host, directory, name)
+    git.ignore(host, directory, name)
     _keep_out_of_the_image(cluster, f"{directory}/{name}")
     host.create_private(path, heading + key)
     host.say(key.partition("\n")[0])
     if host.run("git", "-C", directory, "check-ignore", "--quiet", "--", name, streams=Streams.SILENT).has_succeeded:
         cluster.warn(f"warning: `git clean -x` would delete {path}, so keep a copy outside of the repository")
-
-
-def _as_pattern(path: str) -> str:
-    return re.sub(r"([\\*?\[\]!#])", r"\\\1", path)
-
-
-def _keep_out_of_git(host: Host, directory: str, name: str) -> None:
-    def git(*arguments: str) -> Result:
-        return host.run("git", "-C", directory, *arguments, streams=Streams.SILENT)
-
-    if git("check-ignore", "--quiet", "--", name).has_succeeded:
-        return
-    if (found := git("rev-parse", "--git-path", "info/exclude", "--show-prefix")).has_succeeded:
-        rules, prefix, *_ = found.output.split("\n")
-        host.append(posixpath.join(directory, rules), f"\n/{_as_pattern(prefix + name)}\n")
-    elif host.real_path(rules := posixpath.join(directory, ".gitignore")) or directory == host.real_path("."):
-        host.append(rules, f"\n/{_as_pattern(name)}\n")  # the project may become a repository later
 
 
 def _keep_out_of_the_image(cluster: Cluster, path: str) -> None:
@@ -117,4 +100,4 @@ def _keep_out_of_the_image(cluster: Cluster, path: str) -> None:
     else:
         is_sent = relative.startswith(("app/", "cluster/", "replog/"))
     if is_sent:
-        cluster.host.append(f"{context}/.dockerignore", f"\n{_as_pattern(relative)}\n")
+        cluster.host.append(f"{context}/.dockerignore", f"\n{git.as_pattern(relative)}\n")

@@ -6,23 +6,29 @@ import json
 import re
 import signal
 import sys
+import tempfile
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from functools import cached_property
+from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from replog.deploy import release_settings
+from replog.deploy import env_file, git, release_files
+from replog.deploy.containers import DISCARD, Container, label_of
 from replog.deploy.host import Failure, Host, Result, Streams
 from replog.deploy.image_store import ImageStore
-from replog.deploy.layout import SETTINGS, generated_compose_file
+from replog.deploy.layout import LOCAL, SECRETS, SETTINGS, generated_compose_file
+from replog.deploy.release_files import Files
 
 THREE: Final = ("node1", "node2", "node3")
 FIVE: Final = (*THREE, "node4", "node5")
-DATA: Final = "/var/lib/replog"
+OWN_SERVICES: Final = (*FIVE, "node", "certificates", "status-page")
+"""The services of replog's compose files. Any other one with their image is the application's."""
 HEALTHCHECK: Final = ("python3", "/opt/replog/healthcheck.py")
 _ADVICE: Final = re.compile(r"done: start |restore the other nodes |the data in that directory |dry run: |restored; ")
+_COLOUR: Final = re.compile(r"\x1b\[[\d;]*m")
 _PROBES: Final = 5
 """An election or a busy machine can fail one probe of a healthy node."""
 _Cluster = TypeVar("_Cluster", bound="Cluster")
@@ -33,6 +39,9 @@ class Cluster(ABC):
 
     `program` is the command that the user typed, and `checkout` is where `cluster/compose.sh` is.
     """
+
+    node_services: tuple[str, ...] = FIVE
+    """The services of the nodes in the compose files."""
 
     def __init__(self, host: Host, program: str, checkout: str = ".") -> None:
         self.host = host
@@ -45,10 +54,15 @@ class Cluster(ABC):
         self.without: set[str] = set()
         """Those among them that the user has named, and so accepts the risk of."""
         self.settings_files: tuple[str, ...] = (SETTINGS,)
-        self.other_settings: dict[str, str] = {}
-        """The text that new containers get instead of each of those files."""
-        self._file_options: tuple[str, ...] = ()
-        """Compose gets these to read the settings of a release instead of the clone's."""
+        self.secrets_file = SECRETS
+        self.files: Files | None = None
+        """What new containers get, once `use` has chosen that."""
+        self.discard = ""
+        """The setting `discard` for new containers of the nodes."""
+        self.is_verbose = False
+        self._copies: list[str] = []
+        """The compose files that stand for `files`."""
+        self._applications: list[str] | None = None
         self._held = ExitStack()
         self.compose_program: tuple[str, ...] = ("docker", "compose")
         if not host.run(*self.compose_program, "version", streams=Streams.SILENT).has_succeeded:
@@ -146,7 +160,7 @@ class Cluster(ABC):
     # -- Their containers -------------------------------------------------------------------------
 
     @abstractmethod
-    def container(self, node: str) -> dict[str, Any] | None:
+    def container(self, node: str) -> Container | None:
         """Return what Docker knows of the node's container, or None if there is none."""
 
     @abstractmethod
@@ -154,20 +168,8 @@ class Cluster(ABC):
         """Return the variables with which `docker` reaches the node; None if it needs none."""
 
     @abstractmethod
-    def compose_files(self) -> list[str]:
-        """Return the files that define the nodes."""
-
-    def use_settings(self, settings: Mapping[str, str], *, pins: bool = False) -> list[str]:
-        """Give new containers these texts of the settings files. Returns the files that differ.
-
-        Unless `pins` is set, Compose reads the other files itself, with any edit made meanwhile.
-        """
-        own = {name: text for name, text in settings.items() if name in self.settings_files}
-        differing = {name: text for name, text in own.items() if self.host.read(name) != text}
-        if copied := own if pins else differing:
-            copies = release_settings.substituted(self.host, self.compose_files(), copied)
-            self._file_options, self.other_settings = self._held.enter_context(copies), differing
-        return [*differing]
+    def docker_on(self, node: str, *arguments: str, streams: Streams = Streams.SHOWN) -> Result:
+        """Run `docker` on the host of `node`."""
 
     @abstractmethod
     def inside(self, node: str, *command: str, streams: Streams = Streams.SHOWN) -> Result:
@@ -215,6 +217,118 @@ class Cluster(ABC):
     def log_command(self, node: str) -> str:
         """Return the command with which the user reads the log of `node`."""
 
+    # -- The application's containers -------------------------------------------------------------
+
+    @property
+    @abstractmethod
+    def project(self) -> str:
+        """The name of the Compose project."""
+
+    def applications(self) -> list[str]:
+        """Return the application's services, as the files in use define them. Raises `Failure`."""
+        if self._applications is None:
+            self._applications = self._find_applications()
+        return self._applications
+
+    @abstractmethod
+    def _find_applications(self) -> list[str]: ...
+
+    @abstractmethod
+    def application_nodes(self) -> Sequence[str]:
+        """Return a node of each host on which the application runs."""
+
+    @abstractmethod
+    def place_of(self, node: str) -> str:
+        """Return the words that name a node's host after a service; empty if there is only one."""
+
+    @abstractmethod
+    def start_applications(self, node: str, services: Sequence[str]) -> None:
+        """Start these services on the host of `node`, and replace their outdated containers."""
+
+    def project_containers(self, node: str) -> list[Container]:
+        """Return the containers of all services of the project on the host of `node`."""
+        filters = (f"--filter=label=com.docker.compose.{each}" for each in (f"project={self.project}", "oneoff=False"))
+        if not (
+            ids := self.docker_on(node, "ps", "--all", "--quiet", *filters, streams=Streams.QUIET).checked().split()
+        ):
+            return []
+        # This fails if one of them has just been deleted, and describes the others all the same.
+        return list(
+            json.loads(self.docker_on(node, "container", "inspect", *ids, streams=Streams.QUIET).output or "[]")
+        )
+
+    def containers_of(self, node: str, services: Collection[str]) -> list[Container]:
+        return [each for each in self.project_containers(node) if label_of(each, "service") in services]
+
+    def application_containers(self, node: str) -> list[Container]:
+        """Return the application's containers on the host of `node`, whatever the files say now."""
+        found = self.project_containers(node)
+        own = [each for each in found if label_of(each, "service") in OWN_SERVICES]
+        images = {plain_name(each["Config"]["Image"]) for each in own}
+        return [each for each in found if each not in own and plain_name(each["Config"]["Image"]) in images]
+
+    def log_name(self, node: str, container: Container) -> str:
+        """Return the name that precedes the lines of a container on the host of `node`."""
+        if (service := label_of(container, "service")) in OWN_SERVICES:
+            return node
+        number = label_of(container, "container-number")
+        return service + ("" if number in ("", "1") else f".{number}") + (self.place_of(node) and f"@{node}")
+
+    # -- The files that define the containers -----------------------------------------------------
+
+    @abstractmethod
+    def compose_files(self) -> list[str]:
+        """Return the user's own compose files."""
+
+    def files_of_clone(self, secrets: Mapping[str, str]) -> Files:
+        """Return the user's own files, with these secrets."""
+        settings = {name: text for name in self.settings_files if (text := self.host.read(name)) is not None}
+        compose = {name: self.host.read(name) or "" for name in self.compose_files()}
+        return Files(settings=settings, secrets=secrets, compose=compose)
+
+    def names_of_own_secrets(self) -> list[str]:
+        return [*env_file.recorded(self.host, self.secrets_file)]
+
+    def use(self, files: Files, *, copies: bool = False) -> None:  # noqa: ARG002 - it always does
+        """Define new containers by `files`. With `copies`, the user may edit them meanwhile."""
+        self._copies = release_files.write_copies(self.host, files, self.secrets_file, self._private_directory())
+        self.files, self._applications = files, None
+
+    def _private_directory(self) -> Path:
+        """Return a new directory that lasts as long as the command."""
+        return Path(LOCAL, Path(self._held.enter_context(tempfile.TemporaryDirectory("", "release-", LOCAL))).name)
+
+    def _file_options(self, copies: Sequence[str], *overrides: Mapping[str, Any]) -> list[str]:
+        """Return the options with which Compose reads `copies`, or else the user's files."""
+        if self.discard:
+            confirming = {"environment": {DISCARD: self.discard.replace("$", "$$")}}
+            overrides = (*overrides, {"services": dict.fromkeys(self.node_services, confirming)})
+        paths = [*(copies or self.compose_files())]
+        for each in overrides:
+            paths.append((self._private_directory() / "override.json").as_posix())
+            self.host.append(paths[-1], json.dumps(each, ensure_ascii=False))
+        options = ["--project-directory", "."] if copies else []
+        return options + [word for path in paths for word in ("--file", path)]
+
+    # -- Keeping a plain `docker compose up` harmless. It does not reach several hosts. -----------
+
+    def pin(self, files: Files, *, blocks: bool | None) -> None:  # noqa: B027
+        """Let Compose read `files`. With `blocks`, its `up` fails; None leaves that as it is."""
+
+    def complete_secrets_file(self, secrets: Mapping[str, str]) -> None:  # noqa: B027
+        """Add the secrets that the release has and the file lacks, if Compose reads that file."""
+
+    def update_helpers(self) -> None:  # noqa: B027
+        """Give the present image to the containers that only prepare the others."""
+
+    def definitions(self) -> str:
+        """Return a digest of the definitions from which the present containers were created."""
+        return ""
+
+    def has_other_definitions(self, recorded: str) -> bool:  # noqa: ARG002
+        """Whether Compose has applied the user's files since `definitions` gave `recorded`."""
+        return False
+
     # -- The image, the certificates and the backups ----------------------------------------------
 
     @abstractmethod
@@ -246,6 +360,11 @@ class Cluster(ABC):
     def build(self) -> None:
         """Build the image that new containers get."""
 
+    def build_arguments(self) -> list[str]:
+        """Return the arguments of Compose for a build. All services share the image of this one."""
+        commit = git.head(self.host).label if self.is_generated else ""
+        return ["build", *([f"--build-arg=REPLOG_GIT_COMMIT={commit}"] if commit else []), "certificates"]
+
     @abstractmethod
     def build_command(self) -> str:
         """Return the command with which the user builds the image."""
@@ -259,8 +378,11 @@ class Cluster(ABC):
         """Issue the certificates that are missing, and renew those that are due."""
 
     @abstractmethod
-    def with_keys(self, script: str) -> str:
-        """Run a shell script beside the nodes' certificates, which are in directories `node*`."""
+    def with_keys(self, script: str, *, piped: str = "", node: str = "") -> str:
+        """Run a shell script beside the nodes' certificates, which are in directories `node*`.
+
+        It runs on each host, or only on that of `node`. Docker logs none of its output.
+        """
 
     @abstractmethod
     def backup_source(self, arguments: Sequence[str]) -> AbstractContextManager[Sequence[str]]:
@@ -273,6 +395,21 @@ class Cluster(ABC):
     def serve_status_page(self) -> None: ...
 
     # -- Steps that all procedures share ----------------------------------------------------------
+
+    @property
+    def progress(self) -> Streams:
+        """The streams of a program that only reports its progress. Pass its result to `require`."""
+        return Streams.SHOWN if self.is_verbose else Streams.MERGED
+
+    def require(self, result: Result) -> None:
+        """If a program has failed, print its output and raise `Failure`."""
+        if not result.has_succeeded:
+            self.show_output(result)
+        result.checked()
+
+    def show_output(self, result: Result) -> None:
+        if text := _COLOUR.sub("", result.output).rstrip():
+            self.host.say("\n".join(text.expandtabs().splitlines()), stderr=True)
 
     def show_without_advice(self, result: Result) -> None:
         """Print a command's output, except for the manual steps that the procedure takes itself."""
@@ -327,19 +464,13 @@ class Cluster(ABC):
         while not is_done(node):
             counts.add(self.restart_count(node))
             if len(counts) > restarts_tolerated + 1:
-                self.host.say(re.sub(r"\x1b\[[\d;]*m", "", self.log_tail(node)).rstrip(), stderr=True)
+                self.host.say(_COLOUR.sub("", self.log_tail(node)).rstrip(), stderr=True)
                 raise Failure(f"{node} keeps stopping")
             time.sleep(1)
 
 
-def current_container(containers: Iterable[dict[str, Any]]) -> dict[str, Any] | None:
-    """Return the one of a node's inspected containers that runs, or else the one that ran last.
-
-    A node has two if Compose was interrupted while it replaced the node's container.
-    """
-    return max(
-        containers, key=lambda each: (each["State"]["Status"] == "running", each["State"]["StartedAt"]), default=None
-    )
+def plain_name(image: str) -> str:
+    return image.removesuffix(":latest")
 
 
 def members_in(output: str, *roles: str) -> list[str]:

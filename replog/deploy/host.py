@@ -31,6 +31,10 @@ class Streams(Enum):
     """The user sees its output and its errors."""
     CAPTURED = auto()
     """The caller gets its output, and the user sees its errors."""
+    QUIET = auto()
+    """The caller gets its output, and the user sees its errors only if it fails."""
+    MERGED = auto()
+    """The caller gets its output and its errors as one text."""
     SILENT = auto()
     """The caller gets its output, and its errors are discarded."""
     INTERACTIVE = auto()
@@ -69,12 +73,17 @@ class Host:
     def run(self, *command: str, streams: Streams = Streams.SHOWN, piped: str = "") -> Result:
         """Run a program to its end, with `piped` as its input."""
         source = subprocess.PIPE if piped else None if streams is Streams.INTERACTIVE else subprocess.DEVNULL
+        targets = {
+            Streams.QUIET: subprocess.PIPE,
+            Streams.MERGED: subprocess.STDOUT,
+            Streams.SILENT: subprocess.DEVNULL,
+        }
         try:
             process = subprocess.Popen(
                 command,
                 stdin=source,
-                stdout=subprocess.PIPE if streams in (Streams.CAPTURED, Streams.SILENT) else None,
-                stderr=subprocess.DEVNULL if streams is Streams.SILENT else None,
+                stdout=None if streams in (Streams.SHOWN, Streams.INTERACTIVE) else subprocess.PIPE,
+                stderr=targets.get(streams),
                 encoding="utf-8",
                 errors="surrogateescape",
                 env=self._environment,
@@ -84,7 +93,9 @@ class Host:
                 return Result(127, "")
             raise Failure(f"{command[0]} is not installed") from None
         with process:  # unlike `subprocess.run`, this does not kill the program halfway after a signal
-            output, _ = process.communicate(piped or None)
+            output, errors = process.communicate(piped or None)
+        if process.returncode and errors:
+            self.say(errors.rstrip(), stderr=True)
         return Result(process.returncode, output or "")
 
     def say(self, text: str, *, stderr: bool = False) -> None:
@@ -128,7 +139,7 @@ class Host:
 
     def create_private(self, path: str, text: str) -> None:
         """Write and sync a new file that only this user can read."""
-        with open(path, "x", encoding="utf-8", opener=private) as file:
+        with open(path, "x", encoding="utf-8", errors="surrogateescape", opener=private) as file:
             file.write(text)
             file.flush()
             os.fsync(file.fileno())

@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
+from replog.deploy.containers import variables_of
 from replog.deploy.host import Failure
 
 _BEHAVIOUR: Final = ("Env", "Entrypoint", "Cmd", "User", "WorkingDir")
@@ -33,6 +34,9 @@ class ImageStore:
             return ""
         content = [found["RootFS"]["Layers"], *(found["Config"].get(key) or None for key in _BEHAVIOUR)]
         return hashlib.sha256(json.dumps(content).encode()).hexdigest()[:12]
+
+    def variables(self, image: str) -> dict[str, str]:
+        return variables_of(json.loads(self._docker("image", "inspect", image))[0])
 
     def image_of(self, container: Mapping[str, Any]) -> str:
         """Return a container's image. containerd's store forgets its id after an equal build."""

@@ -9,19 +9,21 @@ containers and volumes. `OneHost.claim` refuses that, unless the user has chosen
 
 from __future__ import annotations
 
+import hashlib
 import json
-import os
 import re
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import cached_property
 from typing import Any, Final
 
-from replog.deploy import env_file, layout
-from replog.deploy.cluster import FIVE, THREE, Cluster, current_container
+from replog.deploy import env_file, layout, pin, release_secrets
+from replog.deploy.cluster import FIVE, OWN_SERVICES, THREE, Cluster, plain_name
+from replog.deploy.containers import current_container, label_of
 from replog.deploy.engine import run_docker
 from replog.deploy.host import Failure, Host, Result, Streams
 from replog.deploy.image_store import ImageStore
+from replog.deploy.release_files import Files
 
 PROJECT_VARIABLE: Final = "COMPOSE_PROJECT_NAME"
 MARKER: Final = "# The project of the checkout "
@@ -33,6 +35,11 @@ _ALL_FIVE: Final = ("--profile", "five")
 """Includes node4 and node5 where the compose file has them in that profile."""
 _ONCE: Final = ("run", "--rm", "--no-deps", "-T")
 """Runs one command in a temporary container, without starting other services or a terminal."""
+_UNLOGGED: Final = {"services": {"certificates": {"logging": {"driver": "none"}}}}
+_SERVICES: Final = re.compile(r"(?ms)^services:\n(.*?)(?=^\S|\Z)")
+"""This and the next two read the output of `config`, which Compose 1 cannot print as JSON."""
+_SERVICE: Final = re.compile(r"""(?ms)^  ['"]?([\w.-]+)['"]?:\n(.*?)(?=^  \S|\Z)""")
+_IMAGE: Final = re.compile(r"""(?m)^    image: ['"]?([^'"\s]+)""")
 
 
 def marked_directory(host: Host, path: str = env_file.FILE) -> str:
@@ -46,6 +53,16 @@ def marked_directory(host: Host, path: str = env_file.FILE) -> str:
 class OneHost(Cluster):
     _has_tried_pull = False
     """`pull_missing_image` acts once per command, although many steps call it."""
+    _has_pinned = False
+
+    def close(self) -> None:
+        if self._has_pinned and pin.is_blocking(self.host):
+            self.warn(f"`{self.compose_name} up` is refused until all containers have the same release")
+        elif self._has_pinned and pin.pinned_files(self.host):
+            self.warn(
+                f"until the next upgrade, `{self.compose_name}` uses the running release's files instead of yours"
+            )
+        super().close()
 
     # -- Running Docker and Compose ---------------------------------------------------------------
 
@@ -70,11 +87,18 @@ class OneHost(Cluster):
         if not host.run("docker", "pull", image, streams=Streams.CAPTURED).has_succeeded:
             self.warn(f"warning: {image} could not be pulled, so it must be built here")
 
-    def _run_compose(self, *arguments: str, streams: Streams, piped: str = "") -> Result:
+    def _run_compose(self, *arguments: str, streams: Streams, piped: str = "", is_logged: bool = True) -> Result:
         leading_words = arguments[:3]  # at most `--profile NAME` precedes Compose's command
         if "run" in leading_words or "up" in leading_words:  # these create containers
             self.pull_missing_image()
-        return self.host.run(*self.compose_program, *self._file_options, *arguments, streams=streams, piped=piped)
+        options = []
+        if self.is_generated:  # the pinned files are named without the one that can block `up`
+            copies = self._copies if self.files is not None else pin.pinned_files(self.host)
+            options = self._file_options(copies, *([] if is_logged else [_UNLOGGED]))
+        return self.host.run(*self.compose_program, *options, *arguments, streams=streams, piped=piped)
+
+    def _with_progress(self, *arguments: str) -> None:
+        self.require(self._run_compose(*_ALL_FIVE, *arguments, streams=self.progress))
 
     def compose(self, *arguments: str, streams: Streams = Streams.SHOWN) -> str:
         """Run Compose on all five nodes, whether or not the last two are members."""
@@ -85,19 +109,13 @@ class OneHost(Cluster):
 
     def shell_command(self, service: str, script: str) -> tuple[str, ...]:
         """Return the command that runs a shell script with the volumes of `service`."""
-        return (*self.compose_program, *_ALL_FIVE, *_ONCE, "--entrypoint", "sh", service, "-euc", script)
+        options = self._file_options(pin.pinned_files(self.host), _UNLOGGED)
+        return (*self.compose_program, *options, *_ALL_FIVE, *_ONCE, "--entrypoint", "sh", service, "-euc", script)
 
     def start_all(self) -> None:
-        """Start the nodes that are not running, and leave the others alone.
-
-        After a change of the image, a plain `up` would replace all containers at once, and the
-        cluster would lose its quorum. Only an upgrade replaces them, one at a time.
-        """
-        self.claim()
-        self._run_compose("up", "--detach", "--no-recreate", streams=Streams.SHOWN).checked()
-        for node in self.current_nodes():
-            self.wait_until_ready(node)
-        self.show_status()
+        """Start the services that are not running, and leave the others alone."""
+        self.host.say("Starting the containers.")
+        self.require(self._run_compose("up", "--detach", "--no-recreate", streams=self.progress))
 
     # -- Whose project it is ----------------------------------------------------------------------
 
@@ -189,12 +207,8 @@ class OneHost(Cluster):
     def docker_environment(self, node: str) -> None:  # noqa: ARG002 - all are on this machine
         return None
 
-    def compose_files(self) -> list[str]:
-        if named := env_file.setting(self.host, "COMPOSE_FILE"):
-            return named.split(env_file.setting(self.host, "COMPOSE_PATH_SEPARATOR") or os.pathsep)
-        first = layout.generated_compose_file(self.host) or layout.COMPOSE_FILES[0]
-        overrides = (name.replace(".", ".override.") for name in (first, *layout.COMPOSE_FILES))
-        return [first, *[name for name in overrides if self.host.real_path(name)][:1]]
+    def docker_on(self, node: str, *arguments: str, streams: Streams = Streams.SHOWN) -> Result:  # noqa: ARG002
+        return self.host.run("docker", *arguments, streams=streams)
 
     def inside(self, node: str, *command: str, streams: Streams = Streams.SHOWN) -> Result:
         return self._run_compose(*_ALL_FIVE, "exec", "-T", node, *command, streams=streams)
@@ -212,7 +226,7 @@ class OneHost(Cluster):
         return self._run_compose(*profile, *_ONCE, *entrypoint, node, *arguments, streams=streams, piped=piped or "")
 
     def start(self, nodes: Sequence[str], *options: str) -> None:
-        self.compose("up", "--detach", "--no-deps", *options, *nodes)
+        self._with_progress("up", "--detach", "--no-deps", *options, *nodes)
 
     def stop(self, nodes: Sequence[str]) -> None:
         self.compose("stop", *nodes)
@@ -233,6 +247,77 @@ class OneHost(Cluster):
     def log_command(self, node: str) -> str:
         return f"{self.compose_name} logs {node}"
 
+    # -- The application's containers -------------------------------------------------------------
+
+    @cached_property
+    def project(self) -> str:
+        label = '{{index .Config.Labels "com.docker.compose.project"}}'
+        return env_file.setting(self.host, PROJECT_VARIABLE) or self._of_container(label)
+
+    def _find_applications(self) -> list[str]:
+        """A service with a profile counts only while it runs, since the user decides on that."""
+        config = self._run_compose("--profile", "*", "config", streams=Streams.QUIET).checked()
+        services = dict(_SERVICE.findall("".join(_SERVICES.findall(config))))
+        images = {name: plain_name(found[1]) for name, text in services.items() if (found := _IMAGE.search(text))}
+        names = [name for name, image in images.items() if name not in OWN_SERVICES and image == images.get(THREE[0])]
+        optional = {name for name in names if re.search(r"(?m)^    profiles:", services[name])}
+        for each in self.containers_of(THREE[0], optional) if optional else ():
+            if each["State"]["Status"] in ("running", "restarting"):
+                optional.discard(label_of(each, "service"))
+        return [name for name in names if name not in optional]
+
+    def application_nodes(self) -> Sequence[str]:
+        return THREE[:1]
+
+    def place_of(self, node: str) -> str:  # noqa: ARG002 - all are on this machine
+        return ""
+
+    def start_applications(self, node: str, services: Sequence[str]) -> None:  # noqa: ARG002
+        self.start(services, "--no-build")
+
+    # -- The files that define the containers -----------------------------------------------------
+
+    def compose_files(self) -> list[str]:
+        if named := pin.own_value(self.host):
+            return named.split(pin.separator(self.host))
+        first = layout.generated_compose_file(self.host) or layout.COMPOSE_FILES[0]
+        overrides = (name.replace(".", ".override.") for name in (first, *layout.COMPOSE_FILES))
+        return [first, *[name for name in overrides if self.host.real_path(name)][:1]]
+
+    def _are_own(self, files: Files) -> bool:
+        with suppress(Failure):  # the file of secrets cannot be read
+            return files == self.files_of_clone(release_secrets.read(self.host, self.secrets_file))
+        return False
+
+    def use(self, files: Files, *, copies: bool = False) -> None:
+        """Compose labels a container with its files, so it reads the user's own where it can."""
+        if not copies and self._are_own(files):
+            self.files, self._copies, self._applications = files, [], None
+        else:
+            super().use(files)
+
+    def pin(self, files: Files, *, blocks: bool | None) -> None:
+        if (blocks := pin.is_blocking(self.host) if blocks is None else blocks) or not self._are_own(files):
+            self._has_pinned = True
+            pin.pin(self.host, files, blocks=blocks)
+        else:
+            pin.unpin()
+
+    def complete_secrets_file(self, secrets: Mapping[str, str]) -> None:
+        lines = "".join(f"{name}={value}\n" for name, value in secrets.items())
+        self.host.append(self.secrets_file, f"\n# The nodes have these too.\n{lines}")
+
+    def update_helpers(self) -> None:
+        self._with_progress("up", "--no-start", "--no-deps", "--no-build", "certificates")
+
+    def definitions(self) -> str:
+        found = {(label_of(each, "service"), label_of(each, "config-hash")) for each in self.project_containers("")}
+        lasting = sorted(each for each in found if each[0] not in FIVE[len(THREE) :])
+        return hashlib.sha256(json.dumps(lasting).encode()).hexdigest()[:32]
+
+    def has_other_definitions(self, recorded: str) -> bool:
+        return not pin.pinned_files(self.host) and self.definitions() != recorded
+
     # -- The image, the certificates and the backups ----------------------------------------------
 
     def _image_id(self, name: str) -> str:
@@ -252,9 +337,7 @@ class OneHost(Cluster):
 
     @cached_property
     def _store(self) -> ImageStore:
-        label = '{{index .Config.Labels "com.docker.compose.project"}}'
-        project = env_file.setting(self.host, PROJECT_VARIABLE) or self._of_container(label)
-        return ImageStore(lambda *words: run_docker("this machine", None, words).decode(errors="replace"), project)
+        return ImageStore(lambda *words: run_docker("this machine", None, words).decode(errors="replace"), self.project)
 
     def image_store(self, node: str) -> ImageStore:  # noqa: ARG002 - all are on this machine
         return self._store
@@ -312,8 +395,16 @@ class OneHost(Cluster):
         return self._image_id(name)
 
     def build(self) -> None:
-        """All services share one image, so building that of `certificates` builds the nodes'."""
-        self.compose("build", "certificates")
+        self.host.say("Building the image.", stderr=True)
+        self._with_progress(*self.build_arguments())
+
+    def build_missing_image(self) -> bool:
+        """Return whether a build was needed. Compose's own would not know the commit."""
+        self.pull_missing_image()
+        name = env_file.setting(self.host, _IMAGE_VARIABLE)
+        if is_missing := not (name and self._image_id(name)):
+            self.build()
+        return is_missing
 
     def build_command(self) -> str:
         return f"{self.compose_name} build certificates"
@@ -324,9 +415,9 @@ class OneHost(Cluster):
     def issue_certificates(self, *, is_quiet: bool = False) -> None:
         self.compose("run", "--rm", "-T", "certificates", streams=Streams.CAPTURED if is_quiet else Streams.SHOWN)
 
-    def with_keys(self, script: str) -> str:
-        command = ("run", "--rm", "-T", "certificates", f"cd /store/certificates; {script}")
-        return self.compose(*command, streams=Streams.CAPTURED)
+    def with_keys(self, script: str, *, piped: str = "", node: str = "") -> str:  # noqa: ARG002 - one host
+        command = (*_ALL_FIVE, "run", "--rm", "-T", "certificates", f"cd /store/certificates; {script}")
+        return self._run_compose(*command, streams=Streams.QUIET, piped=piped, is_logged=False).checked()
 
     def backup_source(self, arguments: Sequence[str]) -> AbstractContextManager[Sequence[str]]:
         return nullcontext(arguments)

@@ -11,7 +11,7 @@ import re
 import secrets
 from pathlib import Path, PurePosixPath
 
-from replog.deploy import env_file, layout
+from replog.deploy import env_file, layout, pin
 from replog.deploy.host import Failure, Host, Streams
 from replog.deploy.one_host import MARKER, PROJECT_VARIABLE, OneHost, marked_directory
 
@@ -22,6 +22,8 @@ def _record(host: Host, values: dict[str, str], directory: str = ".") -> None:
     former = env_file.recorded(host, path)
     if former.get(layout.KEEP_VARIABLE) == "true" and values[PROJECT_VARIABLE] != former.get(PROJECT_VARIABLE):
         values = values | {layout.KEEP_VARIABLE: ""}  # the next start may have to create volumes
+    if values[PROJECT_VARIABLE] != former.get(PROJECT_VARIABLE):
+        pin.unpin(Path(directory))  # the copies are those of the former project's release
     env_file.record(host, values, comment=comment, path=path)
 
 

@@ -6,9 +6,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from replog.deploy.backups import BackupOptions, parse_options
-from replog.deploy.cluster import DATA, FIVE, THREE, Cluster
-from replog.deploy.history import History, keep_rollback, record_start
+from replog.deploy.cluster import FIVE, THREE, Cluster
+from replog.deploy.containers import DATA
+from replog.deploy.history import History
 from replog.deploy.host import Failure, Streams
+from replog.deploy.release import prepare_start, record_start
+from replog.deploy.saved_logs import LogKeeper
 from replog.deploy.scaling import reset, set_members, start_voter
 from replog.deploy.start_lock import lock
 
@@ -17,14 +20,15 @@ def restore(cluster: Cluster, arguments: Sequence[str]) -> None:
     options = parse_options(cluster.host, arguments)
     cluster.claim()
     cluster.equip(cluster.reachable_nodes())
+    history = None
     if cluster.is_generated:
-        cluster.align_images((history := History(cluster)).nodes_up_to_date())
-        keep_rollback(cluster, history)
+        cluster.align_images(History(cluster).nodes_up_to_date())
+        history = prepare_start(cluster)
     with options.readable_in(cluster) as readable:
-        _restore(cluster, readable)
+        _restore(cluster, readable, history, " ".join(["restore", *options.arguments]))
 
 
-def _restore(cluster: Cluster, options: BackupOptions) -> None:
+def _restore(cluster: Cluster, options: BackupOptions, history: History | None, event: str) -> None:
     if {"--dry-run", "--help", "-h"} & set(options.arguments):
         options.run(cluster, "restore").checked()
         return
@@ -35,13 +39,13 @@ def _restore(cluster: Cluster, options: BackupOptions) -> None:
     _rehearse(cluster, options)
     cluster.check_links()
     cluster.check_can_start(cluster.reachable_nodes())
-    lock(cluster)
+    _lock(cluster, history)
     reset(cluster, cluster.reachable_nodes())
     founder = f"{first}={cluster.address(first)}"
     # The rehearsal has made the check.
     restored = options.run(cluster, "restore", "--initial-members", founder, "--no-check", streams=Streams.CAPTURED)
     cluster.show_without_advice(restored)
-    _continue_from(cluster, first)
+    _continue_from(cluster, first, event)
 
 
 def _check_absent_nodes(cluster: Cluster) -> None:
@@ -80,13 +84,12 @@ def show_logs(cluster: Cluster) -> None:
 
 def recover(cluster: Cluster, survivor: str) -> None:
     _stop(cluster)
-    if cluster.is_generated:
-        keep_rollback(cluster, History(cluster))
+    history = prepare_start(cluster) if cluster.is_generated else None
     cluster.offline(survivor, "recover", DATA, streams=Streams.CAPTURED).checked()  # an empty node locks nothing
-    lock(cluster)
+    _lock(cluster, history)
     cluster.show_without_advice(cluster.offline(survivor, "recover", DATA, "--yes", streams=Streams.CAPTURED))
     reset(cluster, [node for node in cluster.reachable_nodes() if node != survivor])
-    _continue_from(cluster, survivor)
+    _continue_from(cluster, survivor, f"recover {survivor}")
 
 
 def _stop(cluster: Cluster) -> None:
@@ -96,7 +99,15 @@ def _stop(cluster: Cluster) -> None:
     cluster.stop(cluster.reachable_nodes())
 
 
-def _continue_from(cluster: Cluster, node: str) -> None:
+def _lock(cluster: Cluster, history: History | None) -> None:
+    """The nodes may get new containers afterwards, so their logs are saved."""
+    lock(cluster)
+    if history is not None:
+        for node in cluster.current_nodes():
+            LogKeeper(cluster, history).keep_node(node)
+
+
+def _continue_from(cluster: Cluster, node: str, event: str) -> None:
     """Start `node`, which is the only one with data, and add the others."""
     if node not in THREE:
         cluster.record_size(len(FIVE))  # or Compose may refuse to start it
@@ -104,9 +115,12 @@ def _continue_from(cluster: Cluster, node: str) -> None:
     nodes = cluster.current_nodes()
     cluster.remedy = f"{node} has the data; add the others with: {cluster.start_command(nodes)}"
     set_members(cluster, node, nodes, locked=True)
-    cluster.remedy = ""
+    cluster.remedy = (
+        f"the nodes serve the data, so do not repeat this. For the application, see: {cluster.program} logs"
+    )
     if cluster.is_generated:
-        record_start(cluster, is_built=False)
+        record_start(cluster, is_built=False, event=event)
+    cluster.remedy = ""
     cluster.show_status(node)
     if cluster.problems:
         cluster.warn(f"warning: the cluster lacks {', '.join(cluster.problems)}. {cluster.way_to_catch_up()}")

@@ -18,6 +18,8 @@ from replog.text.escaping import escape
 _REDIRECTIONS: Final = {
     Streams.SHOWN: ">&3",
     Streams.CAPTURED: "",
+    Streams.QUIET: "",
+    Streams.MERGED: "2>&1",
     Streams.SILENT: "2>/dev/null",
     Streams.INTERACTIVE: ">&3 <&4",
 }

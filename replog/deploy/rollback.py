@@ -2,78 +2,82 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Mapping
 from dataclasses import replace
-from typing import Final
 
-from replog.deploy import env_file, rolling
+from replog.deploy import env_file, release_secrets
 from replog.deploy.cluster import Cluster
+from replog.deploy.containers import data_mount
 from replog.deploy.history import IMAGES_KEPT, History, Release
 from replog.deploy.host import Failure
-from replog.deploy.upgrade import check_release, prepare
-
-_DISCARD: Final = "REPLOG_DISCARD"
-_DISCARDING: Final = re.compile(rf"(?m)^[ \t]*(?:export +)?{_DISCARD}[ \t]*=.*\n?")
+from replog.deploy.release import deploy, open_history, prepare
+from replog.deploy.release_files import Files
+from replog.deploy.trial import check_release
 
 
 def rollback(cluster: Cluster, number: int | None, *, checks: bool) -> None:
     """Deploy the release `number`, or else the former one."""
     prepare(cluster)
-    history = History(cluster)
-    history.note_what_runs()
+    history = open_history(cluster)
     target = _former(cluster, history) if number is None else _numbered(cluster, history, number)
     if not any(target.image in store.kept() for store in cluster.image_stores()):
         raise Failure(
             f"the image of release {target.number} is gone; the nodes keep those of {IMAGES_KEPT} releases. Check out"
             f" {f'the commit {target.commit}' if target.commit else 'its code'}, and run: {cluster.program} upgrade"
         )
-    commit = f", of the commit {target.commit[:12]}" if target.commit else ""
-    cluster.host.say(f"Returning to release {target.number}{commit}.")
-    settings = _with_own_confirmation(cluster, target.settings)
-    cluster.use_settings(settings, pins=True)  # the user may check out other files meanwhile
-    cluster.remedy = (
-        f"no node was changed. If the error asks for the setting `discard`, write {_DISCARD}=PATH,PATH into"
-        f" {cluster.settings_files[-1]}, and repeat the command"
-    )
+    cluster.host.say(f"Returning to {target.title}.")
+    cluster.use(files := _files_of(cluster, history, target), copies=True)  # the user may check out other files
     with cluster.kept_image(target.image, target.image_name):
         check_release(cluster, checks=checks, is_rollback=True)
     cluster.keep_image()  # on a host that has joined since that release
+    others = (each for each in reversed(history.deployments) if each.image and each.origin != target.origin)
+    undone = next(others, target)
+    wanted = replace(target.with_files(files), returns_to=target.number, event="", applications=cluster.applications())
     release = history.releases[-1]
-    if (release.returns_to, release.settings) != (target.number, settings):  # or else this is a repetition
-        release = history.add(replace(target, settings=settings, returns_to=target.number, is_finished=False))
-    rolling.replace_nodes(cluster, "Correct the cause, and repeat the command")
-    history.finish(release)
-    cluster.show_status(cluster.current_nodes()[0])
-    if edited := _differences(cluster, settings):
-        cluster.warn(
-            f"the nodes have the settings of release {target.number}, which differ from {' and '.join(edited)}. Revert"
-            f" that, or the next upgrade deploys it again. On one host, `{cluster.compose_name} up` does so too"
+    if release.returns_to != target.number or not release.is_like(wanted):  # or else this is a repetition
+        release = history.add(wanted)
+    is_back = undone.origin > target.origin
+    deploy(cluster, history, release, "Correct the cause, and repeat the command", checks=checks, is_back=is_back)
+    if is_back:
+        cluster.host.say(
+            f"To read the logs of release {undone.number}: {cluster.program} logs --release {undone.number}"
         )
-    elif not target.settings:
-        cluster.warn(f"the settings of release {target.number} were not recorded, so the nodes have this clone's")
+    if edited := _differences(cluster, files):
+        cluster.warn(
+            f"the files of release {target.number} differ from {' and '.join(edited)}. Revert that, or the next"
+            " upgrade deploys it again"
+        )
 
 
-def _with_own_confirmation(cluster: Cluster, settings: Mapping[str, str]) -> dict[str, str]:
-    """Take `REPLOG_DISCARD` from the clone, and never from the release.
+def _files_of(cluster: Cluster, history: History, target: Release) -> Files:
+    files = history.files_of(target)
+    if lacking := [
+        name for name, own in (("settings", target.settings or None), ("secrets", target.secrets)) if own is None
+    ]:
+        cluster.warn(f"the {' and '.join(lacking)} of release {target.number} were not recorded, so they do not return")
+    if change := release_secrets.describe_change(history.secrets.values, files.secrets):
+        cluster.host.say(f"Among the secrets, this {change}.")
+    present = {node: data_mount(each) for node in cluster.current_nodes() if (each := cluster.container(node))}
+    # Its former volume has outdated data, if it still exists.
+    if moved := [node for node, mount in present.items() if target.data_mounts.get(node, mount) != mount]:
+        cluster.warn(f"the data of {', '.join(moved)} has moved since that release, so your compose files apply")
+        return replace(files, compose=cluster.files_of_clone({}).compose)
+    return files
 
-    It lets the former code delete what a later release has added. Only the user who rolls back can
-    confirm that.
-    """
-    texts = {name: _DISCARDING.sub("", text) for name, text in settings.items()}
-    for name, text in texts.items():
-        if own := _DISCARDING.findall(cluster.host.read(name) or ""):
-            texts[name] = f"{text.rstrip()}\n{own[-1].rstrip()}\n"
-    return texts
 
-
-def _differences(cluster: Cluster, settings: Mapping[str, str]) -> list[str]:
-    """Name each of the clone's files that contradicts `settings`, with the variables concerned."""
-    found = []
-    for file in filter(settings.__contains__, cluster.settings_files):
-        own, released = env_file.parse(cluster.host.read(file) or ""), env_file.parse(settings[file])
-        if names := sorted(name for name in {*own, *released} if own.get(name) != released.get(name)):
+def _differences(cluster: Cluster, files: Files) -> list[str]:
+    """Name each of the clone's files that contradicts `files`, with the variables concerned."""
+    own = cluster.files_of_clone({})
+    found = [name for name, text in own.compose.items() if files.compose.get(name) != text]
+    for file, text in files.settings.items():
+        written, released = env_file.parse(own.settings.get(file, "")), env_file.parse(text)
+        if names := sorted(name for name in {*written, *released} if written.get(name) != released.get(name)):
             found.append(f"{file} in {', '.join(names)}")
+    try:
+        secrets = release_secrets.read(cluster.host, cluster.secrets_file)
+    except Failure:
+        return [*found, cluster.secrets_file]
+    if names := sorted(name for name, value in secrets.items() if files.secrets.get(name) != value):
+        found.append(f"{cluster.secrets_file} in {', '.join(names)}")
     return found
 
 
@@ -89,20 +93,16 @@ def _former(cluster: Cluster, history: History) -> Release:
     So `upgrade || rollback` undoes nothing if the upgrade has failed before it changed a node, and
     a repeated rollback goes no further back.
     """
-    *earlier, last = history.releases or [Release()]
+    *earlier, last = history.deployments or [Release()]
     further = f"To go further back, name a release of `{cluster.program} history`"
     if last.returns_to:
         if last.is_finished:
             cluster.warn(f"release {last.number} is already a rollback. {further}")
-        return next((each for each in earlier if each.number == last.returns_to), last)
+        return next((each for each in history.releases if each.number == last.returns_to), last)
     if (former := next((each for each in reversed(earlier) if each.is_finished), None)) is None:
         raise Failure(f"no earlier release is recorded. Check out the former code, and run: {cluster.program} upgrade")
-    if not last.image and history.current == former:
+    if not last.image and earlier[-1] == former:
         cluster.warn(f"the last upgrade has changed no node, so all keep release {former.number}. {further}")
-    if last.is_finished and former.image == last.image and former.settings in ({}, last.settings):
-        raise Failure(
-            f"release {former.number} has the same image as release {last.number}, and no other recorded settings."
-            f" To undo a change of the secrets or of a compose file, revert it, and run `{cluster.program} upgrade"
-            f" --no-build`. {further}."
-        )
+    if last.is_finished and former.is_like(last):
+        raise Failure(f"release {last.number} has changed nothing since release {former.number}. {further}.")
     return former

@@ -8,6 +8,7 @@ from typing import Final
 
 from replog.deploy.cluster import Cluster
 from replog.deploy.host import Failure
+from replog.deploy.saved_logs import LogKeeper
 
 _CATCH_UP_SECONDS: Final = 10
 """How long a voter that has just been replaced may still count as stuck."""
@@ -27,7 +28,7 @@ def _has_spare(cluster: Cluster) -> bool:
     return 2 * (count - 1) > count + len(cluster.problems)
 
 
-def replace_nodes(cluster: Cluster, remedy: str) -> None:
+def replace_nodes(cluster: Cluster, remedy: str, keeper: LogKeeper | None = None) -> None:
     """Replace every container that is outdated. `remedy` applies if a node fails after that."""
     nodes = cluster.current_nodes()
     cluster.host.say("Checking which nodes are ready.")
@@ -42,7 +43,7 @@ def replace_nodes(cluster: Cluster, remedy: str) -> None:
     # need all of them.
     if down:
         former, cluster.remedy = cluster.remedy, f"{cluster.remedy}. {_way_past(cluster, down)}"
-        _replace(cluster, down)
+        _replace(cluster, down, keeper)
         cluster.remedy = former
     # A stuck voter is next: no write needs it, and the deployment may be what gives it more space.
     stuck = cluster.report(nodes[0]).get("stuck_voters", ())
@@ -53,7 +54,7 @@ def replace_nodes(cluster: Cluster, remedy: str) -> None:
                 raise Failure(f"{other} is not ready, so {node} keeps running")
         if node not in down:
             _check_is_dispensable(cluster, node, tries=_CATCH_UP_SECONDS)
-        _replace(cluster, [node])
+        _replace(cluster, [node], None if node in down else keeper)
     cluster.remedy = ""
     if cluster.problems:
         cluster.warn(f"warning: {', '.join(cluster.problems)} did not get this release. {cluster.way_to_catch_up()}")
@@ -64,7 +65,10 @@ def _way_past(cluster: Cluster, down: Sequence[str]) -> str:
     return f"If the cause is a failed disk or host, leave it out with {option}"
 
 
-def _replace(cluster: Cluster, nodes: Sequence[str]) -> None:
+def _replace(cluster: Cluster, nodes: Sequence[str], keeper: LogKeeper | None) -> None:
+    if keeper is not None:
+        for node in nodes:
+            keeper.keep_node(node)
     cluster.start(nodes, "--no-build")  # keeps those that are up to date
     for node in nodes:
         cluster.wait_until_ready(node)

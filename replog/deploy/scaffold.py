@@ -13,7 +13,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
-from replog.deploy import env_file, layout
+from replog.deploy import env_file, layout, pin
 from replog.deploy.host import Failure, Host, Streams
 from replog.deploy.repack import write_wheel
 
@@ -151,6 +151,8 @@ def write_deployment(host: Host, deployment: Deployment, choices: Choices) -> di
             host.append(str(path), text)
     if _select_app(host, deployment):
         outcomes[str(home / layout.SETTINGS)] = "replaced"
+    if pin.is_broken(host, home):
+        pin.unpin(home)
     return outcomes | _write_local_files(host, home)
 
 

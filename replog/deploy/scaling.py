@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from replog.deploy.cluster import DATA, FIVE, THREE, Cluster, members_in
+from replog.deploy.cluster import FIVE, THREE, Cluster, members_in
+from replog.deploy.containers import DATA
 from replog.deploy.host import Failure, Streams
 from replog.deploy.start_lock import is_locked, unlock
 

@@ -13,7 +13,7 @@ from replog.deploy.host import Failure, Host
 from replog.deploy.one_host import OneHost
 from replog.deploy.relay import RelayedHost
 
-_UPGRADE_OPTIONS: Final = r"( --no-build| --no-check| --without[ =]\w+)*"
+_UPGRADE_OPTIONS: Final = r"( --no-build| --no-check| --verbose| --without[ =]\w+)*"
 _USAGE: Final = """\
 usage: {0} COMMAND
 
@@ -21,6 +21,7 @@ usage: {0} COMMAND
   upgrade [OPTION]...         deploy new code and settings, one node at a time
       --no-build              use the image as it is
       --no-check              deploy even if replog check rejects the application
+      --verbose               show the output of the build and of Compose
       --without NODE          leave out a node that is broken or stuck; writes may then pause
   certificates --new-ca       replace a lost or leaked CA; this cuts off every client
   page                        open the status page for a browser on this machine
@@ -40,6 +41,7 @@ def _dispatch(cluster: OneHost, arguments: Sequence[str]) -> None:
             project_name.setup(cluster, "".join(arguments[1:]))
         case ["upgrade", *options] if re.fullmatch(_UPGRADE_OPTIONS, joined := " ".join(["", *options])):
             cluster.leave_out(re.findall(r"--without[ =](\S+)", joined))
+            cluster.is_verbose = "--verbose" in options
             upgrade.upgrade(cluster, builds="--no-build" not in options, checks="--no-check" not in options)
         case ["certificates", "--new-ca"]:
             local_authority.replace(cluster)

@@ -1,102 +1,67 @@
-"""Deploys new code and settings to a Compose cluster, one node at a time."""
+"""Deploys the clone's code, settings and secrets to a Compose cluster."""
 
 from __future__ import annotations
 
-import re
 from contextlib import nullcontext
 from typing import Final
 
-from replog.deploy import env_file, rolling
+from replog.deploy import release_secrets
 from replog.deploy.cluster import Cluster
 from replog.deploy.history import History, of_this_clone
-from replog.deploy.host import Failure, Streams
-from replog.deploy.layout import SETTINGS
+from replog.deploy.release import deploy, open_history, prepare, replace_nodes_first
+from replog.deploy.release_files import Files
+from replog.deploy.release_secrets import Confirmed
+from replog.deploy.trial import check_own_files, check_release
 
-_CHECK: Final = r"""
-    [ ! -e /opt/replog/build-warnings.txt ] || cat /opt/replog/build-warnings.txt >&2
-    settings=$(exec replog config check --json)
-    app=$(printf %s "$settings" | python3 -c "import json, sys; print(json.load(sys.stdin)[\"process\"][\"app\"])")
-    [ -n "$1" ] && [ "$app" != kv ] && [ -e $REPLOG_DATA_DIR/hard_state ] || exit 0
-    option=${2:-}
-    if [ -n "$option" ] && ! replog check --help | grep -q -e "$option"; then
-        option=
-        echo "note: that release has replog 0.17 or older, whose check also fails for methods that later" \
-            "releases have added. If those are its only errors, repeat the command with --no-check." >&2
-    fi
-    replog check "$app" --data-dir $REPLOG_DATA_DIR $option"""
-"""Runs in the new image, beside the running node. The key-value store has no user code to check."""
-_OF_CLIENTS: Final = ("REPLOG_ENDPOINTS", "REPLOG_USER", "REPLOG_ETCD_USER")
-_LIST_BACKUPS: Final = r"""
-    case ${REPLOG_BACKUP_TO:-} in *://*) ;; *) exit 0 ;; esac
-    echo "$REPLOG_BACKUP_TO"
-    exec replog backup list "$REPLOG_BACKUP_TO" 2>&1"""
-"""Prints the location of a backup that needs credentials, and fails unless it can read it."""
+_ONE_LAYER: Final = "COPY --from=build /opt /opt"
+"""The line with which a Dockerfile of replog 0.18 puts the code into the layer of the libraries."""
 
 
-def upgrade(cluster: Cluster, *, builds: bool, checks: bool) -> None:
+def _upgrade_checkout(cluster: Cluster, *, builds: bool, checks: bool) -> None:
+    """Upgrade the cluster of a checkout of replog, which records no releases."""
     prepare(cluster)
-    history = History(cluster) if cluster.is_generated else None
-    if history is not None:
-        history.note_what_runs()
-        release = history.add(of_this_clone(cluster))  # if this attempt fails, a rollback undoes no other
-        if not builds:
-            cluster.align_images(history.nodes_up_to_date())
+    check_own_files(cluster)
     with cluster.new_image() if builds else nullcontext():
         check_release(cluster, checks=checks)
-    if history is not None:
-        release = history.add(history.for_next_image(release, is_built=builds))
-    _warn_of_unknown_settings(cluster)  # after the long output of the build
-    undo = f"run `{cluster.program} rollback`, or correct it" if history is not None else "correct or revert it"
-    rolling.replace_nodes(cluster, f"If the change has caused this failure, {undo}. Otherwise repeat the command")
-    if history is not None:
-        history.finish(release)
+    remedy = "If the change has caused this failure, correct or revert it. Otherwise repeat the command"
+    replace_nodes_first(cluster, remedy)
     cluster.show_status(cluster.current_nodes()[0])
 
 
-def prepare(cluster: Cluster) -> None:
-    """Raise `Failure` if no release could be deployed now."""
-    cluster.claim()
-    cluster.remedy = "no node was changed"
-    cluster.check_started()
-    rolling.check_enough_nodes(cluster)
-    cluster.check_links()
-
-
-def check_release(cluster: Cluster, *, checks: bool, is_rollback: bool = False) -> None:
-    """Raise `Failure` unless the nodes could start with their next image and settings."""
-    nodes = cluster.current_nodes()
-    cluster.issue_certificates(is_quiet=True)
-    # The data of a node that is down may be outdated, or be the reason why it is down.
-    node = next(filter(cluster.is_ready, nodes), nodes[0])
-    options = ("--rollback",) if is_rollback else ()
-    cluster.offline(node, "-euc", _CHECK, "check", "yes" if checks else "", *options, program="sh").checked()
-    if checks:
-        _check_backup_access(cluster, node)
-    cluster.check_can_start(nodes)
-
-
-def _check_backup_access(cluster: Cluster, node: str) -> None:
-    """Refuse credentials that fail where the running node's work, as stale ones do."""
-    new = cluster.offline(node, "-c", _LIST_BACKUPS, program="sh", streams=Streams.SILENT)
-    if new.has_succeeded:
+def upgrade(cluster: Cluster, confirmed: Confirmed | None = None, *, builds: bool, checks: bool) -> None:
+    if not cluster.is_generated:
+        _upgrade_checkout(cluster, builds=builds, checks=checks)
         return
-    old = cluster.inside(node, "sh", "-c", _LIST_BACKUPS, streams=Streams.SILENT)
-    location, _, error = new.output.strip().partition("\n")
-    if old.has_succeeded and location and old.output.splitlines()[:1] == [location]:
-        raise Failure(
-            f"{node} can read its backup, but could not with this clone's secrets and settings: {error}\n"
-            "Correct the credentials, or deploy them all the same with --no-check."
+    prepare(cluster)
+    history = open_history(cluster)
+    attempt = history.add(of_this_clone(cluster))  # if this attempt fails, a rollback undoes no other
+    check_own_files(cluster)
+    cluster.use(files := _next_files(cluster, history, confirmed or Confirmed()))
+    if not builds:
+        cluster.align_images(history.nodes_up_to_date())
+    elif _ONE_LAYER in (cluster.host.read("Dockerfile") or "").splitlines():
+        cluster.warn(
+            "this Dockerfile puts all libraries into the layer of your code, and records no commit. To get the"
+            " current one, delete it and run: replog init"
         )
+    with cluster.new_image() if builds else nullcontext():
+        check_release(cluster, checks=checks)
+    release = history.add(history.with_next_files(history.for_next_image(attempt, is_built=builds), files))
+    remedy = (
+        f"If the change has caused this failure, run `{cluster.program} rollback`, or correct it."
+        " Otherwise repeat the command"
+    )
+    deploy(cluster, history, release, remedy, checks=checks, is_back=False)
 
 
-def _warn_of_unknown_settings(cluster: Cluster) -> None:
-    """Compose drops the variables that no file names, so a misspelled one would go unnoticed."""
-    host = cluster.host
-    passed = host.read(f"{cluster.checkout}/cluster/compose-settings.env") or ""
-    used = re.findall(r"\w+", "\n".join((passed, host.read_all("*.y*ml"), host.read_all("app/*.y*ml"))))
-    cause = f"has no effect; settings belong in {SETTINGS}"
-    for name in env_file.recorded(host):
-        if name.startswith("REPLOG_") and name not in (*used, *_OF_CLIENTS):
-            cluster.warn(
-                f"warning: {name} in .env {cause if cluster.is_generated else 'is not a setting, and has no effect'}"
-            )
+def _next_files(cluster: Cluster, history: History, confirmed: Confirmed) -> Files:
+    path, present = cluster.secrets_file, history.secrets
+    own = release_secrets.read(cluster.host, path)
+    release_secrets.check(present, own, confirmed, path)
+    secrets = release_secrets.merged(present, own, confirmed.removed).values
+    if change := release_secrets.describe_change(present.values, secrets):
+        cluster.host.say(f"Among the secrets, this release {change}.")
+    if kept := {name: value for name, value in secrets.items() if name not in own}:
+        cluster.host.say(f"It keeps {', '.join(kept)}, which {path} lacks. To remove one, pass --remove-secret NAME.")
+        cluster.complete_secrets_file(kept)
+    return cluster.files_of_clone(secrets)

@@ -107,12 +107,10 @@ def test_from_a_class_to_a_restore(project, tmp_path):
         project.shell("REPLOG_TICK_MS=soon cluster/compose.sh upgrade --no-build")
     assert started() == before
 
-    with traffic(f"{web}/change"):
-        source = project.directory / "app/visits.py"
-        source.write_text(source.read_text().replace("slugify(title)", 'slugify(title, stopwords=["the"])'))
-        project.shell(commands(CHECKOUT_GUIDE, "Upgrading"))
-    follow("Add your application's container")
-    wait_for(lambda: fetch(web))
+    source = project.directory / "app/visits.py"
+    source.write_text(source.read_text().replace("slugify(title)", 'slugify(title, stopwords=["the"])'))
+    project.shell(commands(CHECKOUT_GUIDE, "Upgrading"))  # its only web container restarts too
+    assert "stopwords" in project.inside("web", "cat", "visits.py")
     assert json.loads(fetch(f"{web}/The%20Hello%20World", "POST")) == {"visits": 2}
     before = started()
     project("up", "--detach", "--no-build")

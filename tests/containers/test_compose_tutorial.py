@@ -21,10 +21,12 @@ from tests import ROOT
 from tests.containers import images
 from tests.containers.compose import FIVE, wait_for
 from tests.containers.guide import commands
+from tests.containers.test_compose_application import fetch
 from tests.support.redis_writers import writing
 
 pytestmark = [pytest.mark.containers, pytest.mark.exhaustive, pytest.mark.timeout(2400)]
 
+EXAMPLE = ROOT / "examples/compose"
 GUIDE = (ROOT / "docs/compose.md").read_text()
 CLASS = re.search(r"(?s)```python\n(.*?)```", GUIDE)[1]
 BOTH = """
@@ -83,6 +85,20 @@ class Clone:
     def status(self):
         return json.loads(self.shell("replog status --json"))
 
+    def containers(self):
+        return set(self.shell("docker compose ps --all --quiet").split())
+
+    def is_settled(self):
+        """Whether a plain `up` of Compose changes no container."""
+        before = self.containers()
+        self.shell("docker compose up --detach")
+        return self.containers() == before
+
+    def refusal(self, script):
+        output = self.shell(f"if {script} 2>&1; then exit 1; fi")
+        print(output)
+        return output
+
     def remove(self):
         for path in sorted(self.directory.glob("**/.env"), key=lambda path: len(path.parts)):
             print(self.shell(f"cd {path.parent} && docker compose logs --tail 20"))
@@ -92,13 +108,16 @@ class Clone:
             images.succeeds("docker", "image", "rm", env_file.parse(path.read_text())["REPLOG_IMAGE"])
 
 
-def install_wheel(tmp_path, base):
-    """Return a user's environment with the wheel's `replog`, and the wheels that builds need."""
+def install_wheel(tmp_path, base, example):
+    """Return a user's environment with the wheel's `replog`, and the wheels that builds need.
+
+    Those include the requirements of `example`.
+    """
     pip, wheels = (sys.executable, "-m", "pip", "--quiet"), tmp_path / "wheels"
     images.run(*pip, "wheel", "--no-deps", "--wheel-dir", str(tmp_path), str(ROOT), seconds=300)
     (wheel,) = tmp_path.glob("replog-*.whl")
     download = (*pip, "download", "--only-binary=:all:", "--python-version", images.python_version(base))
-    more = ["setuptools", "python-slugify", "lmdb", "sqlalchemy"]
+    more = ["setuptools", "python-slugify", "lmdb", "sqlalchemy", "-r", str(example / "requirements.txt")]
     for wanted in (["-r", str(ROOT / "cluster/requirements/image.txt")], more):
         images.run(*download, "--dest", str(wheels), *wanted, seconds=300)
     images.run(sys.executable, "-m", "venv", "--without-pip", str(tmp_path / "venv"))
@@ -112,15 +131,22 @@ def install_wheel(tmp_path, base):
     return environment, wheels
 
 
-@pytest.fixture
-def clones(tmp_path):
+@pytest.fixture(scope="module")
+def installation(tmp_path_factory):
     if missing := images.engine_missing():
         pytest.skip(missing)
+    directory = tmp_path_factory.mktemp("installation")
     try:
-        base = images.base_images(tmp_path).get("REPLOG_BASE_IMAGE", images.PULLED)
+        base = images.base_images(directory).get("REPLOG_BASE_IMAGE", images.PULLED)
     except images.NoImage as reason:
         pytest.skip(str(reason))
-    environment, wheels = install_wheel(tmp_path, base)
+    return install_wheel(directory, base, EXAMPLE)
+
+
+@pytest.fixture
+def clones(installation, tmp_path):
+    environment, wheels = installation
+    environment = environment | {"XDG_DATA_HOME": str(tmp_path / "share")}
     made = [Clone(tmp_path / name / "shop", environment, wheels) for name in ("first", "second")]
     for clone in made:
         clone.directory.mkdir(parents=True)
@@ -173,7 +199,7 @@ def test_from_a_class_to_a_restore(clones):
     assert first.visit("HOME") == 2
     with traffic(first, "rollback"):
         assert "node3 | " in first.follow("Roll a release back")
-        assert first.visit("Home") == 1
+        assert (first.visit("Home"), first.is_settled()) == (1, True)
         first.shell("replog compose rollback 2")
     with traffic(first, "backup"):
         first.follow("Turn on an encrypted backup")
@@ -183,7 +209,8 @@ def test_from_a_class_to_a_restore(clones):
     first.visit("mistake")
     wait_for(lambda: first.follow("Find the mistake"), lambda found: "Visits.add(" in found)
     first.follow("Restore the backup", {"2026-03-01T14:30:00Z": moment})
-    assert (first.visit("home"), first.visit("mistake")) == (3, 1)
+    assert (first.visit("home"), first.visit("mistake"), first.is_settled()) == (3, 1, True)
+    assert "finished, restore /backups" in first.shell("replog compose history")
 
     for size in (5, 3):
         first.shell(f"replog compose scale {size} && docker compose up --detach")
@@ -201,6 +228,55 @@ def test_from_a_class_to_a_restore(clones):
     first.prepare()
     first.shell("replog compose restore /backups/last.rbk")
     assert first.visit("home") == 5
+
+
+def test_a_release_is_the_whole_application(clones):
+    """Compose itself starts the first release, so no record describes it."""
+    clone, (port,) = clones[0], free_ports(1)
+    clone.environment["WEB_PORT"] = str(port)
+    for name in ("visits.py", "web.py", "requirements.txt"):
+        shutil.copy(EXAMPLE / name, clone.directory)
+    clone.shell("git init -q")
+    clone.follow("Write the deployment")
+    override = yaml.safe_load((EXAMPLE / "compose.yml").read_text())
+    override["services"]["web"]["env_file"] = [".replog/secrets.env"]
+    clone.prepare(".", override)
+    (secrets := clone.directory / ".replog/secrets.env").write_text("TOKEN='a $b'\nPEM=\"one\\nit's two\"\n")
+    clone.shell("docker compose up --detach")
+    wait_for(lambda: fetch(f"http://127.0.0.1:{port}/home", "POST"))
+
+    def variables(service):
+        return clone.shell(f"docker compose exec -T {service} sh -c 'echo \"$TOKEN|$PEM|$REPLOG_LOG_LEVEL\"'")
+
+    with traffic(clone, "traffic"):
+        secrets.write_text("TOKEN=wrong\n")
+        clone.shell("echo REPLOG_LOG_LEVEL=verbose >>replog.env")
+        assert "no node was changed" in clone.refusal("replog compose upgrade --no-build")
+        assert clone.is_settled()
+
+        clone.shell("sed -i s/=verbose/=warning/ replog.env")
+        clone.shell("sed -i 's/^        self.counts: .*/&\\n        self.total: int = 0/' visits.py")
+        clone.shell("sed -i 's/return client.read.*/raise RuntimeError(\"a bad release\")/' web.py")
+        clone.shell("git add -A && git -c user.name=test -c user.email=test@example.com commit -qm bad")
+        assert "web fails its health check" in clone.refusal("replog compose upgrade")
+        commit = clone.shell("git rev-parse --short=12 HEAD").strip()
+        assert f"project {clone.setting('COMPOSE_PROJECT_NAME')}, commit {commit}\n" in clone.shell("replog status")
+        assert variables("node2") == "wrong|one\nit's two|warning\n"
+        before = clone.containers()
+        assert "a-release-is-unfinished" in clone.refusal("docker compose up --detach")
+        assert clone.containers() == before
+
+        assert "--discard Visits.total" in clone.refusal("replog compose rollback")
+        print(clone.shell("replog compose rollback --discard Visits.total 2>&1"))
+
+    assert json.loads(fetch(f"http://127.0.0.1:{port}/"))["home"] == 1
+    assert variables("node2") == variables("web") == "a $b|one\nit's two|\n"
+    assert (clone.is_settled(), clone.shell("git status --porcelain")) == (True, "")
+    assert "web | RuntimeError: a bad release" in clone.shell("replog compose logs --release 2")
+
+    clone.shell(f"cp {EXAMPLE}/web.py .")
+    clone.follow("Add your application's container")
+    assert ("COMPOSE_FILE" in clone.shell("cat .env"), clone.is_settled()) == (False, True)
 
 
 def test_the_store_of_its_own_tutorial(clones):
@@ -243,7 +319,7 @@ def test_an_application_reaches_two_services(clones):
     ports = {name: clone.environment.pop(name) for name in [*clone.environment] if re.match("REPLOG_.*PORT", name)}
     (clone.directory / "visits.py").write_text(CLASS)
     (clone.directory / "requirements.txt").write_text("sqlalchemy")
-    issuing, joining = map(yaml.safe_load, re.findall(r"(?s)```yaml\n(.*?)```", GUIDE))
+    issuing, joining = map(yaml.safe_load, re.findall(r"(?s)```yaml\n(.*?)```", GUIDE)[-2:])
     add, *use = commands("compose", "Run several services").splitlines()
     (clone.directory / ".env").write_text("".join(f"{name}={value}\n" for name, value in ports.items()))
     clone.follow("Write the deployment")
@@ -255,8 +331,9 @@ def test_an_application_reaches_two_services(clones):
     status = clone.shell("\n".join(use))
 
     assert re.findall(r"(?m)^(\S+) \(--dir (\S+)\)", status) == [("visits:Visits", "."), ("sql", "replog-sql")]
-    override = yaml.safe_load((ROOT / "examples/compose/compose.yml").read_text())
+    override = yaml.safe_load((EXAMPLE / "compose.yml").read_text())
     override["services"]["web"] |= {"entrypoint": ["sleep", "infinity"], "ports": [], "init": True}
+    del override["services"]["web"]["healthcheck"]
     clone.prepare(".", override, joining)
     clone.follow("Run several services", position=1)
     (clone.directory / "both.py").write_text(BOTH)
@@ -303,7 +380,7 @@ def check_a_second_clone(first, second):
         second.shell("docker compose down --volumes")
     second.shell("replog init")
     second.prepare()
-    second.follow("Start it")
+    second.shell("docker compose up --detach")
     second.follow("Call it")
     assert second.visit("home") == 1
     assert second.setting("REPLOG_IMAGE") != first.setting("REPLOG_IMAGE")

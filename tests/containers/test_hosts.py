@@ -17,7 +17,7 @@ from tests.containers import images
 from tests.containers.compose import wait_for
 from tests.containers.guide import DEPLOYMENT_REFERENCE, commands
 from tests.containers.machines import ADDRESSES, NAMES, Machines, tools_missing
-from tests.containers.test_compose_tutorial import CLASS, PYPROJECT, install_wheel
+from tests.containers.test_compose_tutorial import CLASS, EXAMPLE, PYPROJECT, install_wheel
 
 pytestmark = [pytest.mark.containers, pytest.mark.exhaustive, pytest.mark.timeout(2400)]
 
@@ -126,7 +126,7 @@ def site(tmp_path_factory):
         base = images.small_image(directory)
     except images.NoImage as reason:
         pytest.skip(str(reason))
-    environment, wheels = install_wheel(directory, base)
+    environment, wheels = install_wheel(directory, base, EXAMPLE)
     made = Machines(directory / "machines", base)
     yield environment, wheels, made
     made.close()
@@ -209,7 +209,6 @@ def check_a_teammate(first, teammate, machines):
     first.commit()
     teammate.shell(f"git clone -q {first.directory} .")
     teammate.follow("Work in a team")
-    assert "dum/my+" in teammate.shell("cat .replog/secrets.env")
     assert "dum/my+" not in teammate.shell(f"{' '.join(images.compose_command())} config")
     assert machines.shell("beta", f"docker exec {project} printenv AWS_SECRET_ACCESS_KEY") == "dum/my+\n"
     before = first.containers("alpha")

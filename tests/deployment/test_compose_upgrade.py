@@ -120,12 +120,13 @@ def test_the_option_that_the_refusal_names_deploys_despite_a_stuck_voter(upgrade
     assert (done.returncode, replaced) == (0, ["node1", "node3"])
 
 
-def test_a_misspelled_setting_is_named(upgrade, tmp_path):
+def test_a_misspelled_setting_is_refused(upgrade, tmp_path):
     shutil.copy(ROOT / "docker-compose.yml", tmp_path)
     lines = ("\ufeffREPLOG_BACKUP_RECIPENTS=a", "export REPLOG_TICK = 5", "# REPLOG_OLD=1", "OTHER=REPLOG_X=1")
-    known = ("REPLOG_APP=sql", "REPLOG_PORT_1=8001", "REPLOG_NODES=3", "REPLOG_ENDPOINTS=a:1")
+    known = ("REPLOG_APP=sql", "REPLOG_PORT_1=8001", "REPLOG_NODES=3", "REPLOG_ENDPOINTS=a:1", "REPLOG_URL=mine")
     (tmp_path / ".env").write_bytes("\r\n".join((*lines, *known)).encode())
 
-    done, _ = upgrade()
+    done, replaced = upgrade()
 
-    assert (done.returncode, re.findall(r"REPLOG_\w+", done.stderr)) == (0, ["REPLOG_BACKUP_RECIPENTS", "REPLOG_TICK"])
+    assert (done.returncode, replaced) == (1, [])
+    assert re.findall(r"REPLOG_(\w+)", done.stderr) == ["BACKUP_RECIPENTS", "BACKUP_RECIPIENTS", "TICK", "TICK_MS"]

@@ -13,7 +13,7 @@ from replog.cli.compose.history_table import print_history
 from replog.cli.compose.targets import EnvironmentFirst, Targets
 from replog.cli.groups import Commands
 from replog.cli.output import JSON_OPTION
-from replog.deploy import backups, layout, local_authority, project_name, recovery, scaling, start_lock
+from replog.deploy import backups, first_start, layout, local_authority, project_name, recovery, scaling, start_lock
 from replog.deploy.cluster import FIVE, THREE, Cluster
 from replog.deploy.history import History
 from replog.deploy.host import Failure
@@ -24,8 +24,10 @@ from replog.deploy.hosts.catch_up import at_current_release
 from replog.deploy.hosts.cluster import SeveralHosts
 from replog.deploy.hosts.environment import DEFAULT
 from replog.deploy.hosts.replacement import replace_host
-from replog.deploy.logs import show_logs
+from replog.deploy.logs import show_logs, show_release
 from replog.deploy.one_host import OneHost
+from replog.deploy.release import build_for_restore
+from replog.deploy.release_secrets import Confirmed
 from replog.deploy.repack import write_wheel
 from replog.deploy.rollback import rollback as roll_back
 from replog.deploy.upgrade import upgrade as upgrade_nodes
@@ -46,6 +48,16 @@ _NoCheck = Annotated[
         "--no-check", help="Deploy even if `replog check` rejects the application, or the backup refuses the secrets."
     ),
 ]
+_Discard = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--discard",
+        metavar="PATH",
+        parser=values.word,
+        help="Confirm the deletion of stored values that the code lacks, such as Shop.promos. May be repeated.",
+    ),
+]
+_Verbose = Annotated[bool, typer.Option("--verbose", help="Show the output of the build and of Compose.")]
 
 app = Commands(
     name="compose",
@@ -89,19 +101,21 @@ def up(
     empty: Annotated[
         bool, typer.Option("--empty", help="Found a cluster on the hosts although this machine has one with data.")
     ] = False,
+    verbose: _Verbose = False,
 ) -> None:
-    """Start the nodes of every service, and wait until they are ready.
+    """Start the nodes and the application of every service, and wait until they are healthy.
 
     Nodes that run are left as they are, so use `upgrade` to deploy a change. On several hosts, this
     founds a cluster only if all of them respond and none has its data.
     """
 
     def start(cluster: Cluster) -> None:
+        cluster.is_verbose = verbose
         if isinstance(cluster, SeveralHosts):
             _pack_replog(cluster)
             hosts_start.up(cluster, may_be_empty=empty)
         elif isinstance(cluster, OneHost):
-            cluster.start_all()
+            first_start.up(cluster)
 
     _targets(context).for_all_services(start)
 
@@ -112,18 +126,39 @@ def upgrade(
     no_build: Annotated[bool, typer.Option("--no-build", help="Use the image as it is.")] = False,
     no_check: _NoCheck = False,
     without: _Without = None,
+    discard: _Discard = None,
+    remove_secret: Annotated[
+        list[str] | None,
+        typer.Option("--remove-secret", metavar="NAME", parser=values.word, help="Remove a secret. May be repeated."),
+    ] = None,
+    reuse_secret: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--reuse-secret",
+            metavar="NAME",
+            parser=values.word,
+            help="Deploy the file's value of a secret although a release has replaced or removed it. May be repeated.",
+        ),
+    ] = None,
+    verbose: _Verbose = False,
 ) -> None:
-    """Deploy new code and settings, one node at a time.
+    """Deploy new code, settings and secrets to the nodes, and then to the application.
 
     In a project from `replog init`, the new image also gets the replog that runs this command. The
-    settings and the code are checked before any node changes. Several services take turns.
+    settings and the code are checked before any container changes, and the nodes restart one at a
+    time. Several services take turns, except with an option that names data or a secret: run that
+    in the directory of one service.
     """
-    targets = _targets(context)
-    for home in targets.services():
+    targets, is_confirming = _targets(context), bool(discard or remove_secret or reuse_secret)
+    for home in ["."] if is_confirming and len(targets.services()) > 1 else targets.services():
         with targets.in_service(home), targets.cluster(without or []) as cluster:
+            if is_confirming:
+                _require_history(cluster)
+            cluster.is_verbose, cluster.discard = verbose, ",".join(discard or ())
             if not no_build:
                 _pack_replog(cluster)
-            upgrade_nodes(cluster, builds=not no_build, checks=not no_check)
+            confirmed = Confirmed(removed=remove_secret or (), reused=reuse_secret or ())
+            upgrade_nodes(cluster, confirmed, builds=not no_build, checks=not no_check)
 
 
 @app.command()
@@ -135,20 +170,23 @@ def rollback(
     ] = None,
     no_check: _NoCheck = False,
     without: _Without = None,
+    discard: _Discard = None,
+    verbose: _Verbose = False,
 ) -> None:
-    """Return to the image and the settings of an earlier release, without a build.
+    """Return the application, and then the nodes, to an earlier release, without a build.
 
-    The release is checked against the data as in an upgrade. The data and your files do not change.
-    With several services, run it in the directory of one.
+    A release is an image with its settings, secrets and compose files. It is checked against the
+    data as in an upgrade. With several services, run this in the directory of one.
     """
     with _targets(context).cluster(without or []) as cluster:
         _require_history(cluster)
+        cluster.is_verbose, cluster.discard = verbose, ",".join(discard or ())
         roll_back(cluster, release, checks=not no_check)
 
 
 @app.command()
 def history(context: typer.Context, as_json: bool = JSON_OPTION) -> None:
-    """List the releases, each with its commit, and who deployed it and when."""
+    """List the releases and the restores, each with its commit, and who deployed it and when."""
     with _targets(context).cluster() as cluster:
         _require_history(cluster)
         cluster.skip_broken_hosts()
@@ -160,33 +198,48 @@ def history(context: typer.Context, as_json: bool = JSON_OPTION) -> None:
 @app.command()
 def logs(
     context: typer.Context,
-    nodes: Annotated[
+    names: Annotated[
         list[str] | None,
-        typer.Argument(metavar="[NODE]...", parser=values.word, help="Nodes or their hosts. Default: all."),
+        typer.Argument(
+            metavar="[NAME]...",
+            parser=values.word,
+            help="Nodes, their hosts, or the application's services. Default: all.",
+        ),
     ] = None,
     follow: Annotated[
         bool, typer.Option("--follow", "-f", help="Keep showing new lines, also through a deployment, until Ctrl-C.")
     ] = False,
     tail: Annotated[
-        int | None, typer.Option("--tail", "-n", metavar="LINES", min=0, help="Only this many last lines of each node.")
+        int | None, typer.Option("--tail", "-n", metavar="LINES", min=0, help="Only this many last lines of each log.")
     ] = None,
     since: Annotated[
         str, typer.Option("--since", metavar="TIME", help="Only lines since a time, or of a period such as 10m.")
     ] = "",
+    release: Annotated[
+        int | None,
+        typer.Option("--release", metavar="NUMBER", min=1, help="The logs of this release, even after its rollback."),
+    ] = None,
 ) -> None:
-    """Show the logs of all nodes together, ordered by time."""
+    """Show the logs of the nodes and of the application together, ordered by time."""
+    if release is not None and (follow or since):
+        raise typer.BadParameter("--release takes neither --follow nor --since")
     with _targets(context).cluster() as cluster:
-        named = [*dict.fromkeys(map(cluster.node_called, nodes or ()))]
-        show_logs(cluster, named or cluster.all_nodes(), tail=tail, since=since, follows=follow)
+        if release is None:
+            show_logs(cluster, names or (), tail=tail, since=since, follows=follow)
+        else:
+            _require_history(cluster)
+            cluster.skip_broken_hosts()
+            show_release(cluster, release, names or (), tail=tail)
 
 
 @app.command()
-def build(context: typer.Context, without: _Without = None) -> None:
+def build(context: typer.Context, without: _Without = None, verbose: _Verbose = False) -> None:
     """Build the image without restarting a node, so that a restore gets the present code."""
     with _targets(context).cluster(without or []) as cluster:
+        cluster.is_verbose = verbose
         cluster.claim()
         _pack_replog(cluster)
-        cluster.build()
+        build_for_restore(cluster)
 
 
 @app.command()
@@ -356,6 +409,8 @@ def backup(
     """
     with _targets(context).cluster() as cluster:
         cluster.skip_broken_hosts()
+        if isinstance(cluster, SeveralHosts):  # the credentials may be only on the hosts
+            cluster.use(History(cluster).files_of_clone())
         backups.backup(cluster, command, arguments)
 
 

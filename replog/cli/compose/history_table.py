@@ -22,6 +22,7 @@ def print_history(releases: Sequence[Release], kept_images: Collection[str], *, 
                 "image_kept": each.image in kept_images,
                 "outcome": each.outcome,
                 "returns_to": each.returns_to or None,
+                "event": each.event or None,
             }
             for each in releases
         ]
@@ -31,10 +32,11 @@ def print_history(releases: Sequence[Release], kept_images: Collection[str], *, 
     else:
         table = new_table("release", "time (UTC)", "by", "commit", "outcome", right=("release",), wraps="by")
         for each in releases:
-            notes = [each.outcome, *([f"rollback to {each.returns_to}"] if each.returns_to else [])]
+            action = each.event or (f"rollback to {each.returns_to}" if each.returns_to else "")
+            notes = [*filter(None, [each.outcome, action])]
             notes += ["image deleted"] if each.image and each.image not in kept_images else []
             commit = (each.commit[:10] or "-") + (" dirty" if each.is_dirty else "")
             table.add_row(
-                str(each.number), each.time[:16].replace("T", " "), each.operator or "-", commit, ", ".join(notes)
+                str(each.number), each.time[:19].replace("T", " "), each.operator or "-", commit, ", ".join(notes)
             )
         print_table(console(), table)

@@ -10,9 +10,6 @@ theirs, because the clients know no other CA yet. After the second, it is *dropp
 
 from __future__ import annotations
 
-import io
-import ipaddress
-import tarfile
 import tempfile
 import time
 from collections.abc import Iterable, Mapping, Sequence
@@ -24,45 +21,55 @@ from typing import Final
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 
-from replog.config import AUTHORITY_FILE, REVOKED_FILE, CertificateFiles
+from replog.config import AUTHORITY_FILE, REVOKED_FILE
 from replog.deploy.engine import for_each
 from replog.deploy.host import Failure, Host
+from replog.deploy.hosts.application_certificates import Application, ApplicationCertificates, superseded_keys
+from replog.deploy.hosts.certificate_volume import CERTIFICATE, KEY, CertificateVolume, renew
 from replog.deploy.hosts.inventory import Inventory
 from replog.deploy.hosts.station import Station
 from replog.errors import ConfigError
 from replog.security.authority import KEY_FILE, RENEWED_BEFORE, Authority
-from replog.security.description import describe, remaining, signer_of
+from replog.security.description import remaining, signer_of
 from replog.security.discovery import directories_with
 from replog.security.identity import ClientRole
 from replog.security.pem import fits, read_certificates, read_keys, write_certificates, write_file
 from replog.security.trust import add_revoked, read_revoked
 
-_KEY: Final = "tls.key"
 _LOCKED_KEY: Final = "tls.key.locked"
 """The key's name during a restore or a recovery. See `replog.deploy.start_lock`."""
-_CERTIFICATE: Final = "tls.crt"
 _ISSUED: Final = "issued.txt"
 """The CA's list of certificates. It has no secret, and the nodes carry it to other clones."""
 _REPLACED: Final = "replaced.txt"
 """Lines of `superseded` or `dropped`, each with the fingerprint of a CA."""
-_NAMES: Final = (AUTHORITY_FILE, REVOKED_FILE, _ISSUED, _REPLACED, _KEY, _CERTIFICATE)
+_APPLICATIONS: Final = "applications.txt"
+"""The node, the service and the mark of each key that an application's container has got."""
+_RECORDS: Final = (_ISSUED, _REPLACED, _APPLICATIONS)
+_NAMES: Final = (AUTHORITY_FILE, REVOKED_FILE, *_RECORDS, KEY, CERTIFICATE)
 _RELOAD_SECONDS: Final = 3.0
 """A node looks for new files every second."""
-_Files = dict[str, bytes]
 
 
 class Certificates:
-    def __init__(self, host: Host, inventory: Inventory, stations: Mapping[str, Station]) -> None:
+    def __init__(
+        self,
+        host: Host,
+        inventory: Inventory,
+        stations: Mapping[str, Station],
+        applications: Sequence[Application] = (),
+    ) -> None:
         """`stations` are the nodes that have volumes and an image."""
         self._host, self._inventory, self._stations = host, inventory, stations
         self._authority = inventory.kept / "certificates/authority"
         self._shown = f"{inventory.environment.link}/certificates/authority"
         self._command = f"replog compose{inventory.environment.option} certificates"
-        self._held = for_each(stations, lambda node: _fetch(stations[node]))
+        self._volumes = for_each(stations, lambda node: CertificateVolume(stations[node], (*_NAMES, _LOCKED_KEY), node))
+        self._held = {node: volume.held for node, volume in self._volumes.items()}
+        self._applications = ApplicationCertificates(stations, applications)
         make_kept_directory(inventory)
 
     def _present(self) -> list[x509.Certificate]:
-        held = (files[_CERTIFICATE] for files in self._held.values() if _CERTIFICATE in files)
+        held = (files[CERTIFICATE] for files in self._held.values() if CERTIFICATE in files)
         return [x509.load_pem_x509_certificate(each) for each in held]
 
     def _trusted(self) -> list[x509.Certificate]:
@@ -105,12 +112,12 @@ class Certificates:
     def update(self, *, is_new_cluster: bool = False, revoked: Sequence[str] = (), ends_overlap: bool = False) -> None:
         """Issue and renew, and revoke the keys of the nodes in `revoked`, which have left.
 
-        Without the CA, this only warns of an expiry, unless a node lacks a certificate.
+        Without the CA, this only warns of an expiry, unless a container lacks a certificate.
         """
         if is_new_cluster:
             if not (self._authority / AUTHORITY_FILE).exists():
                 Authority.create(str(self._authority))
-        elif not self.has_authority() and len(self._present()) == len(self._held):
+        elif not self.has_authority() and len(self._present()) == len(self._held) and self._applications.are_issued():
             if (self._authority / KEY_FILE).exists():
                 self._host.say(
                     f"warning: {self._shown} is not the cluster's CA, so the nodes refuse its"
@@ -127,6 +134,7 @@ class Certificates:
             self._update_nodes(authority, Path(directory), revoked, [] if ends_overlap else self._superseded())
             self._update_clients(authority)
             for_each(self._stations, lambda node: self._send(node, Path(directory, node)))
+            self._applications.send(Path(directory))  # now that the nodes trust their CA
         if (left := authority.valid_until - datetime.now(UTC)) < RENEWED_BEFORE:
             self._host.say(f"warning: the CA expires {remaining(left)}; see `replog cert rotate`", stderr=True)
 
@@ -191,13 +199,16 @@ class Certificates:
         for node in staying:
             write_certificates(str(root / node / AUTHORITY_FILE), trusted)
         renewed = (node for node in addresses if node not in staying)
-        without_key = [node for node in renewed if not _renew(authority, root / node, addresses[node])]
+        without_key = [node for node in renewed if not renew(authority, root / node, addresses[node])]
         # A node has one key. An earlier one is on a machine or a disk that it has left.
         for node in (*without_key, *revoked):
             marks = [mark for mark, kind in authority.keys_of(node).items() if kind == "node"]
             add_revoked(str(self._authority / REVOKED_FILE), {mark: f"{mark}  node {node}" for mark in marks})
         for node in without_key:
             authority.certify_node(str(root / node), node, [addresses[node]])
+        self._record(_APPLICATIONS, keys := self._applications.update(authority, root))
+        former = superseded_keys(self._lines(_APPLICATIONS), keys, (*without_key, *revoked))
+        add_revoked(str(self._authority / REVOKED_FILE), former)
         for node in addresses:
             add_revoked(str(root / node / REVOKED_FILE), read_revoked(str(self._authority / REVOKED_FILE)))
 
@@ -209,9 +220,9 @@ class Certificates:
             add_revoked(str(self._authority / REVOKED_FILE), read_revoked(str(root / node / REVOKED_FILE)))
 
     def _update_clients(self, authority: Authority) -> None:
-        if not _renew(authority, own := self._inventory.client_certificates):
+        if not renew(authority, own := self._inventory.client_certificates):
             authority.certify_client(str(own), "operator", ClientRole.ADMIN)
-        for directory in directories_with(_CERTIFICATE, str(self._inventory.kept)):
+        for directory in directories_with(CERTIFICATE, str(self._inventory.kept)):
             with suppress(ConfigError):  # another clone may have revoked it
                 if authority.renew_if_due(directory):
                     self._host.say(f"Renewed {directory}; copy it to its application.")
@@ -228,20 +239,13 @@ class Certificates:
         held, files = self._held[node], {}
         for name in _NAMES:
             if (path := directory / name).exists():
-                files[_LOCKED_KEY if name == _KEY and _LOCKED_KEY in held else name] = path.read_bytes()
-        for name in (_ISSUED, _REPLACED):
+                files[_LOCKED_KEY if name == KEY and _LOCKED_KEY in held else name] = path.read_bytes()
+        for name in _RECORDS:
             if lines := sorted(self._lines(name)):
                 files[name] = b"".join(line + b"\n" for line in lines)
-        if not (changed := {name: data for name, data in files.items() if held.get(name) != data}):
-            return
-        self._host.say(f"Updating the certificates of {self._stations[node].name}.")
-        # The node may be running, so it must never see a partly written file.
-        script = (
-            f"cd /store/certificates/{node}; rm -rf .new; mkdir .new; tar x -C .new; chown -R 10001:10001 .;"
-            f" chmod 700 .; sync .new/*; for each in {' '.join(changed)}; do mv .new/$each .; done; rmdir .new; sync ."
-        )
-        self._stations[node].shell(script, given=_packed(changed))
-        held.update(changed)
+        if changed := self._volumes[node].changed(files):
+            self._host.say(f"Updating the certificates of {self._stations[node].name}.")
+            self._volumes[node].store(changed)
 
 
 def make_kept_directory(inventory: Inventory, home: Path = Path()) -> None:
@@ -265,47 +269,8 @@ def _line(step: str, authority: x509.Certificate) -> bytes:
 
 def _is_good(directory: Path, signers: list[x509.Certificate]) -> bool:
     """Whether one of `signers` has issued the certificate there, and it is not due."""
-    if not signers or not (directory / _CERTIFICATE).exists():
+    if not signers or not (directory / CERTIFICATE).exists():
         return False
-    own = read_certificates(str(directory / _CERTIFICATE))[0]
+    own = read_certificates(str(directory / CERTIFICATE))[0]
     is_due = own.not_valid_after_utc - datetime.now(UTC) < RENEWED_BEFORE
     return signer_of([own], signers) is not None and not is_due
-
-
-def _renew(authority: Authority, directory: Path, address: str = "") -> bool:
-    """Renew a certificate if it is due. If it is of no use, delete it and return False."""
-    with suppress(ConfigError):  # it is missing, revoked or from another CA
-        found = describe(CertificateFiles.in_directory(str(directory)))
-        is_for_it = not address or (
-            found.identity is not None and found.identity.name == directory.name and _is_among(address, found.hosts)
-        )
-        if is_for_it:
-            authority.renew_if_due(str(directory))
-            return True
-    for name in (_KEY, _CERTIFICATE):
-        (directory / name).unlink(missing_ok=True)
-    return False
-
-
-def _is_among(address: str, hosts: Iterable[str]) -> bool:
-    with suppress(ValueError):
-        address = str(ipaddress.ip_address(address))
-    return address in hosts
-
-
-def _fetch(station: Station) -> _Files:
-    data = station.shell(f"tar c -C /store/certificates/{station.node} .")
-    with tarfile.open(fileobj=io.BytesIO(data)) as archive:
-        members = {member.name.removeprefix("./"): member for member in archive if member.isfile()}
-        files = {name: archive.extractfile(members[name]) for name in (*_NAMES, _LOCKED_KEY) if name in members}
-        return {name: file.read() for name, file in files.items() if file is not None}
-
-
-def _packed(files: _Files) -> bytes:
-    buffer = io.BytesIO()
-    with tarfile.open(fileobj=buffer, mode="w") as archive:
-        for name, data in files.items():
-            member = tarfile.TarInfo(name)
-            member.size, member.mode = len(data), 0o600
-            archive.addfile(member, io.BytesIO(data))
-    return buffer.getvalue()

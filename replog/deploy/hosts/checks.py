@@ -10,7 +10,7 @@ from itertools import combinations
 from pathlib import Path, PurePosixPath
 from typing import Any, Final
 
-from replog.deploy.cluster import DATA
+from replog.deploy.containers import DATA
 from replog.deploy.engine import BRIEFLY, HostFailure, for_each
 from replog.deploy.host import Failure, Host
 from replog.deploy.hosts.environment import DEFAULT, Environment, named_in

@@ -14,10 +14,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from replog.deploy import env_file
-from replog.deploy.cluster import FIVE, Cluster, members_in
+from replog.deploy.cluster import FIVE, Cluster, members_in, plain_name
 from replog.deploy.engine import BRIEFLY, Engine, for_each
 from replog.deploy.host import Failure, Host, Result, Streams
-from replog.deploy.hosts import backup_files, checks, images, inventory, local_cluster, secrets_file
+from replog.deploy.hosts import backup_files, checks, images, inventory, local_cluster
+from replog.deploy.hosts.application_certificates import Application, volume_name
+from replog.deploy.hosts.certificate_volume import NODES_USER
 from replog.deploy.hosts.certificates import Certificates
 from replog.deploy.hosts.inventory import Inventory, Machine
 from replog.deploy.hosts.lock import LockTaken, locked
@@ -25,14 +27,18 @@ from replog.deploy.hosts.ssh import Connections
 from replog.deploy.hosts.station import Station
 from replog.deploy.image_store import ImageStore
 from replog.deploy.page_proxy import PageProxy
+from replog.security.identity import ClientRole
 from replog.text.escaping import escape
 
 MOVING: Final = "moving"
 """A file beside each node's certificates while `replog compose move` has not copied all data."""
 _LEADER_SECONDS_MAX: Final = 45.0
+_ROLE_LABEL: Final = "replog.role"
 
 
 class SeveralHosts(Cluster):
+    node_services = ("node",)
+
     def __init__(self, host: Host, program: str, listed: Inventory) -> None:
         super().__init__(host, program)
         self.inventory = listed
@@ -40,6 +46,9 @@ class SeveralHosts(Cluster):
         self.environment = listed.environment
         self.file = listed.environment.inventory_file
         self.settings_files = listed.environment.settings_files
+        self.secrets_file = listed.environment.secrets_file
+        self._clients: list[Application] = []
+        """What `applications` has found out about each of those services."""
         self.release_image = ""
         """The digest of the image that a host gets when it joins; empty for what the others run."""
         self._locks: dict[Station, Callable[[], bool]] = {}
@@ -128,17 +137,26 @@ class SeveralHosts(Cluster):
             advice = f"This needs every host. For one that is lost for good, run: {self.program} replace OLD NEW"
             raise Failure("\n".join([*self.problems.values(), advice]))
 
-    def _compose(self, node: str, *arguments: str, streams: Streams = Streams.SHOWN, piped: str = "") -> Result:
+    def _compose(
+        self,
+        node: str,
+        *arguments: str,
+        streams: Streams = Streams.SHOWN,
+        piped: str = "",
+        overrides: Sequence[Mapping[str, Any]] = (),
+    ) -> Result:
         station, port = self.station(node), self.inventory.port
+        secrets = self.names_of_own_secrets() if self.files is None else self.files.secrets
         variables = {
             "HOSTS_PROJECT": station.project,
             "HOSTS_NODE": node,
             "HOSTS_ADDRESS": self.address(node),
             "HOSTS_BIND": f"[::]:{port}" if ":" in station.machine.address else f"0.0.0.0:{port}",
             "HOSTS_LOCAL": f"[::1]:{port}" if ":" in station.machine.address else f"127.0.0.1:{port}",
-            "HOSTS_SECRETS": secrets_file.label(self.host, self.environment),
+            "HOSTS_SECRETS": " ".join(["names:", *sorted(secrets)]),
+            "HOSTS_ENDPOINTS": ",".join(self.inventory.endpoints),
         }
-        files = self._file_options or ("--file", self.environment.compose_file)
+        files = self._file_options(self._copies, *overrides)
         command = (*self.compose_program, "--project-name", station.project, *files, *arguments)
         return Host({**station.engine.environment, **variables}).run(*command, streams=streams, piped=piped)
 
@@ -161,22 +179,8 @@ class SeveralHosts(Cluster):
             )
         if (contact := self.find_contact()) is not None:
             self.members(contact)
-        containers = for_each(self._in_cluster(), Station.container)
-        if found := {station.node: each for station, each in containers.items() if each is not None}:
+        if any(for_each(self._in_cluster(), Station.container).values()):
             self._separate_local_cluster()
-        self._reconcile_secrets(found)
-
-    def _reconcile_secrets(self, containers: Mapping[str, Mapping[str, Any]]) -> None:
-        """Compare this clone's secrets with those of the newest container whose node is ready.
-
-        After a failed deployment the very newest one has that release's secrets, which may be the
-        cause of the failure. If they are this clone's, it must not take the former ones back.
-        """
-        nodes = sorted(containers, key=lambda node: containers[node]["Created"], reverse=True)
-        newest = containers[nodes[0]] if nodes else None
-        working = next((containers[node] for node in nodes if self.is_ready(node)), newest)
-        if notice := secrets_file.reconcile(self.host, working, self.environment, newest=newest):
-            self.warn(notice)
 
     def _separate_local_cluster(self) -> None:
         """From the first start of a node on the hosts, the backup location is theirs alone."""
@@ -245,6 +249,10 @@ class SeveralHosts(Cluster):
                 )
         self._joining = self.stations.keys() - members
         return members
+
+    def wait_for_voter(self, node: str) -> None:
+        super().wait_for_voter(node)
+        self._joining.discard(node)
 
     def wait_for_contact(self) -> str | None:
         """Return a node that knows a leader, allowing for an election or a start."""
@@ -336,6 +344,7 @@ class SeveralHosts(Cluster):
             return
         for node in gone:
             if (station := self.stations.pop(node, None)) is not None:
+                station.remove_all_containers()
                 station.delete_certificates()
                 self.host.say(f"The former data of {node} stays on {station.machine.ssh}, in {station.project}-data.")
         if (certificates := self.certificates()).has_authority():
@@ -357,6 +366,9 @@ class SeveralHosts(Cluster):
 
     def docker_environment(self, node: str) -> Mapping[str, str]:
         return self.station(node).engine.environment
+
+    def docker_on(self, node: str, *arguments: str, streams: Streams = Streams.SHOWN) -> Result:
+        return Host(self.docker_environment(node)).run("docker", *arguments, streams=streams)
 
     def compose_files(self) -> list[str]:
         return [self.environment.compose_file]
@@ -394,9 +406,9 @@ class SeveralHosts(Cluster):
     def start(self, nodes: Sequence[str], *options: str) -> None:
         self._separate_local_cluster()
         for node in nodes:
-            self.host.say(f"== {self.station(node).name}")
+            self.host.say(f"Starting {self.station(node).name}.")
             self._locked_station(node).tidy_containers()
-            self._compose(node, "up", "--detach", *options, "node").checked()
+            self.require(self._compose(node, "up", "--detach", *options, "node", streams=self.progress))
 
     def stop(self, nodes: Sequence[str]) -> None:
         running = [self._locked_station(node) for node in nodes if self.station(node).container() is not None]
@@ -431,7 +443,7 @@ class SeveralHosts(Cluster):
             try:
                 station.tidy_containers()
                 if station.has_volumes() and station.has_image():
-                    self.offline(node, program="true", streams=Streams.CAPTURED).checked()
+                    self.offline(node, program="true", streams=Streams.QUIET).checked()
                 else:
                     self._compose(node, "config", "--quiet").checked()
             except Failure as failure:
@@ -468,6 +480,39 @@ class SeveralHosts(Cluster):
         with suppress(Failure):
             name = self._container(node)["Name"].lstrip("/")
         return f"docker --host ssh://{self.inventory.machines[node].ssh} logs {name}"
+
+    # -- The application's containers -------------------------------------------------------------
+
+    @property
+    def project(self) -> str:
+        return self.inventory.project
+
+    def _find_applications(self) -> list[str]:
+        config = self._compose(self.reachable_nodes()[0], "config", "--format", "json", streams=Streams.QUIET).checked()
+        self._clients = []
+        for name, service in json.loads(config)["services"].items():
+            if name != "node" and plain_name(service.get("image", "")) == plain_name(self.image_name()):
+                role, roles = service.get("labels", {}).get(_ROLE_LABEL, "writer"), [each.value for each in ClientRole]
+                if role not in roles:
+                    raise Failure(f"the label {_ROLE_LABEL} of {name} is {role}, but must be one of {', '.join(roles)}")
+                self._clients.append(Application(name, ClientRole(role), service.get("user", NODES_USER)))
+        return [each.service for each in self._clients]
+
+    def application_nodes(self) -> Sequence[str]:
+        return [node for node in self.member_nodes() if self.has_volumes(node)]
+
+    def place_of(self, node: str) -> str:
+        return f" on {self.inventory.machines[node].ssh}"
+
+    def start_applications(self, node: str, services: Sequence[str]) -> None:
+        self._locked_station(node)
+        volumes = {name: volume_name(self.project, name) for name in services}
+        with_certificates = {
+            "services": {name: {"volumes": [f"{volume}:/certificates:ro"]} for name, volume in volumes.items()},
+            "volumes": {volume: {"name": volume, "external": True} for volume in volumes.values()},
+        }
+        arguments = ("up", "--detach", "--no-deps", "--no-build", *services)
+        self.require(self._compose(node, *arguments, streams=self.progress, overrides=[with_certificates]))
 
     # -- The image, the certificates and the backups ----------------------------------------------
 
@@ -531,7 +576,7 @@ class SeveralHosts(Cluster):
         """Return those of the members, and of the nodes that this command is `joining`."""
         outside = self._joining - {*joining}
         stations = {node: station for node, station in self._equipped().items() if node not in outside}
-        return Certificates(self.host, self.inventory, stations)
+        return Certificates(self.host, self.inventory, stations, self._clients if self.applications() else ())
 
     def issue_certificates(self, *, is_quiet: bool = False) -> None:  # noqa: ARG002 - only changes are shown
         self.certificates().update()
@@ -550,8 +595,9 @@ class SeveralHosts(Cluster):
             raise Failure(f"{', '.join(self.problems)} could not be updated; repeat the command when the host is back")
         self.host.say("All nodes have current certificates and revocations.")
 
-    def with_keys(self, script: str) -> str:
-        outputs = for_each(self._equipped().values(), lambda each: each.shell(f"cd /store/certificates; {script}"))
+    def with_keys(self, script: str, *, piped: str = "", node: str = "") -> str:
+        stations = [self.station(node)] if node else self._equipped().values()
+        outputs = for_each(stations, lambda each: each.shell(f"cd /store/certificates; {script}", given=piped.encode()))
         return b"".join(outputs.values()).decode(errors="replace")
 
     @contextmanager

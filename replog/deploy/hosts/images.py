@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import gzip
+import hashlib
 import json
 import os
 import tarfile
 import tempfile
 from collections.abc import Iterable, Sequence
 from itertools import takewhile
+from typing import Final
 
 from replog.deploy.cluster import Cluster
 from replog.deploy.engine import Engine, for_each
 from replog.deploy.host import Failure, Host
 from replog.deploy.hosts.station import Station
 from replog.deploy.image_store import ImageStore
+
+_MARK: Final = "layers-"
+"""Begins a tag with a digest of the files in which a host has got all layers but the last."""
 
 
 def tagged(station: Station, tag: str) -> str:
@@ -37,7 +42,9 @@ def build(cluster: Cluster, fallback: Station) -> tuple[Engine, str]:
     variables = {"REPLOG_IMAGE": name, "COMPOSE_PROJECT_NAME": f"{fallback.project}-build"}
     environment = {**engine.environment, **variables}
     environment.pop("DOCKER_DEFAULT_PLATFORM", None)
-    Host(environment).run(*cluster.compose_program, "build", "certificates").checked()
+    cluster.require(
+        Host(environment).run(*cluster.compose_program, *cluster.build_arguments(), streams=cluster.progress)
+    )
     return engine, name
 
 
@@ -99,23 +106,17 @@ def distribute(host: Host, source: Engine, image: str, stations: Sequence[Statio
 def _copy(host: Host, source: Engine, image: str, stations: Sequence[Station]) -> None:
     if not stations:
         return
-    layers = _layers(source, image)
-    shared = for_each(
-        stations,
-        lambda each: (
-            _shared_count(layers, _layers(each.engine, each.image))
-            if each.has_image() and not each.engine.keeps_layer_files
-            else 0
-        ),
-    )
     with tempfile.TemporaryDirectory() as directory:
         host.say(f"Exporting the image from {source.name}.")
         source.docker("save", "--output", whole := f"{directory}/image.tar", image)
+        layers = _layers(source, image)
+        mark = _MARK + hashlib.sha256(json.dumps(_layer_files(whole)[:-1]).encode()).hexdigest()[:16]
+        shared = for_each(stations, lambda each: _usable_count(each, layers, mark))
         archives = {count: without_layers(whole, count) for count in set(shared.values())}
 
         def load(station: Station) -> None:
             archive = archives[shared[station]]
-            host.say(f"Copying {os.path.getsize(archive) / 1e6:.0f} MB to {station.machine.ssh}.")
+            host.say(f"Copying {os.path.getsize(archive) / 1e6:.2f} MB to {station.machine.ssh}.")
             try:
                 station.engine.docker("load", "--quiet", "--input", archive)
             except Failure:
@@ -123,8 +124,34 @@ def _copy(host: Host, source: Engine, image: str, stations: Sequence[Station]) -
                     raise
                 host.say(f"Copying the whole image to {station.machine.ssh}.")
                 station.engine.docker("load", "--quiet", "--input", whole)
+            if station.engine.keeps_layer_files:
+                _move_mark(station, image, mark)
 
         for_each(stations, load)
+
+
+def _usable_count(station: Station, layers: Sequence[str], mark: str) -> int:
+    """Return how many of the first `layers` a host needs no copy of.
+
+    containerd's store must have a layer as the very same file, and `mark` shows that it does.
+    """
+    if station.engine.keeps_layer_files:
+        return len(layers) - 1 if station.engine.image_id(tagged(station, mark)) else 0
+    return _shared_count(layers, _layers(station.engine, station.image)) if station.has_image() else 0
+
+
+def _move_mark(station: Station, image: str, mark: str) -> None:
+    tags = station.engine.docker("image", "ls", "--format", "{{.Tag}}", station.image.partition(":")[0]).split()
+    station.engine.docker("tag", image, tagged(station, mark))
+    for former in (tag for tag in tags if tag.startswith(_MARK) and tag != mark):
+        station.engine.attempt("image", "rm", tagged(station, former))
+
+
+def _layer_files(archive: str) -> list[str]:
+    with tarfile.open(archive) as whole:
+        manifest = whole.extractfile("manifest.json")
+        assert manifest is not None
+        return list(json.load(manifest)[0]["Layers"])
 
 
 def _layers(engine: Engine, image: str) -> list[str]:
@@ -141,16 +168,16 @@ def without_layers(archive: str, count: int) -> str:
 
     `docker load` does not read the file of a layer that the daemon has.
     """
-    path = f"{archive}.{count}.gz"
-    with tarfile.open(archive) as whole, gzip.open(path, "wb", compresslevel=1) as compressed:
-        manifest = whole.extractfile("manifest.json")
-        assert manifest is not None
-        layers = json.load(manifest)[0]["Layers"]
-        omitted = set(layers[:count]) - set(layers[count:])
-        with tarfile.open(fileobj=compressed, mode="w|", bufsize=2**20) as part:
-            for member in whole:
-                if member.name not in omitted:
-                    part.addfile(member, whole.extractfile(member) if member.isfile() else None)
+    path, layers = f"{archive}.{count}.gz", _layer_files(archive)
+    omitted = set(layers[:count]) - set(layers[count:])
+    with (
+        tarfile.open(archive) as whole,
+        gzip.open(path, "wb", compresslevel=1) as compressed,
+        tarfile.open(fileobj=compressed, mode="w|", bufsize=2**20) as part,
+    ):
+        for member in whole:
+            if member.name not in omitted:
+                part.addfile(member, whole.extractfile(member) if member.isfile() else None)
     return path
 
 

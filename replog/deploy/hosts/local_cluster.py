@@ -11,7 +11,7 @@ import re
 from pathlib import Path
 from typing import Final
 
-from replog.deploy import layout
+from replog.deploy import layout, pin
 from replog.deploy.host import Host
 from replog.deploy.layout import LOCAL_SETTINGS, SECRETS
 from replog.security.pem import write_file
@@ -53,4 +53,5 @@ def separate(host: Host, home: Path, *, changes_id: bool = False) -> dict[str, s
         text = _USE_OF_SECRETS.sub(rf"\g<1>{LOCAL_SETTINGS}", text) + f"{newline}{_NOTE}{newline}"
         write_file(str(path.resolve()), text.encode(errors="surrogateescape"), path.stat().st_mode & 0o777)
         outcomes[str(path)] = "changed"
+        pin.unpin(home)  # its copies have the secrets too
     return outcomes

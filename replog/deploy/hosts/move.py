@@ -12,7 +12,8 @@ from typing import Final
 
 from replog.config import AUTHORITY_FILE
 from replog.deploy import env_file, layout
-from replog.deploy.cluster import DATA, THREE
+from replog.deploy.cluster import THREE
+from replog.deploy.containers import DATA
 from replog.deploy.engine import Stream
 from replog.deploy.host import Failure, Streams
 from replog.deploy.hosts import backup_files, images

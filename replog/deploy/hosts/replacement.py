@@ -63,7 +63,7 @@ def _release(cluster: SeveralHosts, node: str, new: Machine, members: list[str])
     cluster.remedy = "repeat the command, which continues"
     if former is not None and former.machine != new:
         with suppress(Failure):  # the host may be failing, and the revocation shuts it out anyway
-            former.remove_container()
+            former.remove_all_containers()
             former.delete_certificates()
             cluster.host.say(f"Any former data of {node} stays on {former.machine.ssh}, in {former.project}-data.")
     cluster.remove([node])

@@ -12,13 +12,14 @@ from typing import Final
 
 from replog.deploy import env_file
 from replog.deploy.cluster import HEALTHCHECK, THREE
-from replog.deploy.history import record_start
 from replog.deploy.host import Failure, Streams
 from replog.deploy.hosts.catch_up import at_current_release
 from replog.deploy.hosts.cluster import SeveralHosts
 from replog.deploy.one_host import PROJECT_VARIABLE
+from replog.deploy.release import record_start
 from replog.deploy.scaling import reset, start_voter
 from replog.deploy.start_lock import is_locked, unlock
+from replog.deploy.trial import check_own_files
 
 _FOUND: Final = f"""
     REPLOG_INITIAL_MEMBERS=$1 replog serve 2>/tmp/log &
@@ -112,6 +113,7 @@ def _found(cluster: SeveralHosts, *, may_be_empty: bool) -> str:
             f"this clone has a cluster on this machine. To take its data to the hosts, run `{cluster.program} move`."
             f" To start without it, run `{cluster.program} up --empty`."
         )
+    check_own_files(cluster)
     nodes = cluster.reachable_nodes()
     cluster.remove(nodes)  # an interrupted start may have left containers with an image that does not work
     cluster.check_fit(nodes)

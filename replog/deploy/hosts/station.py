@@ -6,7 +6,8 @@ import json
 from collections.abc import Sequence
 from typing import Any, Final
 
-from replog.deploy.cluster import DATA, current_container
+from replog.deploy.cluster import plain_name
+from replog.deploy.containers import DATA, current_container
 from replog.deploy.engine import BRIEFLY, Engine, Stream
 from replog.deploy.host import Failure
 from replog.deploy.hosts.inventory import Inventory
@@ -47,6 +48,12 @@ class Station:
             ) from None
         self.images = ImageStore(self.engine.docker, self.project)
 
+    def _project_ids(self, *conditions: str) -> list[str]:
+        labels = (f"label=com.docker.compose.{each}" for each in (f"project={self.project}", "oneoff=False"))
+        return self.engine.docker(
+            "ps", "--all", "--quiet", *(f"--filter={each}" for each in (*labels, *conditions))
+        ).split()
+
     def _container_ids(self, *conditions: str) -> list[str]:
         """Find the node's containers by Compose's labels, since their names can be temporary.
 
@@ -54,9 +61,7 @@ class Station:
         stops and removes the former one, and renames and starts the successor. After an
         interruption, the node can therefore have two containers, or one with another name.
         """
-        labels = (f"project={self.project}", "service=node", "oneoff=False")
-        filters = (*(f"label=com.docker.compose.{each}" for each in labels), *conditions)
-        return self.engine.docker("ps", "--all", "--quiet", *(f"--filter={each}" for each in filters)).split()
+        return self._project_ids("label=com.docker.compose.service=node", *conditions)
 
     def _containers(self) -> list[dict[str, Any]]:
         ids = self._container_ids()
@@ -91,6 +96,12 @@ class Station:
 
     def remove_container(self) -> None:
         self._remove(self._container_ids())
+
+    def remove_all_containers(self) -> None:
+        """Delete the node's container, and those of the application, which use its image."""
+        ids = self._project_ids()
+        found = json.loads(self.engine.docker("container", "inspect", *ids)) if ids else []
+        self._remove([each["Id"] for each in found if plain_name(each["Config"]["Image"]) == plain_name(self.image)])
 
     def _remove(self, ids: Sequence[str]) -> None:
         if ids:
@@ -127,12 +138,12 @@ class Station:
         mounts = (f"--volume={each}" for each in volumes or own)
         return (*BRIEFLY, "--network=none", "--user=0:0", *mounts, "--entrypoint=sh", self.image, "-euc", script)
 
-    def shell(self, script: str, given: bytes = b"") -> bytes:
-        """Run a script as root, with the data and `/store/certificates/NODE`."""
-        return self.engine.output(*self._as_root(script, ()), given=given)
+    def shell(self, script: str, *volumes: str, given: bytes = b"") -> bytes:
+        """Run a script as root, with `volumes`, or else the data and the node's certificates."""
+        return self.engine.output(*self._as_root(script, volumes), given=given)
 
     def shell_stream(self, script: str, *volumes: str) -> Stream:
-        """Like `shell`, for a stream. Any `volumes` are mounted instead of the node's."""
+        """Like `shell`, for a stream."""
         return self.engine.stream(*self._as_root(script, volumes))
 
     def delete_certificates(self) -> None:

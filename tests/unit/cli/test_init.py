@@ -231,7 +231,7 @@ def test_each_service_gets_a_directory_a_project_and_ports(init, replog):
 
     objects = "shop:Visits,jobs=replog.objects:Queue[str]"
     assert apps() == {"replog-objects": objects, "replog-sql": "sql", "replog-store": "shop:Store"}
-    assert "cd replog-store && docker compose up" in done.out
+    assert "cd replog-store && replog compose up" in done.out
     assert len({variables(f"{home}/.env")["COMPOSE_PROJECT_NAME"] for home in apps()}) == 3
     assert len({each for home in apps() for each in layout.access_to(Host(), home).endpoints}) == 9
     assert {f"{home}/.replog" for home in apps()} <= set(Path(".dockerignore").read_text().split())

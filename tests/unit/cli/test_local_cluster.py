@@ -79,7 +79,7 @@ def hosts(monkeypatch, container):
     cluster.stations = {"node1": Station(node="node1", name="node1", tidy_containers=lambda: None)}
     cluster.lock = cluster.is_moving = cluster.find_contact = lambda: None
     cluster.is_ready = lambda _: True
-    cluster._compose = lambda *_: Result(0, "")
+    cluster._compose = lambda *_, **__: Result(0, "")
     return cluster
 
 

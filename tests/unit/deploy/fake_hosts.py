@@ -2,14 +2,17 @@
 
 Volumes are directories, and the scripts that the commands send run in a real shell. An image is
 its content, which a build reads from the file `code`: `crashes` never starts, and the check against
-the data rejects `rejected`. Every change is a step at which a command can be interrupted.
+the data rejects `rejected`. With `bad web`, the application is unhealthy. Every change is a step at
+which a command can be interrupted.
 """
 
+import io
 import json
 import re
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
+from functools import cache
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
@@ -17,7 +20,7 @@ from types import SimpleNamespace
 import yaml
 
 from replog.deploy import env_file
-from replog.deploy.cluster import DATA
+from replog.deploy.containers import DATA
 from replog.deploy.engine import Engine
 from replog.deploy.host import Failure, Host, Result
 from replog.deploy.hosts import checks, images, inventory, ssh
@@ -25,6 +28,11 @@ from replog.deploy.hosts import checks, images, inventory, ssh
 NAMES = ("alpha", "beta", "gamma", "delta", "epsilon")
 _NUMBERS = count(1)
 _CHANGES = re.compile(r"\b(mv|rm|touch|-delete)\b")
+
+
+@cache
+def as_json(text):
+    return json.dumps(yaml.safe_load(text))
 
 
 class World:
@@ -36,6 +44,10 @@ class World:
         self.steps, self.interrupt_at, self.kills, self.is_dead = 0, None, False, False
         self.builds = self.outages = 0
         self.had_leader, self.rejected = False, "rejected"
+        self.lacking = None
+        """The image that lacks a stored attribute, until all nodes have run it with `discard`."""
+        self.started = []
+        """The host, the service and the image of each container that has started."""
 
     @contextmanager
     def step(self):
@@ -62,6 +74,9 @@ class World:
                 if host.node() == node and host.history in (None, history):
                     host.history = history
                     self.histories[history]["voters"].add(node)
+        nodes = [host for host in self.hosts.values() if host.container()]
+        if all(each.container()["Image"] == self.lacking and "REPLOG_DISCARD" in each.variables() for each in nodes):
+            self.lacking = None
         self.outages += self.had_leader and not led
         self.had_leader = bool(led)
 
@@ -88,6 +103,10 @@ class World:
         """Return a variable of each node that serves."""
         return {host: self.hosts[host].variables().get(name) for host in self.running()}
 
+    def applications(self, service="web"):
+        """Return the image of each host on which a service runs."""
+        return {name: found["Image"] for name, host in self.hosts.items() if (found := host.container(service))}
+
     def switch(self, name, *, is_on):
         self.hosts[name].is_on = is_on
         self.settle()
@@ -113,18 +132,21 @@ class Daemon:
 
     # -- The node ---------------------------------------------------------------------------------
 
-    def own_containers(self):
-        return [each for each in self.containers if self.matches(each, "label=com.docker.compose.oneoff=False")]
+    def own_containers(self, service="node"):
+        labels = [f"label=com.docker.compose.{each}" for each in ("oneoff=False", f"service={service}")]
+        return [each for each in self.containers if all(self.matches(each, label) for label in labels)]
 
-    def container(self):
-        return next((each for each in self.own_containers() if each["State"]["Status"] == "running"), None)
+    def container(self, service="node"):
+        return next((each for each in self.own_containers(service) if each["State"]["Status"] == "running"), None)
 
-    def variables(self):
-        return dict(each.split("=", 1) for each in self.container()["Config"]["Env"])
+    def variables(self, service="node"):
+        return dict(each.split("=", 1) for each in self.container(service)["Config"]["Env"])
 
     def node(self):
         """Return the id of the node whose process runs here."""
         if not (self.is_on and self.has_good_data and self.container()) or self.container()["Image"] == "crashes":
+            return None
+        if self.container()["Image"] == self.world.lacking and "REPLOG_DISCARD" not in self.variables():
             return None
         node = self.variables()["REPLOG_NODE_ID"]
         return node if (self.root / f"store/certificates/{node}/tls.key").exists() else None
@@ -206,6 +228,19 @@ class Daemon:
             raise Failure(f"No such image: {name}")
         return found
 
+    def inspect(self, container):
+        """Each look finds one more restart, or one more failed probe, of a container that fails."""
+        if container["State"]["Status"] != "running":
+            return container
+        if container in self.own_containers():
+            container["RestartCount"] += self.node() is None
+        else:
+            fails = container["Image"] == "bad web" or "bad nodes" in self.world.running().values()
+            streak = container["State"].get("Health", {}).get("FailingStreak", 0) + 1 if fails else 0
+            status = "unhealthy" if streak > 2 else "starting" if fails else "healthy"
+            container["State"]["Health"] = {"Status": status, "FailingStreak": streak, "Log": [{"Output": "500\n"}]}
+        return container
+
     def docker(self, words, environment, given=b""):
         if self.world.is_dead:
             raise KeyboardInterrupt
@@ -219,9 +254,7 @@ class Daemon:
                 found = (each for each in self.containers if all(self.matches(each, one) for one in conditions))
                 return "\n".join(each["Id"] for each in found)
             case ["container", "inspect", *names]:
-                for each in map(self.find, names):
-                    each["RestartCount"] += each["State"]["Status"] == "running" and self.node() is None
-                return json.dumps([*map(self.find, names)])
+                return json.dumps([self.inspect(self.find(name)) for name in names])
             case ["exec", _, *command]:
                 return self.execute(command)
             case ["volume", "ls", "--quiet"]:
@@ -234,10 +267,12 @@ class Daemon:
                 return json.dumps([{"RootFS": {"Layers": [self.image(name)]}, "Config": {}}])
             case ["run", *options, image, "-euc", script]:
                 self.image(image)
-                return self.shell(re.search(r":/store/certificates/(\w+)", " ".join(options))[1], script, given)
+                return self.shell(re.search(r":/store/certificates/([\w-]+)", " ".join(options))[1], script, given)
             case ["compose", *_]:
                 return self.compose(words, environment)
-            case ["logs", *_] | ["volume", "ls", *_]:
+            case ["logs", *_, name]:
+                return f"2030-01-01T00:00:00.{name}Z this is {self.find(name)['Image']}\n"
+            case ["volume", "ls", *_]:
                 return ""
         with self.world.step():
             return self.change(words)
@@ -288,26 +323,39 @@ class Daemon:
             with self.world.step():
                 self.tags[environment["REPLOG_IMAGE"]] = code
             return ""
+        project, services = environment["HOSTS_PROJECT"], {}
+        for path in (words[at + 1] for at, word in enumerate(words) if word == "--file"):
+            text = re.sub(r"\$\{(\w+).*?\}", lambda found: environment[found[1]], as_json(Path(path).read_text()))
+            for name, service in json.loads(text)["services"].items():
+                former = services.get(name, {})
+                services[name] = (
+                    former | service | {"environment": former.get("environment", {}) | service.get("environment", {})}
+                )
         if "config" in words:
-            return ""
-        project, variables = environment["HOSTS_PROJECT"], {"REPLOG_NODE_ID": environment["HOSTS_NODE"]}
-        for name in yaml.safe_load(Path(words[words.index("--file") + 1]).read_text())["services"]["node"]["env_file"]:
-            variables |= env_file.parse(Path(name).read_text())
+            return json.dumps({"services": services})
         image = self.image(f"{project}-node:latest")
         if not self.has_disk or f"{project}-data" not in self.volumes:
             raise Failure("cannot create a container")
+
+        def variables_of(name):
+            texts = (Path(each).read_text() for each in services[name]["env_file"])
+            return env_file.parse("\n".join(texts)) | services[name]["environment"]
+
         if "run" in words:
-            return self.run_once(words[words.index("node") + 1 :], image, variables)
-        labels = {"project": project, "service": "node", "oneoff": "False"}
-        labels = {f"com.docker.compose.{key}": value for key, value in labels.items()}
-        labels["replog.secrets"] = environment["HOSTS_SECRETS"]
-        self.up(project, image, variables, labels, may_recreate="--no-recreate" not in words)
+            return self.run_once(words[words.index("node") + 1 :], image, variables_of("node"))
+        for name in filter(services.__contains__, words[words.index("up") :]):
+            labels = {"project": project, "service": name, "oneoff": "False"}
+            labels = {f"com.docker.compose.{key}": value for key, value in labels.items()}
+            labels |= services[name].get("labels", {})
+            self.up(services[name], image, variables_of(name), labels, may_recreate="--no-recreate" not in words)
         return ""
 
     def run_once(self, words, image, variables):
         match words:
             case ["-euc", _, "check", "yes", *_] if image == self.world.rejected:
                 raise Failure("the code cannot read the data")
+            case ["-euc", _, "check", "yes", *_] if image == self.world.lacking and "REPLOG_DISCARD" not in variables:
+                raise Failure("the setting `discard`: to delete that, start each node with REPLOG_DISCARD=Shop.promos")
             case ["-c", script] if "backup list" in script:
                 return self.list_backups(variables)
             case ["-euc", _, "found", member] | ["backup", "restore", _, "--initial-members", member, *_]:
@@ -321,23 +369,29 @@ class Daemon:
                 raise Failure("it has data")
         return ""
 
-    def up(self, name, image, variables, labels, *, may_recreate):
+    def up(self, definition, image, variables, labels, *, may_recreate):
         """Compose 2 replaces a container in five steps. Of two, it keeps the newer one."""
-        former, *surplus = self.own_containers() or [None]
+        service = labels["com.docker.compose.service"]
+        name = definition.get("container_name", service)
+        former, *surplus = self.own_containers(service) or [None]
         for each in surplus:
             self.docker(["stop", each["Id"]], {})
             self.docker(["rm", each["Id"]], {})
-        wanted = [f"{key}={value}" for key, value in variables.items()]
+        wanted = sorted(f"{key}={value}" for key, value in variables.items())
         kept = former
-        if former is None or (may_recreate and (former["Image"], former["Config"]["Env"]) != (image, wanted)):
+        if former is None or (may_recreate and (former["Image"], sorted(former["Config"]["Env"])) != (image, wanted)):
             with self.world.step():
                 kept = self.create(f"{former['Id']}_{name}" if former else name, image, variables.items(), labels)
+                kept["Config"]["Image"] = definition["image"]
+                mounts = (each.split(":") for each in definition.get("volumes", ()))
+                kept["Mounts"] = [{"Source": source, "Destination": target} for source, target, *_ in mounts]
             if former is not None:
                 for words in (["stop", former["Id"]], ["rm", former["Id"]], ["rename", kept["Id"], name]):
                     self.docker(words, {})
         if kept["State"]["Status"] != "running":
             with self.world.step():
                 self.set_running(kept)
+                self.world.started.append((self.name, service, image))
 
     @contextmanager
     def lock(self, words):
@@ -379,6 +433,10 @@ def connect(monkeypatch, current):
             raise Failure(f"{engine.name}: {failure}") from None
         return found if isinstance(found, bytes) else found.encode()
 
+    def popen(command, env, **_):
+        output = daemon_of(env).docker(command[1:], env).encode()
+        return nullcontext(SimpleNamespace(stdout=io.BytesIO(output), returncode=0, kill=lambda: None))
+
     def stream(engine, *words):
         return SimpleNamespace(renewed=lambda _: daemon_of(engine.environment).lock(words))
 
@@ -400,6 +458,7 @@ def connect(monkeypatch, current):
     monkeypatch.setattr(Host, "run", run)
     monkeypatch.setattr(Engine, "output", output)
     monkeypatch.setattr(Engine, "stream", stream)
+    monkeypatch.setattr("replog.deploy.logs.subprocess", SimpleNamespace(**vars(subprocess) | {"Popen": popen}))
     monkeypatch.setattr(images, "_copy", copy)
     monkeypatch.setattr(checks, "check_network", lambda *_: [])
     monkeypatch.setattr(ssh, "_configured", lambda *_: "")

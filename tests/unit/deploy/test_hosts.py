@@ -12,11 +12,10 @@ from types import SimpleNamespace
 import pytest
 
 from replog.config import CertificateFiles
-from replog.deploy import env_file, layout
 from replog.deploy.cluster import THREE
 from replog.deploy.engine import Stream
 from replog.deploy.host import Failure, Host
-from replog.deploy.hosts import backup_files, checks, inventory, lock, secrets_file, ssh
+from replog.deploy.hosts import backup_files, checks, inventory, lock, ssh
 from replog.deploy.hosts.certificates import Certificates
 from replog.deploy.hosts.environment import DEFAULT
 from replog.deploy.hosts.inventory import Inventory, Machine
@@ -186,7 +185,7 @@ class Volume:
         self.directory = Path("store/certificates", node)
         self.directory.mkdir(parents=True)
 
-    def shell(self, script, given=b""):
+    def shell(self, script, *, given=b""):
         script = "chown() { :; }; " + script.replace("/store", "store")
         return subprocess.run(["sh", "-euc", script], input=given, capture_output=True, check=True).stdout
 
@@ -281,48 +280,6 @@ def test_the_nodes_follow_a_rotation_with_their_keys(volumes):
     assert [each.key() for each in volumes.values()] == keys
     assert former not in volumes["node1"].files()["ca.crt"]
     assert describe(CertificateFiles.in_directory(str(volumes["node1"].directory))).problems == ()
-
-
-class Team:
-    """Clones that deploy their secrets to one container."""
-
-    def __init__(self, root, monkeypatch):
-        self.root, self.monkeypatch, self.container = root, monkeypatch, None
-
-    def deploy(self, clone, text=None):
-        (self.root / clone / layout.LOCAL).mkdir(parents=True, exist_ok=True)
-        self.monkeypatch.chdir(self.root / clone)
-        if text is not None:
-            Path(layout.SECRETS).write_text(text)
-        secrets_file.reconcile(Host(), self.container)
-        values = env_file.recorded(Host(), layout.SECRETS)
-        variables = ["PATH=/bin", *(f"{name}={value}" for name, value in values.items())]
-        self.container = {"Config": {"Labels": {secrets_file.LABEL: secrets_file.label(Host())}, "Env": variables}}
-        return values
-
-
-def test_no_clone_deploys_outdated_secrets(tmp_path, monkeypatch):
-    team = Team(tmp_path, monkeypatch)
-    team.deploy("first", "KEY='a $b'\n")
-    assert team.deploy("second") == {"KEY": "a $b"}
-
-    team.deploy("first", "KEY=rotated\n")
-    assert team.deploy("first", "KEY=again\nMORE=1\n") == team.deploy("second") == {"KEY": "again", "MORE": "1"}
-    assert team.deploy("second", "") == team.deploy("first") == {}
-    assert team.deploy("pipeline", "KEY=own\n") == {"KEY": "own"}
-
-
-def test_two_edits_of_the_secrets_stop_the_second_deployment_once(tmp_path, monkeypatch):
-    team = Team(tmp_path, monkeypatch)
-    team.deploy("first", "KEY=old\n")
-    team.deploy("second")
-    team.deploy("first", "KEY=rotated\n")
-
-    with pytest.raises(Failure, match="differ in KEY, MORE"):
-        team.deploy("second", "KEY=old\nMORE=1\n")
-
-    assert Path(".replog/secrets-of-nodes.env").read_text() == "KEY=rotated\n"
-    assert team.deploy("second", "KEY=rotated\nMORE=1\n") == {"KEY": "rotated", "MORE": "1"}
 
 
 def test_the_users_own_connect_timeout_is_kept(tmp_path, monkeypatch):

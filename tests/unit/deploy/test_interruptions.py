@@ -168,11 +168,11 @@ def test_a_lock_excludes_other_commands_from_any_host_while_its_container_runs(o
 
 
 def test_a_command_that_has_lost_its_lock_stops_no_node(operator, monkeypatch):
-    def lose_the_locks(*_):
+    def lose_the_locks(*_, **__):
         for host in operator.world.hosts.values():
             host.containers = host.own_containers()
 
-    monkeypatch.setattr("replog.deploy.upgrade._warn_of_unknown_settings", lose_the_locks)
+    monkeypatch.setattr("replog.deploy.upgrade.check_release", lose_the_locks)
     Path("code").write_text("second")
 
     assert "has lost its lock" in operator.refusal("upgrade")

@@ -23,7 +23,13 @@ def cluster(tmp_path, monkeypatch):
             raise Failure("Connection timed out")
         return {"Id": node}
 
-    return SimpleNamespace(host=Host(), container=container, docker_environment=lambda _: None)
+    return SimpleNamespace(
+        host=Host(),
+        container=container,
+        docker_environment=lambda _: None,
+        all_nodes=lambda: ["node1", "node2", "node3"],
+        application_nodes=list,
+    )
 
 
 def write(node, **lines):

@@ -3,6 +3,7 @@
 import json
 import os
 import pwd
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -99,7 +100,7 @@ def test_a_rollback_brings_back_the_settings_and_leaves_the_files(operator):
     operator("upgrade --no-build")
     edited = Path("replog.env").read_text()
 
-    assert "which differ from replog.env" in operator("rollback")
+    assert "differ from replog.env" in operator("rollback")
     operator("replace gamma delta")
     operator("restore s3://bucket")
 
@@ -107,30 +108,70 @@ def test_a_rollback_brings_back_the_settings_and_leaves_the_files(operator):
     assert (Path("replog.env").read_text(), [*Path(".replog").glob("release-*")]) == (edited, [])
 
 
-def test_only_the_clone_confirms_that_a_rollback_deletes_values(operator):
-    settings = Path("replog.env").read_text()
-    Path("replog.env").write_text(f"{settings}REPLOG_DISCARD=Shop.old\n")
-    operator.deploy("second")
-    Path("replog.env").write_text(settings)
-    operator.deploy("third")
-    operator("rollback")
-    assert set(operator.world.settings("REPLOG_DISCARD").values()) == {None}
+def discards(operator):
+    return set(operator.world.settings("REPLOG_DISCARD").values())
 
-    Path("replog.env").write_text(f"export REPLOG_DISCARD='Shop.promos'\r\n{settings}")
-    assert "differ from" not in operator("rollback 1 --without gamma")
-    Path("replog.env").write_text(settings)
+
+def test_a_confirmation_lasts_for_one_command(operator):
+    operator.deploy("second")
+    operator.world.lacking = "first"
+    assert "repeat this command with --discard Shop.promos" in operator.refusal("rollback")
+
+    operator("rollback --discard Shop.promos")
+
+    assert (code_of(operator), discards(operator), operator.world.outages) == ("first", {None}, 0)
+    assert not [path for path in operator.root.rglob("*") if path.is_file() and b"Shop.promos" in path.read_bytes()]
+
+
+def test_a_host_that_has_missed_a_confirmation_gets_it_and_then_all_lose_it(operator):
+    operator.deploy("second")
+    operator.world.lacking = "first"
+    operator("rollback --discard Shop.promos --without gamma")
+    assert discards(operator) == {"Shop.promos", None}
+
     operator("up")
 
-    assert operator.world.settings("REPLOG_DISCARD") == dict.fromkeys(THREE, "Shop.promos")
+    assert (code_of(operator), discards(operator)) == ("first", {None})
 
 
-def test_a_change_of_the_secrets_alone_is_not_undone_with_older_code(operator):
-    operator.deploy("second")
-    Host().append(".replog/secrets.env", "TOKEN=wrong\n")
+@pytest.mark.parametrize(
+    ("file", "line", "advice"),
+    [
+        ("replog.env", "REPLOG_DISCARD=Shop.promos", "--discard"),
+        (".env", "REPLOG_BACKUP_RECIPIENTS=age1", "move it to replog.env"),
+        (".env", "REPLOG_BACKUP_RECIPENTS=age1", "rename it to REPLOG_BACKUP_RECIPIENTS and move"),
+    ],
+)
+def test_a_setting_in_the_wrong_place_stops_an_upgrade_but_no_rollback(operator, file, line, advice):
+    Host().append(".env", "REPLOG_URL=of-the-application\n")
+    text = Path(file).read_text()
+    Host().append(file, f"{line}\n")
+
+    assert advice in operator.refusal("upgrade")
+    assert "all keep release 1" in operator("rollback")
+
+    assert (operator.world.builds, discards(operator)) == (1, {None})
+    Path(file).write_text(text)
     operator("upgrade")
 
-    assert "revert it" in operator.refusal("rollback")
-    assert code_of(operator) == "second"
+
+def test_a_restore_has_a_row_and_does_not_hide_the_release_before_it(operator):
+    operator.deploy("second")
+    operator("restore s3://bucket")
+
+    assert re.search(r"3 +[\d-]+ \d\d:\d\d:\d\d .*finished, restore s3://bucket", operator("history"))
+    operator("rollback")
+    assert code_of(operator) == "first"
+
+
+def test_a_rollback_never_returns_a_node_to_its_former_disk(operator):
+    definition = Path("compose.hosts.yaml")
+    definition.write_text(definition.read_text().replace("- data:", "- /mnt/large:"))
+    operator.deploy("second")
+
+    assert "has moved since that release" in operator("rollback")
+
+    assert operator.world.hosts["beta"].container()["Mounts"][0]["Source"] == "/mnt/large"
 
 
 def test_the_hosts_keep_the_images_of_three_releases(operator):
@@ -199,48 +240,6 @@ def test_a_corrupt_record_is_read_from_another_host(operator):
     assert [each["outcome"] for each in history(operator)] == ["finished"]
 
 
-def test_a_stale_secret_does_not_replace_one_that_works(operator):
-    Host().append("replog.env", "REPLOG_BACKUP_TO=s3://bucket\n")
-    Path(".replog/secrets.env").write_text("AWS_SECRET_ACCESS_KEY=good\n")
-    operator("upgrade")
-    Path(".replog/secrets.known").unlink()  # as in another clone
-    Path(".replog/secrets.env").write_text("AWS_SECRET_ACCESS_KEY=stale\n")
-
-    assert "SignatureDoesNotMatch" in operator.refusal("upgrade")
-    assert set(operator.world.settings("AWS_SECRET_ACCESS_KEY").values()) == {"good"}
-    operator("upgrade --no-check")
-    operator("upgrade")  # a backup that is already broken blocks nothing
-    assert set(operator.world.settings("AWS_SECRET_ACCESS_KEY").values()) == {"stale"}
-
-
-def test_a_rollback_does_not_take_the_secrets_of_the_release_that_failed(operator):
-    secrets, known = Path(".replog/secrets.env"), Path(".replog/secrets.known")
-    secrets.write_text(good := "TOKEN=two\nKEY=k\n")
-    operator("upgrade")
-    record = known.read_text()
-    known.unlink()  # a teammate's new clone
-    secrets.write_text("TOKEN=one\n")
-    Path("code").write_text("crashes")
-    assert "changes TOKEN and removes KEY" in operator.refusal("upgrade")
-
-    known.write_text(record)
-    secrets.write_text(good)
-    operator("rollback")
-
-    assert secrets.read_text() == good
-    assert [set(operator.world.settings(name).values()) for name in ("TOKEN", "KEY")] == [{"two"}, {"k"}]
-
-
-def test_every_command_names_the_secrets_that_it_would_replace(operator):
-    Path(".replog/secrets.env").write_text("TOKEN=two\n")
-    assert "warning" not in operator("upgrade"), "a new secret replaces nothing"
-    Path(".replog/secrets.known").unlink()  # as in another clone
-    Path(".replog/secrets.env").write_text("TOKEN=one\n")
-
-    assert ["changes TOKEN" in operator(command) for command in ("up", "upgrade", "upgrade")] == [True, True, False]
-    assert Path(".replog/secrets-of-nodes.env").read_text() == "TOKEN=two\n"
-
-
 def test_the_history_names_a_user_whose_shell_sets_no_variable(operator, monkeypatch):
     for name in ("USER", "USERNAME", "LOGNAME", "LNAME"):
         monkeypatch.delenv(name, raising=False)
@@ -248,22 +247,6 @@ def test_the_history_names_a_user_whose_shell_sets_no_variable(operator, monkeyp
     operator("upgrade")
 
     assert history(operator)[-1]["operator"].startswith(f"{pwd.getpwuid(os.getuid()).pw_name} on ")
-
-
-def test_a_half_deployed_secret_is_not_taken_back_while_its_node_is_down(operator):
-    secrets = Path(".replog/secrets.env")
-    secrets.write_text("TOKEN=old\n")
-    operator("upgrade")
-    secrets.write_text("TOKEN=new\n")
-    operator.world.switch("gamma", is_on=False)
-    operator("upgrade --without gamma")
-    operator("upgrade --without gamma")  # the clone forgets the former digest
-    operator.world.switch("gamma", is_on=True)
-    with pytest.MonkeyPatch.context() as patch:  # only the outdated node passes its probe
-        patch.setattr(SeveralHosts, "is_ready", lambda _, node: node == "node3")
-        operator.attempt("certificates")
-
-    assert secrets.read_text() == "TOKEN=new\n"
 
 
 def test_an_edit_during_a_rollback_reaches_no_node(operator, monkeypatch):

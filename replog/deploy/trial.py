@@ -1,0 +1,106 @@
+"""Tries the next image and files beside the running nodes, before any container changes."""
+
+from __future__ import annotations
+
+import difflib
+import re
+from typing import Final
+
+from replog.deploy import env_file
+from replog.deploy.cluster import Cluster
+from replog.deploy.containers import DISCARD
+from replog.deploy.host import Failure, Result, Streams
+
+_CHECK: Final = r"""
+    exec 2>&1
+    [ ! -e /opt/replog/build-warnings.txt ] || cat /opt/replog/build-warnings.txt
+    settings=$(exec replog config check --json)
+    app=$(printf %s "$settings" | python3 -c "import json, sys; print(json.load(sys.stdin)[\"process\"][\"app\"])")
+    [ -n "$1" ] && [ "$app" != kv ] && [ -e $REPLOG_DATA_DIR/hard_state ] || exit 0
+    replog check "$app" --data-dir $REPLOG_DATA_DIR ${2:-}"""
+"""Runs in the new image, beside the running node. The key-value store has no user code to check."""
+_LIST_BACKUPS: Final = r"""
+    case ${REPLOG_BACKUP_TO:-} in *://*) ;; *) exit 0 ;; esac
+    echo "$REPLOG_BACKUP_TO"
+    exec replog backup list "$REPLOG_BACKUP_TO" 2>&1"""
+"""Prints the location of a backup that needs credentials, and fails unless it can read it."""
+_OF_CLIENTS: Final = ("REPLOG_ENDPOINTS", "REPLOG_DIR", "REPLOG_USER", "REPLOG_ETCD_USER", "REPLOG_CERTIFICATES")
+_RESEMBLANCE: Final = 0.7
+
+
+def check_release(cluster: Cluster, *, checks: bool, is_rollback: bool = False) -> None:
+    """Raise `Failure` unless the nodes could start with their next image and settings."""
+    nodes = cluster.current_nodes()
+    cluster.applications()  # a mistake in their definition must show before a node stops
+    cluster.issue_certificates(is_quiet=True)
+    # The data of a node that is down may be outdated, or be the reason why it is down.
+    node = next(filter(cluster.is_ready, nodes), nodes[0])
+    cluster.host.say(f"Checking the release against the data of {node}.")
+    result = run_check(cluster, node, checks=checks, is_rollback=is_rollback)
+    if output := result.output.rstrip():
+        advice = "repeat this command with --discard " if cluster.is_generated else r"\g<0>"
+        cluster.host.say(re.sub(f"start each node with {DISCARD}=", advice, output), stderr=not result.has_succeeded)
+    result.checked()
+    if checks:
+        _check_backup_access(cluster, node)
+    cluster.check_can_start(nodes)
+
+
+def run_check(cluster: Cluster, node: str, *, checks: bool, is_rollback: bool) -> Result:
+    """Check the settings, and with `checks` also the code against the data of `node`."""
+    arguments = ("yes" if checks else "", *(("--rollback",) if is_rollback else ()))
+    return cluster.offline(node, "-euc", _CHECK, "check", *arguments, program="sh", streams=Streams.QUIET)
+
+
+def _check_backup_access(cluster: Cluster, node: str) -> None:
+    """Refuse credentials that fail where the running node's work, as stale ones do."""
+    new = cluster.offline(node, "-c", _LIST_BACKUPS, program="sh", streams=Streams.SILENT)
+    if new.has_succeeded:
+        return
+    old = cluster.inside(node, "sh", "-c", _LIST_BACKUPS, streams=Streams.SILENT)
+    location, _, error = new.output.strip().partition("\n")
+    if old.has_succeeded and location and old.output.splitlines()[:1] == [location]:
+        raise Failure(
+            f"{node} can read its backup, but could not with the secrets and settings of this release: {error}\n"
+            "Correct the credentials, or deploy them all the same with --no-check."
+        )
+
+
+def check_own_files(cluster: Cluster) -> None:
+    """Raise `Failure` if a variable in the clone's files would not do what its author has meant."""
+    _check_dotenv(cluster)
+    for file in (*cluster.settings_files, cluster.secrets_file) if cluster.is_generated else ():
+        if env_file.recorded(cluster.host, file).get(DISCARD):
+            raise Failure(
+                f"{DISCARD} in {file} would confirm a deletion for every later release too. Remove that line, and"
+                " pass the paths to this command with --discard"
+            )
+
+
+def _check_dotenv(cluster: Cluster) -> None:
+    """Compose drops a variable of `.env` that no file names, such as a backup's recipients."""
+    host = cluster.host
+    passed = (
+        [] if cluster.is_generated else (host.read(f"{cluster.checkout}/cluster/compose-settings.env") or "").split()
+    )
+    texts = [host.read(name) or "" for name in cluster.compose_files()]
+    used = {*passed, *_OF_CLIENTS, *re.findall(r"\w+", "\n".join([*texts, host.read_all("*.y*ml")]))}
+    own = "\n".join(host.read(name) or "" for name in (*cluster.settings_files, cluster.secrets_file))
+    used.update(*re.findall(r"(?m)\$\{?(\w+)|^(\w+)\s*$", own))
+    if not (unused := [name for name in env_file.recorded(host) if name.startswith("REPLOG_") and name not in used]):
+        return
+    if cluster.is_generated:
+        from replog.server.config_file import all_variables  # a checkout has only the standard library
+
+        passed = all_variables()
+    settings = [name.removeprefix("REPLOG_") for name in passed if name.startswith("REPLOG_")]
+    move = f"move it to {cluster.settings_files[-1]}" if cluster.is_generated else ""
+    problems = []
+    for name in unused:
+        similar = difflib.get_close_matches(name.removeprefix("REPLOG_"), settings, n=1, cutoff=_RESEMBLANCE)
+        if name in passed or (move and name.startswith("REPLOG_APP_")):
+            problems.append(f"{name} in .env reaches no node; {move}, or remove it")
+        elif similar:
+            problems.append(f"{name} in .env is no setting; rename it to REPLOG_{similar[0]}{move and ' and '}{move}")
+    if problems:
+        raise Failure("\n".join(problems))
