@@ -413,7 +413,7 @@ class OneHost(Cluster):
         return self.offline("certificates", "-c", program, program="python3", streams=Streams.CAPTURED).checked()
 
     def issue_certificates(self, *, is_quiet: bool = False) -> None:
-        self.compose("run", "--rm", "-T", "certificates", streams=Streams.CAPTURED if is_quiet else Streams.SHOWN)
+        self.compose("run", "--rm", "-T", "certificates", streams=Streams.QUIET if is_quiet else Streams.SHOWN)
 
     def with_keys(self, script: str, *, piped: str = "", node: str = "") -> str:  # noqa: ARG002 - one host
         command = (*_ALL_FIVE, "run", "--rm", "-T", "certificates", f"cd /store/certificates; {script}")
