@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import difflib
 import re
+import shlex
 from typing import Final
 
 from replog.deploy import env_file
@@ -25,6 +26,7 @@ _LIST_BACKUPS: Final = r"""
     exec replog backup list "$REPLOG_BACKUP_TO" 2>&1"""
 """Prints the location of a backup that needs credentials, and fails unless it can read it."""
 _OF_CLIENTS: Final = ("REPLOG_ENDPOINTS", "REPLOG_DIR", "REPLOG_USER", "REPLOG_ETCD_USER", "REPLOG_CERTIFICATES")
+_DISCARDABLE: Final = re.compile(r"add '([^']+)' to the setting `discard`")
 _RESEMBLANCE: Final = 0.7
 
 
@@ -38,8 +40,10 @@ def check_release(cluster: Cluster, *, checks: bool, is_rollback: bool = False) 
     cluster.host.say(f"Checking the release against the data of {node}.")
     result = run_check(cluster, node, checks=checks, is_rollback=is_rollback)
     if output := result.output.rstrip():
-        advice = "repeat this command with --discard " if cluster.is_generated else r"\g<0>"
-        cluster.host.say(re.sub(f"start each node with {DISCARD}=", advice, output), stderr=not result.has_succeeded)
+        cluster.host.say(output, stderr=not result.has_succeeded)
+    if not result.has_succeeded and cluster.is_generated and (paths := _DISCARDABLE.findall(output)):
+        value = shlex.quote(",".join(dict.fromkeys(filter(None, [cluster.discard, *paths]))))
+        cluster.remedy += f". To delete that data, repeat this command with --discard {value}"
     result.checked()
     if checks:
         _check_backup_access(cluster, node)

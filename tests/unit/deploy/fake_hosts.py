@@ -24,6 +24,7 @@ from replog.deploy.containers import DATA
 from replog.deploy.engine import Engine
 from replog.deploy.host import Failure, Host, Result
 from replog.deploy.hosts import checks, images, inventory, ssh
+from replog.objects.evolution import remedies
 
 NAMES = ("alpha", "beta", "gamma", "delta", "epsilon")
 _NUMBERS = count(1)
@@ -355,7 +356,7 @@ class Daemon:
             case ["-euc", _, "check", "yes", *_] if image == self.world.rejected:
                 raise Failure("the code cannot read the data")
             case ["-euc", _, "check", "yes", *_] if image == self.world.lacking and "REPLOG_DISCARD" not in variables:
-                raise Failure("the setting `discard`: to delete that, start each node with REPLOG_DISCARD=Shop.promos")
+                raise Failure(remedies.missing("Shop.promos"))
             case ["-c", script] if "backup list" in script:
                 return self.list_backups(variables)
             case ["-euc", _, "found", member] | ["backup", "restore", _, "--initial-members", member, *_]:
