@@ -4,6 +4,7 @@ import json
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import time
@@ -13,11 +14,12 @@ import pytest
 
 from replog.deploy import env_file
 from replog.deploy.hosts import inventory
+from tests import ROOT
 from tests.containers import images
 from tests.containers.compose import wait_for
 from tests.containers.guide import DEPLOYMENT_REFERENCE, commands
 from tests.containers.machines import ADDRESSES, NAMES, Machines, tools_missing
-from tests.containers.test_compose_tutorial import CLASS, EXAMPLE, PYPROJECT, install_wheel
+from tests.containers.test_compose_tutorial import CLASS, GUIDE, PYPROJECT, install_wheel
 
 pytestmark = [pytest.mark.containers, pytest.mark.exhaustive, pytest.mark.timeout(2400)]
 
@@ -31,6 +33,29 @@ nodes = ["alpha:7001", "beta:7001", "gamma:7001"]
 with replog.blocking.ReplogClient(nodes, tls=".replog/hosts/certificates/web") as client:
     while not select.select([sys.stdin], [], [], 0.1)[0]:
         print(client.call(Visits().add, "traffic"), flush=True)
+"""
+SHOP = ROOT / "examples/shop"
+CUSTOMER = """
+import itertools, json, select, sys, time, urllib.request
+
+opener, hosts = urllib.request.build_opener(urllib.request.ProxyHandler({})), itertools.cycle(sys.argv[1:])
+
+def request(method, path, key="none"):
+    # Like a load balancer, this tries each host once.
+    for host in itertools.islice(hosts, len(sys.argv[1:])):
+        try:
+            sent = urllib.request.Request(f"http://{host}:8000{path}", None, {"Idempotency-Key": key}, method=method)
+            return json.loads(opener.open(sent, timeout=60).read() or "null")
+        except OSError as error:
+            last = error
+    raise last
+
+request("PUT", "/prices/tea?cents=350")
+for count in itertools.count(1):
+    print(request("POST", "/orders/tea", f"basket-{count}")["order"], flush=True)
+    if select.select([sys.stdin], [], [], 0.2)[0]:
+        break
+assert all(request("GET", f"/orders/{number}") == {"item": "tea"} for number in range(1, count + 1))
 """
 ADDED_COMMAND = """
     @replog.command
@@ -126,7 +151,7 @@ def site(tmp_path_factory):
         base = images.small_image(directory)
     except images.NoImage as reason:
         pytest.skip(str(reason))
-    environment, wheels = install_wheel(directory, base, EXAMPLE)
+    environment, wheels = install_wheel(directory, base, SHOP)
     made = Machines(directory / "machines", base)
     yield environment, wheels, made
     made.close()
@@ -277,6 +302,49 @@ def test_a_wrong_release_is_taken_back_while_a_host_is_broken(operators, machine
     staging = commands("compose", "Add a staging cluster", {"stage1,stage2,stage3": "alpha,beta,delta"})
     assert "staging" in operator.shell(staging)
     assert operator.shell("""replog objects call Visits.add '{"page": "page"}' --env staging""") == "1\n"
+
+
+def test_the_shop_is_deployed_and_a_bad_release_of_it_is_rolled_back(site, machines, tmp_path):
+    operator = Operator(tmp_path / "shop", *site)
+    for name in ("shop.py", "web.py", "requirements.txt"):
+        shutil.copy(SHOP / name, operator.directory)
+    operator.shell("git init -q")
+    operator.init("shop:objects --hosts alpha,beta,gamma")
+    with (operator.directory / "compose.hosts.yaml").open("a") as file:
+        file.write(re.search(r"(?s)```yaml\n(.*?)```", GUIDE)[1])
+    operator.shell("echo TOKEN=good >>.replog/secrets.env")
+    operator.commit()
+    operator.shell("replog compose up")
+    project = inventory.read(operator.directory).project
+
+    def tokens(*hosts):
+        script = "for each in $(docker ps --quiet); do docker exec $each sh -c 'echo $TOKEN $REPLOG_DISCARD'; done"
+        return [word for name in hosts for word in machines.shell(name, script).split()]
+
+    with operator.start(f"python -c {shlex.quote(CUSTOMER)} {' '.join(THREE)}", stdin=subprocess.PIPE) as customer:
+        first = customer.stdout.readline()
+        operator.shell("sed -i 's/Thank you/Many thanks/' shop.py")
+        operator.commit()
+        output = operator.shell("replog compose upgrade")
+        megabytes = [float(each) for each in re.findall(r"Copying ([\d.]+) MB", output)]
+        assert (len(megabytes), max(megabytes) < 5, len(output.splitlines()) < 50) == (3, True, True)
+        commit = operator.shell("git rev-parse --short=12 HEAD").strip()
+
+        operator.shell("sed -i 's/^        self.mails = mails/&\\n        self.coupons: int = 0/' shop.py")
+        operator.shell("sed -i 's/^    return cached$/    raise RuntimeError(\"a bad release\")/' web.py")
+        operator.shell("echo TOKEN=wrong >.replog/secrets.env")
+        assert "web on alpha fails its health check" in operator.refusal("replog compose upgrade")
+        operator.shell("replog compose rollback --discard Shop.coupons")
+        orders = [int(line) for line in (first + customer.communicate("stop\n")[0]).split()]
+
+    assert (customer.returncode, orders) == (0, list(range(1, max(len(orders), 100) + 1)))
+    assert tokens(*THREE) == ["good"] * 6
+    assert f"project {project}, commit {commit}\n" in operator.shell("replog status")
+    assert "web@node1 | RuntimeError: a bad release" in operator.shell("replog compose logs --release 3 web")
+
+    machines.add("delta")
+    operator.follow("Replace a host")
+    assert (tokens("gamma"), tokens("delta")) == ([], ["good"] * 2)
 
 
 def test_problems_are_reported_before_a_node_exists(operators, machines):

@@ -92,10 +92,14 @@ STEPS = {
     },
     "exhaustive containers": {
         "compose-guide": ["containers/"],
-        "compose-application": ["containers/test_compose_application.py"],
+        "compose-application": [
+            "containers/test_compose_application.py",
+            "containers/test_compose_tutorial.py::test_a_release",
+        ],
         "compose-tutorial": ["containers/test_compose_tutorial.py"],
         "hosts-tutorial": ["containers/test_hosts.py::test_the_tutorial"],
         "hosts-rollback": ["containers/test_hosts.py::test_a_wrong_release"],
+        "hosts-application": ["containers/test_hosts.py::test_the_shop"],
         "hosts-operations": ["containers/test_hosts.py"],
         "memory-limits": ["containers/test_memory_limit.py", "containers/test_sql_memory.py"],
         "systemd-guide": ["containers/test_systemd_guide.py"],
