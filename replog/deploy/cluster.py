@@ -296,7 +296,8 @@ class Cluster(ABC):
 
     def _private_directory(self) -> Path:
         """Return a new directory that lasts as long as the command."""
-        return Path(LOCAL, Path(self._held.enter_context(tempfile.TemporaryDirectory("", "release-", LOCAL))).name)
+        made = tempfile.TemporaryDirectory(prefix="release-", dir=Path(LOCAL).absolute())
+        return Path(LOCAL, Path(self._held.enter_context(made)).name)
 
     def _file_options(self, copies: Sequence[str], *overrides: Mapping[str, Any]) -> list[str]:
         """Return the options with which Compose reads `copies`, or else the user's files."""

@@ -30,7 +30,7 @@ from replog.deploy.running import Deployed
 IMAGES_KEPT: Final = 3
 _RELEASES_KEPT: Final = 100
 _COPY: Final = re.compile(r"(?m)^(node\d)/releases/\d+\.json:(.*)$")
-_DISCARDING: Final = re.compile(rf"(?m)^[ \t]*(?:export +)?{DISCARD}[ \t]*=.*\n?")
+_DISCARDING: Final = re.compile(rf"(?m)^[ \t]*(?:export +)?{DISCARD}[ \t]*=[ \t]*\S.*\n?")
 """A record of replog 0.18 can have this line, which confirmed only that one deployment."""
 
 

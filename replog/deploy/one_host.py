@@ -252,7 +252,8 @@ class OneHost(Cluster):
     @cached_property
     def project(self) -> str:
         label = '{{index .Config.Labels "com.docker.compose.project"}}'
-        return env_file.setting(self.host, PROJECT_VARIABLE) or self._of_container(label)
+        name = env_file.setting(self.host, PROJECT_VARIABLE)
+        return name or (self._of_container(label) if self.containers(*FIVE) else "")
 
     def _find_applications(self) -> list[str]:
         """A service with a profile counts only while it runs, since the user decides on that."""

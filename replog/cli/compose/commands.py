@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -309,7 +309,8 @@ def move(context: typer.Context) -> None:
     for home in _targets(context).services_on_hosts():
         with _targets(context).in_service(home), _targets(context).hosts() as cluster:
             _pack_replog(cluster)
-            hosts_move.move(cluster, _targets(context).on_this_machine())
+            with closing(_targets(context).on_this_machine()) as source:
+                hosts_move.move(cluster, source)
 
 
 @app.command()
@@ -466,7 +467,8 @@ def unlock(context: typer.Context) -> None:
         if isinstance(cluster, SeveralHosts):
             cluster.claim(ends_move=True)
             if cluster.is_moving():
-                hosts_move.abandon(cluster, _targets(context).on_this_machine())
+                with closing(_targets(context).on_this_machine()) as source:
+                    hosts_move.abandon(cluster, source)
                 return
         start_lock.abandon(cluster)
 

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from replog.deploy import env_file, pin
-from replog.deploy.host import Host, Result
+from replog.deploy.host import Failure, Host, Result
+from replog.deploy.logs import show_logs
 from replog.deploy.one_host import OneHost
 
 CONFIG = """\
@@ -55,6 +56,15 @@ def former_release(cluster):
 
 def test_the_application_is_each_other_service_with_the_nodes_image(cluster):
     assert cluster.applications() == ["web.1"]
+
+
+def test_the_logs_of_a_checkout_without_containers_are_reported_as_missing(cluster, capsys):
+    Path(".env").unlink()
+
+    with pytest.raises(Failure):
+        show_logs(cluster, (), tail=None, since="", follows=False)
+
+    assert "node1 | it has no container" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("own", ["", "COMPOSE_FILE=compose.yaml\r\n"])
