@@ -13,6 +13,7 @@ from replog.blocking.wrappers import blocking
 from replog.client.client import ReplogClient as AsyncClient
 from replog.errors import ClientClosed
 from replog.security.discovery import Tls
+from replog.service import on_sigterm
 
 
 class ReplogClient(BlockingAccess):
@@ -91,6 +92,7 @@ class ReplogClient(BlockingAccess):
             self._is_closed = True
         if self._started is not None:
             self._started.close()
+            on_sigterm.reset_handler()
 
     def __enter__(self) -> Self:
         return self

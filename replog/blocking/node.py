@@ -14,10 +14,10 @@ from replog.blocking.loop_thread import LoopThread
 from replog.blocking.wrappers import ThreadOwner, blocking
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import NodeStopped
-from replog.node import on_sigterm
 from replog.node.driver.owner import Observer
 from replog.node.handlers.interfaces import MoreServices
 from replog.node.node import Node as AsyncNode
+from replog.service import on_sigterm
 from replog.statemachine import StateMachine
 from replog.storage.interface import Storage
 from replog.types import Index, Term

@@ -12,8 +12,8 @@ from replog.blocking.node import NodeInThread
 from replog.blocking.wrappers import threaded
 from replog.client.object_access import ObjectAccess
 from replog.errors import NodeStopped, ReplogError
-from replog.node import on_sigterm
 from replog.node.node import Node
+from replog.service import on_sigterm
 from replog.service.leases.stalls import Stalls
 from replog.types import Index
 

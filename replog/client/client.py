@@ -14,7 +14,7 @@ import weakref
 from collections.abc import Callable, Sequence
 from contextvars import Context
 from types import TracebackType
-from typing import Any, Final, ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, Self, TypeVar
 
 from replog.client.admin import AdminClient, Unreachable
 from replog.client.attempts import Attempts
@@ -47,6 +47,7 @@ from replog.errors import ClientClosed, CommandFailed, ConfigError, TryLater, Un
 from replog.net.certificates import Certificates
 from replog.security.audit import on_behalf_of
 from replog.security.discovery import Tls, chosen
+from replog.service import on_sigterm
 from replog.service.check import ExpectedService
 from replog.service.idempotency import Keyed, checked_key, error_of_keyed, keyed
 from replog.service.leases.renewals import is_renewing
@@ -61,6 +62,9 @@ from replog.validation.arguments import (
     check_timeout,
     check_type,
 )
+
+if TYPE_CHECKING:
+    from replog.client.object_access import Supervisor
 
 _OPEN_CALLS_KEPT: Final = 64
 
@@ -501,6 +505,15 @@ class ReplogClient(ObjectAccess):
             await self._replog_end_loops()
         finally:  # a loop's own function may be the caller, and has then been cancelled
             await self._disconnect()
+            if self._replog_supervisor is not None:
+                on_sigterm.forget(self.close)
+
+    def _replog_loops(self) -> Supervisor:
+        supervisor = super()._replog_loops()
+        self._enter()
+        if not self._attempts.closed:
+            on_sigterm.stop_on_sigterm(self.close)
+        return supervisor
 
     async def _disconnect(self) -> None:
         self._attempts.closed = True

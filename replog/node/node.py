@@ -24,7 +24,7 @@ from replog.client.requests import READ_ATTEMPT_SECONDS_MAX, Consistency
 from replog.config import ClusterConfig, NodeConfig
 from replog.errors import CommandFailed, ConfigError, DirectoryLocked, NodeStopped, ReplogError, Unavailable
 from replog.filesystem import OS_FILE_SYSTEM, StrPath
-from replog.node import on_sigterm, operations
+from replog.node import operations
 from replog.node.backup.exporter import Exporter
 from replog.node.backup.shipper import Shipper
 from replog.node.driver.owner import Observer
@@ -45,7 +45,7 @@ from replog.node.status import NodeStatus, describe, not_ready_reason
 from replog.raft.rules.membership import MembershipChange
 from replog.replica.application.queries import answers_of
 from replog.replica.effects import Result
-from replog.service import Service
+from replog.service import Service, on_sigterm
 from replog.service.deadlines import within
 from replog.service.idempotency import Keyed, checked_key, error_of_keyed, keyed
 from replog.service.leases.stalls import Stalls

@@ -33,12 +33,12 @@ from weakref import finalize
 from replog.client import ReplogClient
 from replog.config import KIB, MIB, ClusterConfig, NodeConfig
 from replog.errors import NodeStopped, UnknownNode
-from replog.node import on_sigterm
 from replog.node.driver.owner import Observer
 from replog.node.handlers.interfaces import MoreServices
 from replog.node.node import Node
 from replog.objects.machine import Objects
 from replog.replica.replica import ReplicaConfig
+from replog.service import on_sigterm
 from replog.statemachine import DiskStateMachine, StateMachine
 from replog.storage.data_directory import data_directory_of
 from replog.storage.interface import Storage

@@ -23,7 +23,6 @@ from typing import Any, Protocol, cast
 
 from replog.cluster_version import VERSION_2
 from replog.errors import DiskFull, ReplogError, StorageError
-from replog.node import on_sigterm
 from replog.node.driver.persist_thread import OneThread
 from replog.node.driver.waiters import fail
 from replog.raft import RaftCore
@@ -35,6 +34,7 @@ from replog.replica.effects import Append, AwaitAppends, Effect, Observe, Persis
 from replog.replica.inputs import Inputs
 from replog.replica.messages import Message, Pulse
 from replog.replica.replica import Replica, ReplicaConfig
+from replog.service import on_sigterm
 from replog.storage.changes import AppliedMark, Change, LogWrite, Notes
 from replog.storage.data_directory import allows_turns_during_appends
 from replog.storage.interface import Storage

@@ -110,7 +110,7 @@ def _running(size: int, seed: int) -> Iterator[World]:
     with ExitStack() as stack:
         stack.enter_context(patch("random._urandom", chance.randbytes))  # the source of `secrets`
         stack.enter_context(patch("replog.storage.quorum_recovery.time_ns", lambda: _floor(loop.time()) * 1000))
-        stack.enter_context(patch("replog.node.on_sigterm.stop_on_sigterm"))  # it disables a node in a fork
+        stack.enter_context(patch("replog.service.on_sigterm.stop_on_sigterm"))  # it disables a node in a fork
         stack.enter_context(patch("replog.storage.hard_state.file_number", file_number))
         stack.callback(logging.disable, logging.root.manager.disable)
         logging.disable()

@@ -2,7 +2,8 @@
 
 By default Python exits immediately, and the other nodes notice only after an election timeout. So a
 node started in the main thread installs a handler, which stops all nodes (a leader transfers
-leadership first) and then re-raises the signal.
+leadership first) and then re-raises the signal. A client that runs loops counts as a node here,
+since its leases would otherwise have to expire.
 
 A handler that the application installs, before or after, takes precedence.
 """
@@ -31,13 +32,14 @@ _received: list[bool] = []
 """Non-empty once the signal has arrived."""
 
 
-def stop_on_sigterm(stop: Stop, in_children: Callable[[], None]) -> None:
+def stop_on_sigterm(stop: Stop, in_children: Callable[[], None] | None = None) -> None:
     """Register a node to be stopped on SIGTERM. Call this on the node's loop.
 
     If that loop is not in the main thread, the main thread must also call `set_handler`.
     """
     _running[stop] = asyncio.get_running_loop()
-    _in_children[stop] = in_children
+    if in_children is not None:
+        _in_children[stop] = in_children
     set_handler()
 
 
@@ -90,7 +92,7 @@ def _begin(loop: asyncio.AbstractEventLoop) -> None:
 
 async def _stop_all(loop: asyncio.AbstractEventLoop) -> None:
     stops = [stop for stop, its_loop in _running.items() if its_loop is loop]
-    logger.info("SIGTERM: stopping %d node(s) before the process exits", len(stops))
+    logger.info("SIGTERM: stopping %d node(s) or client(s) before the process exits", len(stops))
     for failure in await asyncio.gather(*(stop() for stop in stops), return_exceptions=True):
         if isinstance(failure, Exception):
             logger.warning("SIGTERM: a node did not stop cleanly: %s", failure)
