@@ -13,14 +13,15 @@ from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from functools import partial
 from queue import SimpleQueue
-from typing import Any
+from typing import Any, Final
 
 from replog.blocking.lease import Lease
 from replog.blocking.wrappers import Wrapper
 from replog.errors import LeaseLost
-from replog.objects.loops.functions import FunctionFailed, Run, WrongFunction, check_function, is_generator
+from replog.objects.loops.functions import FunctionFailed, Run, WrongFunction, check_function
+from replog.service import on_sigterm
 
-_PLAIN = "a plain `def` without `yield`; for an `async def`, use `replog.Node` or `replog.ReplogClient`"
+_IS_ASYNC: Final = "is asynchronous; pass a plain `def`, or use `replog.Node` or `replog.ReplogClient`"
 
 
 class InThreads:
@@ -33,7 +34,7 @@ class InThreads:
     def __init__(self, access: Wrapper, function: Callable[..., Any], parameters: Sequence[str]) -> None:
         check_function(function, parameters)
         if inspect.iscoroutinefunction(function):
-            raise WrongFunction("function", function, _PLAIN)
+            raise WrongFunction(function, _IS_ASYNC)
         self._access = access
         """The loop keeps its node or client from being collected."""
         self._function = function
@@ -51,6 +52,7 @@ class InThreads:
             future.add_done_callback(partial(_cancel, task))
 
         self._access._loop_thread.run(start)
+        on_sigterm.set_handler()
         return future
 
     def _loop_has_ended(self, future: Future[None], task: asyncio.Task[None]) -> None:
@@ -93,8 +95,8 @@ class InThreads:
                 failure = FunctionFailed()
                 failure.__cause__ = error
         else:
-            if inspect.isawaitable(result) or is_generator(result):
-                failure = WrongFunction("function", self._function, _PLAIN)
+            if inspect.isawaitable(result):  # as from a lambda, so the work has not been done
+                failure = WrongFunction(self._function, _IS_ASYNC)
             elif lease is not None and not lease:  # it may have returned early for that reason
                 failure = LeaseLost(lease.name)
         with suppress(RuntimeError):  # the event loop has ended

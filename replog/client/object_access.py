@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from replog.objects.caller import Caller
     from replog.objects.calls import ObjectMethod as ObjectMethod
     from replog.objects.changes import Changes
-    from replog.objects.loops.supervisor import Supervisor
+    from replog.objects.loops.supervisor import Supervisor as Supervisor
     from replog.objects.recipes.barriers import Barrier, DoubleBarrier
     from replog.objects.recipes.lock import Lock, ReadWriteLock
     from replog.objects.recipes.queue import Job, Queue, Working
@@ -191,9 +191,9 @@ class ObjectAccess(Requests):
     ) -> asyncio.Task[None]:
         """Run `function(lease)` in one process at a time: `node.lead("scheduler", schedule)`.
 
-        The function starts when this process is elected, and is cancelled before another one can
-        be. This process then stands again, as it does after an exception, which is logged. The
-        election is the `lock` of that name, with the same options.
+        The function is an `async def`. It starts when this process is elected, and is cancelled
+        before another one can be. This process then stands again, as it does after an exception,
+        which is logged. The election is the `lock` of that name, with the same options.
 
         The loop runs in the returned task. It ends when the function returns, when the task is
         cancelled, or when this node or client closes.
@@ -213,8 +213,8 @@ class ObjectAccess(Requests):
     ) -> asyncio.Task[None]:
         """Run `function(job)` for the jobs of a queue: `node.work(mails, deliver, concurrency=4)`.
 
-        Up to `concurrency` jobs run at once, each as in a block of `job`. An exception is logged,
-        and its job is retried with exponential backoff.
+        The function is an `async def`. Up to `concurrency` jobs run at once, each as in a block of
+        `job`. An exception is logged, and its job is retried with exponential backoff.
 
         The loop runs in the returned task, until that is cancelled or this node or client closes.
         Running jobs then get one second to finish, after which they return to the queue.
@@ -246,6 +246,11 @@ class ObjectAccess(Requests):
     def _replog_loops(self) -> Supervisor:
         from replog.objects.loops.supervisor import Supervisor
 
+        if asyncio._get_running_loop() is None:
+            raise RuntimeError(
+                "`lead`, `work` and `watch` need a running event loop. Call them in an `async def`, such as your"
+                " application's lifespan, or use `replog.blocking`"
+            )
         if self._replog_supervisor is None:
             self._replog_supervisor = Supervisor(self)
         return self._replog_supervisor

@@ -16,8 +16,11 @@ class FunctionFailed(Exception):
     """The application's function has raised the cause, which may look like the loop's own error."""
 
 
-class WrongFunction(WrongArgument):
+class WrongFunction(TypeError):
     """The function can never do its work, so calling it again is of no use."""
+
+    def __init__(self, function: object, problem: str) -> None:
+        super().__init__(f"the function {getattr(function, '__qualname__', type(function).__name__)} {problem}")
 
 
 class Run(NamedTuple):
@@ -41,9 +44,14 @@ class InTask:
     def __init__(self, function: Callable[..., Any], parameters: Sequence[str], *, may_be_plain: bool = False) -> None:
         """`function` gets as many of a call's arguments as it has `parameters`."""
         check_function(function, parameters)
+        if not (may_be_plain or any(map(inspect.iscoroutinefunction, (function, type(function).__call__)))):
+            raise WrongFunction(
+                function,
+                "must be an `async def`, since a plain one would block the event loop and could not be cancelled. Bind"
+                " arguments with `functools.partial`, and use `replog.blocking` for blocking code",
+            )
         self._function = function
         self._count = len(parameters)
-        self._may_be_plain = may_be_plain
 
     def start(self, *arguments: Any) -> Run:
         task = asyncio.create_task(self._call(arguments[: self._count]))
@@ -54,26 +62,22 @@ class InTask:
             result = self._function(*arguments)
             if inspect.isawaitable(result):
                 await result
-                return
         except Exception as error:
             raise FunctionFailed from error
-        if not self._may_be_plain or is_generator(result):
-            allowed = "an `async def` without `yield`; for a plain function, use `replog.blocking`"
-            raise WrongFunction("function", self._function, allowed)
 
 
 def check_function(function: Any, parameters: Sequence[str]) -> None:
-    """Raise `WrongArgument` unless `function` can be called with these positional arguments."""
-    allowed = f"a function that takes ({', '.join(parameters)})"
+    """Raise `TypeError` unless a call with these positional arguments would run `function`."""
+    wanted = f"({', '.join(parameters)})"
     if not callable(function):
-        raise WrongArgument("function", function, f"{allowed}; pass it without calling it")
-    try:
-        with suppress(ValueError):  # some built-in functions have no signature
-            signature_of(function).bind(*parameters)
-    except TypeError:
-        raise WrongArgument("function", function, allowed) from None
-
-
-def is_generator(result: object) -> bool:
-    """Whether a function has returned without running its body."""
-    return inspect.isgenerator(result) or inspect.isasyncgen(result)
+        raise WrongArgument("function", function, f"a function that takes {wanted}, and not the result of calling one")
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise WrongFunction(function, "has a `yield`, so calling it would not run it")
+    with suppress(ValueError):  # some built-in functions have no signature
+        signature = signature_of(function)
+        try:
+            signature.bind(*parameters)
+        except TypeError:
+            raise WrongFunction(
+                function, f"takes ({', '.join(signature.parameters)}), but must take {wanted}"
+            ) from None

@@ -37,7 +37,6 @@ class Supervisor:
     # -- start and end ----------------------------------------------------------------------------
 
     def start(self, description: str, loop: Callable[[], Awaitable[None]]) -> asyncio.Task[None]:
-        asyncio.get_running_loop()  # it raises before a coroutine exists that nobody would await
         task = detached(self._run(description, loop))
         task.set_name(f"replog-{description}")
         self._loops[task] = description
@@ -144,7 +143,8 @@ class Supervisor:
                 if self._is_closing or isinstance(error, NodeStopped):
                     return
                 if not is_down:
-                    logger.warning("the cluster is unavailable, so `lead`, `work` and `watch` wait: %s", error)
+                    reason = str(error).removeprefix("read barrier: ")
+                    logger.warning("the cluster is unavailable, so `lead`, `work` and `watch` wait: %s", reason)
                 is_down = True
             else:
                 if is_down:

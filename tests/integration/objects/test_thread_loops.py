@@ -1,6 +1,7 @@
 """`lead`, `work` and `watch` with threads, on a real node and through a client."""
 
 import queue
+import signal
 import subprocess
 import sys
 import threading
@@ -103,23 +104,29 @@ def test_a_watch_may_call_its_node(node):
     assert [seen.get(timeout=30) for _ in range(4)] == [0, 1, 2, 3]
 
 
+class Future:
+    def __await__(self):
+        raise AssertionError
+
+
 async def handle_later(_job, _lease):
     raise AssertionError
 
 
 def test_a_function_that_would_not_run_loses_no_job(client):
     client.call(JOBS.put, 1)
-    with pytest.raises(TypeError, match=r"takes \(job, lease\)"):
+    with pytest.raises(TypeError, match=r"must take \(job, lease\)"):
         client.work(JOBS, lambda job: None)
     with pytest.raises(TypeError, match="plain `def`"):
         client.work(JOBS, handle_later)
 
     with pytest.raises(TypeError, match="plain `def`"):
-        client.work(JOBS, lambda *_: (each for each in ())).result(30)
+        client.work(JOBS, lambda *_: Future()).result(30)
 
     assert client.read(JOBS.qsize) == 1
 
 
+@pytest.mark.long
 def test_a_function_that_never_returns_does_not_keep_its_process_alive(node):
     program = f"""
 import threading, replog.blocking
@@ -134,6 +141,41 @@ client.lead("cron", lambda lease: started.set() or threading.Event().wait(), ttl
     assert done.returncode == 0
     assert "lead('cron') has not ended" in done.stderr
     assert len(node.lock("cron").lease_holders()) == 1  # the thread was still running, so it has not resigned
+
+
+WORKERS = {
+    "threads": """
+def lead(lease):
+    print("leads", flush=True)
+    lease.lost.wait()
+
+with replog.blocking.ReplogClient(sys.argv[1:], tls="") as client:
+    client.lead("cron", lead, ttl=600).result()
+""",
+    "asyncio": """
+async def lead(lease):
+    print("leads", flush=True)
+    await asyncio.sleep(600)
+
+async def main():
+    async with replog.ReplogClient(sys.argv[1:], tls="") as client:
+        await client.lead("cron", lead, ttl=600)
+
+asyncio.run(main())
+""",
+}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", WORKERS)
+def test_a_worker_resigns_on_sigterm(node, kind):
+    program = f"import asyncio, sys, replog.blocking{WORKERS[kind]}"
+    with subprocess.Popen([sys.executable, "-c", program, node.bound_address], stdout=subprocess.PIPE) as worker:
+        assert worker.stdout.readline() == b"leads\n"
+        worker.terminate()
+        assert worker.wait(60) == -signal.SIGTERM
+
+    assert node.lock("cron").contenders() == []
 
 
 async def test_a_threaded_node_runs_the_loops_on_the_callers_event_loop(tmp_path):

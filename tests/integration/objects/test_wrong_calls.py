@@ -27,7 +27,7 @@ OF_ALL: dict[str, Callable[[Any, Any], Any]] = {
     "timeout of lock": lambda user, found: user.lock("a", timeout=found),
     "timeout of acquire": lambda user, found: user.lock("a").acquire(timeout=found),
     "limit of semaphore": lambda user, found: user.semaphore("a", found),
-    "ttl of lead": lambda user, found: user.lead("a", print, ttl=found),
+    "ttl of lead": lambda user, found: user.lead("a", asyncio.sleep, ttl=found),
     "timeout of wait": lambda user, found: user.barrier("a").wait(found),
     "count of double_barrier": lambda user, found: user.double_barrier("a", found),
     "ttl of double_barrier": lambda user, found: user.double_barrier("a", 2, ttl=found),

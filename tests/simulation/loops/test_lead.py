@@ -2,9 +2,11 @@
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 
 import pytest
 
+import replog
 from replog.errors import ClientClosed, NodeStopped
 from replog.testing import virtual_time
 from tests.simulation.loops.support import Terms, now, running
@@ -29,6 +31,10 @@ async def test_a_leader_that_is_cut_off_stops_before_its_successor_starts_and_st
         assert [name for name, _ in terms.started] == ["c1", "c2", "c1"]
         assert [token for _, token in terms.started] == sorted({token for _, token in terms.started})
         assert terms.most == 1
+
+
+async def pause(seconds, _):
+    await asyncio.sleep(seconds)
 
 
 async def raises(_):
@@ -97,7 +103,7 @@ async def test_a_function_that_swallows_a_cancellation_gets_another_and_keeps_th
 @virtual_time
 async def test_the_loop_ends_and_resigns_when_its_function_returns():
     async with running() as (_, client):
-        assert await client.lead("cron", lambda _: asyncio.sleep(1)) is None
+        assert await client.lead("cron", partial(pause, 1)) is None
         assert await client.lock("cron").contenders() == []
 
 
@@ -123,7 +129,11 @@ async def test_closing_ends_the_leader_and_the_candidates_quietly(is_embedded, s
 @virtual_time
 async def test_a_function_may_close_its_own_client():
     async with running() as (_, client):
-        await client.lead("cron", lambda _: client.close())
+
+        async def close(_):
+            await client.close()
+
+        await client.lead("cron", close)
 
         with pytest.raises(ClientClosed):
             await client.read_barrier()
@@ -150,12 +160,18 @@ async def generates(_):
 @virtual_time
 async def test_a_function_that_can_never_work_is_refused():
     async with running() as (_, client):
-        with pytest.raises(TypeError, match=r"a function that takes \(lease\)"):
-            client.lead("cron", lambda: None)
-        with pytest.raises(TypeError, match="without calling it"):
-            client.lead("cron", None)
+        for function, problem in [
+            (pause, r"pause takes \(seconds, _\), but must take \(lease\)"),
+            (None, "not the result of calling one"),
+            (generates, "has a `yield`"),
+            (lambda _: pytest.fail("it would block the event loop"), "must be an `async def`"),
+        ]:
+            with pytest.raises(TypeError, match=problem):
+                client.lead("cron", function)
         with pytest.raises(TypeError, match="ttl"):
             client.lead("cron", raises, ttl=0)
-        for function in (lambda _: None, generates):
-            with pytest.raises(TypeError, match="async def"):
-                await client.lead("cron", function)
+
+
+def test_a_loop_needs_an_event_loop():
+    with pytest.raises(RuntimeError, match="lifespan"):
+        replog.ReplogClient(["127.0.0.1:1"], tls="").lead("cron", raises)

@@ -9,6 +9,10 @@ from replog.testing import virtual_time
 from tests.simulation.loops.support import JOBS, now, running
 
 
+async def sleep(job):
+    await asyncio.sleep(job.item)
+
+
 @pytest.mark.parametrize("is_embedded", [False, True])
 @virtual_time
 async def test_as_many_jobs_run_at_once_as_were_asked_for(is_embedded):
@@ -56,7 +60,7 @@ async def test_a_failing_job_is_logged_and_retried_later_while_the_others_go_on(
 async def test_at_the_end_a_short_job_finishes_and_a_long_one_returns_to_the_queue(closes):
     async with running() as (cluster, observer), cluster.client() as client:
         await client.call(JOBS.put_all, [1, 60, 2])
-        task = client.work(JOBS, lambda job: asyncio.sleep(job.item), concurrency=2)
+        task = client.work(JOBS, sleep, concurrency=2)
         await asyncio.sleep(0.5)
         began = now()
 
@@ -93,7 +97,7 @@ async def test_closing_at_any_moment_leaves_no_job_claimed(steps):
 @virtual_time
 async def test_a_queue_that_the_nodes_lack_is_logged_and_not_hammered(caplog):
     async with running() as (_, client):
-        task = client.work(named("other", Queue[int]()), lambda _: asyncio.sleep(0))
+        task = client.work(named("other", Queue[int]()), sleep)
         await asyncio.sleep(5)
 
         assert not task.done()
@@ -102,13 +106,14 @@ async def test_a_queue_that_the_nodes_lack_is_logged_and_not_hammered(caplog):
 
 
 @virtual_time
-async def test_a_plain_function_ends_the_loop_and_loses_no_job():
+async def test_a_wrong_call_takes_no_job():
     async with running() as (_, client):
         await client.call(JOBS.put, 1)
+
         with pytest.raises(TypeError, match="concurrency"):
-            client.work(JOBS, print, concurrency=0)
-
+            client.work(JOBS, sleep, concurrency=0)
         with pytest.raises(TypeError, match="async def"):
-            await client.work(JOBS, lambda _: None, concurrency=2)
+            client.work(JOBS, print)
 
-        assert await client.read(JOBS.qsize) == 1
+        await asyncio.sleep(1)
+        assert (await client.call(JOBS.get)).attempt == 1
