@@ -44,7 +44,7 @@ def ask(
             else:
                 if status == HTTPStatus.FORBIDDEN and certificates is None:
                     raise PeerRefused(f"{address}: {needs_certificate(data.decode(errors='replace'))}")
-                content = _content(address, status, data)
+                content = _content(address, path.split("/")[2], status, data)
                 if status == HTTPStatus.OK:
                     return content
                 if status not in _RETRIED:
@@ -59,7 +59,7 @@ def ask(
     return asyncio.run(until_served())
 
 
-def _content(address: str, status: int, data: bytes) -> dict[str, Any]:
+def _content(address: str, resource: str, status: int, data: bytes) -> dict[str, Any]:
     try:
         content = json.loads(data)
     except ValueError:
@@ -68,7 +68,7 @@ def _content(address: str, status: int, data: bytes) -> dict[str, Any]:
         return content
     message = " ".join(data[:300].decode(errors="replace").split())
     if status in (HTTPStatus.OK, HTTPStatus.NOT_FOUND, HTTPStatus.METHOD_NOT_ALLOWED):
-        raise CallerError(f"{address} serves no objects: it runs another state machine, or an earlier release")
+        raise CallerError(f"{address} serves no {resource}: it runs another state machine, or an earlier release")
     return {"error": {"message": message}}
 
 

@@ -85,9 +85,7 @@ class LockRoutes:
             raise wrong_argument("now", "expected true or false")
         await until_current(self._context, request)
         if now == "false" and not self._machine._replog_rules.revokes_holds:
-            raise HttpError(
-                409, UpgradePending.__name__, "only an immediate eviction works until every member is upgraded"
-            )
+            raise HttpError(409, UpgradePending.__name__, "until every member is upgraded, an eviction needs --now")
         locks = self._locks
         owner, holder = _holder_of(name, locks.queues.get(name), token)
         described = _describe_holder(owner, holder, locks.time)

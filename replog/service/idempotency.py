@@ -32,8 +32,10 @@ def bare_key(key: str) -> str:
 
 def checked_key(key: object) -> str:
     """Return the `bare_key` of an argument. Raises `WrongArgument`."""
-    if not (isinstance(key, str) and 1 <= len(bare := bare_key(key)) <= KEY_CHARACTERS_MAX):
-        raise WrongArgument("idempotency_key", key, f"None, or a string of 1 to {KEY_CHARACTERS_MAX} characters")
+    if not isinstance(key, str):
+        raise WrongArgument("idempotency_key", key, "a string or None")
+    if not 1 <= len(bare := bare_key(key)) <= KEY_CHARACTERS_MAX:
+        raise WrongArgument("the length of idempotency_key", len(bare), f"1 to {KEY_CHARACTERS_MAX}")
     return bare
 
 

@@ -29,7 +29,13 @@ class VirtualClient(ReplogClient):
         self._bridge = bridge
 
     def _enter(self) -> asyncio.AbstractEventLoop:
-        if self._loop is None and asyncio.get_running_loop() is not self._virtual_loop:
+        loop = asyncio.get_running_loop()
+        if self._loop not in (None, loop) and self._bridge is not None:
+            raise RuntimeError(
+                "this client belongs to another event loop. Use FastAPI's `TestClient` in a `with` block, which keeps"
+                " one loop, and `blocking_client()` for Flask or Django"
+            )
+        if self._loop is None and loop is not self._virtual_loop:
             if self._bridge is None:
                 raise RuntimeError(
                     "this client works only in virtual time. For a web application or another event loop, call"
