@@ -12,6 +12,7 @@ import pytest
 
 from replog.testing.command import main
 from tests import ROOT
+from tests.machinery import command as machinery
 from tests.unit.testing.machines import COMMANDS, QUERIES
 
 pytestmark = pytest.mark.long
@@ -99,7 +100,7 @@ def test_a_check_of_nothing_does_not_pass(
     arguments: tuple[str, ...], words: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(SystemExit) as ended:
-        main(arguments, StringIO())
+        (main if arguments[0] == "machine" else machinery.main)(arguments, StringIO())
 
     assert ended.value.code == 2
     assert words in capsys.readouterr().err

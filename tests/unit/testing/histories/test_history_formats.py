@@ -14,6 +14,7 @@ from replog.testing.histories.formats import parse
 from replog.testing.histories.history import NEVER, HistoryMalformed, Operation, Verdict, dump
 from replog.testing.histories.linearizability import check
 from replog.testing.histories.models import RegisterModel
+from tests.machinery import command as machinery
 from tests.unit.testing.histories.histories import hard_history
 
 NATIVE = (
@@ -183,7 +184,7 @@ def test_a_history_in_which_nothing_was_changed_holds_with_a_note(tmp_path: Path
 def test_the_history_of_a_simulated_run_can_be_checked(tmp_path: Path) -> None:
     file = tmp_path / "h.jsonl"
 
-    assert main(["run", "--seed", "7", "--storm-seconds", "3", "--history", str(file)], io.StringIO()) == 0
+    assert machinery.main(["run", "--seed", "7", "--fault-seconds", "3", "--history", str(file)], io.StringIO()) == 0
     assert main(["check", str(file)], io.StringIO()) == 0
 
 
