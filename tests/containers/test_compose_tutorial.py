@@ -156,9 +156,9 @@ def clones(installation, tmp_path):
 
 
 @contextmanager
-def traffic(clone, page):
+def traffic(clone, page, source=CLASS):
     """Calls the class throughout the block. Every call must succeed, and count once."""
-    exec(CLASS, module := {"__name__": "visits"})
+    exec(source, module := {"__name__": "visits"})
     done, addresses = threading.Event(), [f"127.0.0.1:{port}" for port in clone.ports[:3]]
 
     def visit():
@@ -248,7 +248,7 @@ def test_a_release_is_the_whole_application(clones):
     def variables(service):
         return clone.shell(f"docker compose exec -T {service} sh -c 'echo \"$TOKEN|$PEM|$REPLOG_LOG_LEVEL\"'")
 
-    with traffic(clone, "traffic"):
+    with traffic(clone, "traffic", CLASS.replace("page", "title")):
         secrets.write_text("TOKEN=wrong\n")
         clone.shell("echo REPLOG_LOG_LEVEL=verbose >>replog.env")
         assert "no node was changed" in clone.refusal("replog compose upgrade --no-build")

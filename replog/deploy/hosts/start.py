@@ -122,7 +122,7 @@ def _found(cluster: SeveralHosts, *, may_be_empty: bool) -> str:
     cluster.equip(nodes, is_checked=True)
     cluster.host.say("No host has data, so this founds a new cluster.")
     founder = f"{nodes[0]}={cluster.address(nodes[0])}"
-    cluster.offline(nodes[0], "-euc", _FOUND, "found", founder, program="sh").checked()
+    cluster.offline(nodes[0], "-euc", _FOUND, "found", founder, program="sh", streams=Streams.QUIET).checked()
     return nodes[0]
 
 
