@@ -24,8 +24,11 @@ from replog.objects.evolution.lineage import CallReader, former_names
 from replog.objects.evolution.versions import VERSIONS_QUERY, Tag, Versions, name_of, object_of
 from replog.objects.replicated import Replicated
 from replog.objects.stubs import make_stub
+from replog.text.loggers import named_logger
 from replog.types import INDEX_MAX, Applied, Index, LogIndex, Page, PageOfEpoch, Time, after_timer
 from replog.validation.arguments import WrongArgument, check_number
+
+logger = named_logger("replog")
 
 _T = TypeVar("_T")
 _POSITION: Final = re.compile(r"([0-9a-f]{32})?:([0-9]{1,19})(?::(.+))?")
@@ -126,12 +129,15 @@ class Changes:
 
     async def _patiently(self, ask: Callable[[], Awaitable[_T]]) -> _T:
         """The result of `ask`, which is repeated through an outage if the caller wants that."""
+        failures = 0
         while True:
             try:
                 return await ask()
             except TryLater as error:
                 if not self._reconnects or isinstance(error, ClientClosed):
                     raise
+                if (failures := failures + 1) == 2:  # the first may only be the closing of the client
+                    logger.warning("the cluster is unavailable, so a stream of changes waits: %s", error)
             await asyncio.sleep(_RETRY_SECONDS)
 
     async def _first_index(self, fetching: asyncio.Future[Index]) -> Index:

@@ -110,7 +110,7 @@ def test_a_retained_log_stays_readable_after_many_failed_commands(monkeypatch):
 
 
 @virtual
-async def test_a_stream_outlasts_an_outage_until_its_client_is_closed():
+async def test_a_stream_outlasts_an_outage_until_its_client_is_closed(caplog):
     async with VirtualCluster(Pairs, count=1) as cluster:
         async with cluster.client(timeout=2) as client:
             patient = client.changes(since=0)
@@ -130,3 +130,4 @@ async def test_a_stream_outlasts_an_outage_until_its_client_is_closed():
 
         with pytest.raises(ClientClosed):
             await waiting
+        assert caplog.text.count("a stream of changes waits") == 2

@@ -255,7 +255,7 @@ def test_reads_that_end_with_their_client_or_deadline_are_told_nothing_of_writes
         async with VirtualCluster(Register) as cluster:
             client = cluster.client(timeout=2.0)
             await client.propose(b"a")
-            following = asyncio.create_task(take(client.changes(), 1))
+            following = asyncio.create_task(take(client.changes(reconnect=False), 1))
             await cluster.advance(1.0)
             await client.close()
             with pytest.raises(Unavailable, match=r"^changes: this client was closed$"):
@@ -361,5 +361,5 @@ async def test_a_page_of_the_wrong_shape_ends_the_reader_and_not_the_client() ->
     node.page = Page([], 3)
     async with served(node) as client:
         with pytest.raises(Unavailable, match="inconsistent page"):
-            await take(client.changes(since=LogIndex(7)), 1)
+            await take(client.changes(since=LogIndex(7), reconnect=False), 1)
         assert await client.propose(b"a") == b"did a"
