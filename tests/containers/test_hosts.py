@@ -331,7 +331,7 @@ def test_the_shop_is_deployed_and_a_bad_release_of_it_is_rolled_back(site, machi
         commit = operator.shell("git rev-parse --short=12 HEAD").strip()
 
         operator.shell("sed -i 's/^        self.mails = mails/&\\n        self.coupons: int = 0/' shop.py")
-        operator.shell("sed -i 's/^    return cached$/    raise RuntimeError(\"a bad release\")/' web.py")
+        operator.shell("sed -i 's/^    return cached$/    logger.error(\"a bad release\"); raise KeyError/' web.py")
         operator.shell("echo TOKEN=wrong >.replog/secrets.env")
         assert "web on alpha fails its health check" in operator.refusal("replog compose upgrade")
         operator.shell("replog compose rollback --discard Shop.coupons")
@@ -340,7 +340,7 @@ def test_the_shop_is_deployed_and_a_bad_release_of_it_is_rolled_back(site, machi
     assert (customer.returncode, orders) == (0, list(range(1, max(len(orders), 100) + 1)))
     assert tokens(*THREE) == ["good"] * 6
     assert f"project {project}, commit {commit}\n" in operator.shell("replog status")
-    assert "web@node1 | RuntimeError: a bad release" in operator.shell("replog compose logs --release 3 web")
+    assert re.search(r"web@node1 \| .* a bad release", operator.shell("replog compose logs --release 3 web"))
 
     machines.add("delta")
     operator.follow("Replace a host")
