@@ -92,10 +92,8 @@ STEPS = {
     },
     "exhaustive containers": {
         "compose-guide": ["containers/"],
-        "compose-application": [
-            "containers/test_compose_application.py",
-            "containers/test_compose_tutorial.py::test_a_release",
-        ],
+        "compose-application": ["containers/test_compose_application.py"],
+        "compose-release": ["containers/test_compose_tutorial.py::test_a_release"],
         "compose-tutorial": ["containers/test_compose_tutorial.py"],
         "hosts-tutorial": ["containers/test_hosts.py::test_the_tutorial"],
         "hosts-rollback": ["containers/test_hosts.py::test_a_wrong_release"],
