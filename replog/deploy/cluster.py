@@ -73,6 +73,11 @@ class Cluster(ABC):
     def is_generated(self) -> bool:
         return generated_compose_file(self.host) is not None
 
+    def compose_version(self) -> str:
+        """Return the version of Compose; empty if it is not installed."""
+        found = self.host.run(*self.compose_program, "version", "--short", streams=Streams.SILENT)
+        return found.output.strip() if found.has_succeeded else ""
+
     def warn(self, text: str) -> None:
         self.host.say(f"{self.program}: {text}", stderr=True)
 

@@ -57,7 +57,7 @@ class OneHost(Cluster):
 
     def close(self) -> None:
         if self._has_pinned and pin.is_blocking(self.host):
-            self.warn(f"`{self.compose_name} up` is refused until all containers have the same release")
+            self.warn(f"`{self.compose_name} up` is refused for now, since it would restart all nodes at once")
         elif self._has_pinned and pin.pinned_files(self.host):
             self.warn(
                 f"until the next upgrade, `{self.compose_name}` uses the running release's files instead of yours"
@@ -300,7 +300,8 @@ class OneHost(Cluster):
     def pin(self, files: Files, *, blocks: bool | None) -> None:
         if (blocks := pin.is_blocking(self.host) if blocks is None else blocks) or not self._are_own(files):
             self._has_pinned = True
-            pin.pin(self.host, files, blocks=blocks)
+            # Compose 1 gives a service another hash if its definition is merged from more files.
+            pin.pin(self.host, files, blocks=blocks or self.compose_version().startswith("1."))
         else:
             pin.unpin()
 

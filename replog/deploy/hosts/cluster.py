@@ -70,8 +70,7 @@ class SeveralHosts(Cluster):
     @cached_property
     def stations(self) -> dict[str, Station]:
         """The nodes whose hosts respond. Logins take turns, since each may ask the user."""
-        version = self.host.run(*self.compose_program, "version", "--short", streams=Streams.SILENT)
-        if not version.has_succeeded or version.output.startswith("1."):
+        if not (version := self.compose_version()) or version.startswith("1."):
             raise Failure("several hosts need Docker Compose 2 or newer on this machine; the hosts need only Docker")
         wanted = {node: machine for node, machine in self.inventory.machines.items() if node not in self.without}
         self.host.say(f"Connecting to {', '.join(machine.ssh for machine in wanted.values())}.", stderr=True)
