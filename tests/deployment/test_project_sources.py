@@ -35,7 +35,7 @@ def publish(index, name, version, origin, requires=(), tag="py3-none-any", *, ha
         wheel.writestr(f"{name}.py", f"print({origin!r})")
         metadata = f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n"
         metadata += "".join(f"Requires-Dist: {each}\n" for each in requires)
-        for file, text in {"METADATA": metadata, "WHEEL": "Wheel-Version: 1.0\n", "RECORD": ""}.items():
+        for file, text in {"METADATA": metadata, "WHEEL": f"Wheel-Version: 1.0\nTag: {tag}\n", "RECORD": ""}.items():
             wheel.writestr(f"{name}-{version}.dist-info/{file}", text)
     digests = {each.name: f"#sha256={hashlib.sha256(each.read_bytes()).hexdigest()}" for each in folder.glob("*.whl")}
     links = "".join(f'<a href="{file}{digest if has_hashes else ""}">{file}</a>' for file, digest in digests.items())
