@@ -47,8 +47,7 @@ class Supervisor:
 
     async def _run(self, description: str, loop: Callable[[], Awaitable[None]]) -> None:
         try:
-            if not self._is_closing:
-                await loop()
+            await loop()
         except asyncio.CancelledError:
             if not self._is_closing:
                 raise
@@ -85,7 +84,7 @@ class Supervisor:
     async def retry(self, description: str, attempt: Callable[[], Awaitable[None]]) -> None:
         """Call `attempt` until it returns. Every failure is followed by a pause."""
         clock, longest = asyncio.get_running_loop().time, 0.0
-        while True:
+        while not self._is_closing:  # `close` does not cancel a loop that is losing its lease
             began = clock()
             try:
                 return await attempt()

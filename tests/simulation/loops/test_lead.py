@@ -127,6 +127,29 @@ async def test_closing_ends_the_leader_and_the_candidates_quietly(is_embedded, s
 
 
 @virtual_time
+async def test_a_loop_that_is_closed_while_it_steps_down_does_not_stand_again():
+    async with running() as (cluster, client):
+        starts, is_stepping_down = [], asyncio.Event()
+
+        async def lead(lease):
+            starts.append(lease.token)
+            try:
+                await asyncio.sleep(100)
+            finally:
+                is_stepping_down.set()
+                await asyncio.sleep(0.5)
+
+        task = client.lead("cron", lead, ttl=2)
+        await asyncio.sleep(1)
+        await cluster.skip(60)
+        await is_stepping_down.wait()
+
+        await client.close()
+
+        assert (len(starts), task.result()) == (1, None)
+
+
+@virtual_time
 async def test_a_function_may_close_its_own_client():
     async with running() as (_, client):
 
