@@ -80,3 +80,12 @@ def test_the_scheduler_reports_the_sales(cluster: Cluster, sent: list[str], monk
 
     with TestClient(web.app):
         eventually(lambda: "Sales: 350 cents" in sent)
+
+
+def test_a_bug_is_logged(http: TestClient, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+    monkeypatch.delattr(web, "shop")
+
+    with pytest.raises(NameError):
+        http.get("/orders/1")
+
+    assert "GET '/orders/1' has failed" in caplog.text

@@ -135,3 +135,10 @@ async def unavailable(_request: Request, _error: Exception) -> JSONResponse:
 @app.exception_handler(SessionExpired)
 async def undecided(_request: Request, _error: Exception) -> JSONResponse:
     return JSONResponse({"detail": "the outcome is unknown; try again with the same Idempotency-Key"}, 504)
+
+
+@app.exception_handler(Exception)
+async def failed(request: Request, error: Exception) -> JSONResponse:
+    """gunicorn's ASGI worker would not log the exception."""
+    logger.error("%s %r has failed", request.method, request.url.path, exc_info=error)
+    return JSONResponse({"detail": "internal error"}, 500)

@@ -131,7 +131,7 @@ def test_the_test_clients_of_the_frameworks_work(tmp_path):
     (tmp_path / "test_flask_app.py").write_text(FLASK)
     (tmp_path / "test_django_app.py").write_text(DJANGO)
 
-    for directory, count in ((tmp_path, 2), (ROOT / "examples/shop", 4)):
+    for directory, count in ((tmp_path, 2), (ROOT / "examples/shop", 5)):
         command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "no:asyncio"]
         done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=250)
         assert f"{count} passed" in done.stdout, done.stdout + done.stderr
