@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import socket
 from collections.abc import Awaitable, Callable
 from random import Random
 from typing import Any
@@ -173,7 +175,7 @@ def test_tasks_share_one_lock_object_as_they_share_one_of_pythons() -> None:
             assert await lock.acquire(blocking=False) is None
             other = cluster.nodes["n2"].lock("report")
             assert await other.acquire(blocking=False) is None
-            assert await lock.lease_holders() == [""]
+            assert await lock.lease_holders() == [f"{socket.gethostname()}:{os.getpid()}"]
             await asyncio.create_task(lock.release())  # as a program does at its end, in another task
             assert not lease
             assert await other.acquire(blocking=False)

@@ -101,9 +101,13 @@ async def http(path, request, scene, *, holds=False):
 async def objects_api(path, scene):
     """The timeout lets a node that waits for a leader refuse within the test's patience."""
     target = f"/v1/objects/{query_of(COUNTER.get).name.partition('.')[0]}{path}timeout=5"
+    await http_route("POST", target, scene)
+
+
+async def http_route(verb, target, scene):
     reader, writer = await asyncio.open_connection(scene.victim, PORT)
     try:
-        writer.write(f"POST {target} HTTP/1.1\r\nhost: n\r\n\r\n".encode())
+        writer.write(f"{verb} {target} HTTP/1.1\r\nhost: n\r\n\r\n".encode())
         status = (await reader.readline()).split()[1]
     finally:
         writer.transport.abort()
@@ -309,6 +313,7 @@ OTHERS = [
     Entry("/v1/objects", partial(objects_api, "/get?"), "query", only="objects"),
     Entry("/v1/objects", partial(objects_api, "/get?consistency=stale&"), "stale", needs_quorum=False, only="objects"),
     Entry("/v1/objects", partial(objects_api, ":dump?"), "dump", only="objects"),
+    Entry("/v1/locks", partial(http_route, "GET", "/v1/locks?timeout=5"), only="objects"),
     Entry("/readyz", partial(http, "/readyz", None)),
     Entry(
         "/readyz", partial(http, "/readyz?exclude=linearizable_read", None), "exclude", needs_quorum=False, only="store"

@@ -116,7 +116,7 @@ def entry_points_of(scene):
     """Everything that a node answers, by asking the node."""
     api = etcd_api(scene)
     yield from ("service-port" if name == SERVICE_PORT else name for name in NEEDS)
-    yield "/v1/objects"  # only a node with objects has it
+    yield from ("/v1/objects", "/v1/locks")  # only a node with objects has them
     yield from scene.node._endpoints._admin_service.methods
     yield from (name for name in api.needs if not re.match(r"/v3(alpha|beta)?/", name))  # JSON has the methods of gRPC
     yield from (in_session(field.name) for field in client_pb2.Request.DESCRIPTOR.oneofs_by_name["content"].fields)
