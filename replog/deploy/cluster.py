@@ -301,6 +301,7 @@ class Cluster(ABC):
 
     def _private_directory(self) -> Path:
         """Return a new directory that lasts as long as the command."""
+        Path(LOCAL).mkdir(mode=0o700, exist_ok=True)  # `git clean` deletes it
         made = tempfile.TemporaryDirectory(prefix="release-", dir=Path(LOCAL).absolute())
         return Path(LOCAL, Path(self._held.enter_context(made)).name)
 
