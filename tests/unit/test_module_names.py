@@ -12,7 +12,7 @@ from tests import ROOT
 
 NO_MODULES = {
     *("replog.env", "replog.local.env", "replog.partial", "replog.toml"),  # files
-    *("replog.holder", "replog.port", "replog.project", "replog.secrets"),  # labels of containers
+    *("replog.holder", "replog.port", "replog.project", "replog.role", "replog.secrets"),  # labels of containers
     *("replog.admin.v1.Admin", "replog.client.v1.Client"),  # gRPC services
     "replog.audit",  # a logger
     "replog.node_id",  # an attribute of spans

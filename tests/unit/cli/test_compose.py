@@ -15,7 +15,7 @@ case "$*" in
     "image inspect --format"*) ;;
     "image inspect"*) echo '[{"RootFS": {"Layers": []}, "Config": {}}]' ;;
     "inspect container")
-        echo '[{"Image": "", "Created": "", "State": {"Status": "", "StartedAt": ""}, "Config": {"Image": ""}}]' ;;
+        echo '[{"Id": "container", "Image": "", "Created": "", "State": {"Status": "", "StartedAt": ""}, "Config": {"Image": "", "Labels": {}}}]' ;;
     *pyrage*) echo "Step 1/9 : FROM base"; echo "# public key: age1"; echo AGE-SECRET-KEY-1 ;;
     *"-T certificates") mkdir -p node1 && touch node1/tls.key ;;
     *"cd /store/certificates; "*) all=$*; sh -euc "${all#*/store/certificates; }" ;;
@@ -67,13 +67,13 @@ def test_a_directory_without_a_compose_file_is_refused(compose):
 
 
 @pytest.mark.slow
-def test_an_upgrade_packs_replog_and_names_a_misplaced_setting(compose):
+def test_an_upgrade_packs_replog_and_refuses_a_misplaced_setting(compose):
     Path(".env").write_text("REPLOG_LOG_LEVEL=debug\n")
 
-    done, _ = compose("upgrade")
+    done, calls = compose("upgrade")
 
-    assert (done.code, len([*Path(layout.WHEELS).glob("replog-*.whl")])) == (0, 1)
-    assert "REPLOG_LOG_LEVEL in .env has no effect; settings belong in replog.env" in done.err
+    assert (done.code, len([*Path(layout.WHEELS).glob("replog-*.whl")]), " up " in calls) == (1, 1, False)
+    assert "REPLOG_LOG_LEVEL in .env reaches no node; move it to replog.env" in done.err
 
 
 def test_scaling_records_the_variable_of_the_generated_file(compose):
