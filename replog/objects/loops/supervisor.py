@@ -87,7 +87,7 @@ class Supervisor:
         while not self._is_closing:  # `close` does not cancel a loop that is losing its lease
             began = clock()
             try:
-                return await attempt()
+                await attempt()
             except (NodeStopped, ClientClosed, WrongFunction):
                 raise
             except Exception as error:  # noqa: BLE001 - the loop outlives any failure
@@ -99,6 +99,8 @@ class Supervisor:
                     longest = min(longest, _BACKOFF_SECONDS_MAX)
                     pause = random.uniform(longest / 2, longest)
                     log_failure(description, error, f"it runs again in {pause:.1f} s")
+            else:
+                return
             await asyncio.sleep(pause)
 
     async def call(self, function: Function, *arguments: Any) -> None:
