@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple, Protocol
 
 from replog.objects.deferred_annotations import signature_of
+from replog.objects.replicated import exported
 from replog.validation.arguments import WrongArgument
 
 
@@ -70,7 +71,10 @@ def check_function(function: Any, parameters: Sequence[str]) -> None:
     """Raise `TypeError` unless a call with these positional arguments would run `function`."""
     wanted = f"({', '.join(parameters)})"
     if not callable(function):
-        raise WrongArgument("function", function, f"a function that takes {wanted}, and not the result of calling one")
+        allowed = f"a function that takes {wanted}; check the order of the arguments, and pass it without calling it"
+        raise WrongArgument("function", function, allowed)
+    if exported(function) is not None:
+        raise WrongFunction(function, "is a command or a query; pass a function of your own first, and the query next")
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise WrongFunction(function, "has a `yield`, so calling it would not run it")
     with suppress(ValueError):  # some built-in functions have no signature

@@ -185,7 +185,7 @@ async def test_a_function_that_can_never_work_is_refused():
     async with running() as (_, client):
         for function, problem in [
             (pause, r"pause takes \(seconds, _\), but must take \(lease\)"),
-            (None, "not the result of calling one"),
+            (None, "without calling it"),
             (generates, "has a `yield`"),
             (lambda _: pytest.fail("it would block the event loop"), "must be an `async def`"),
         ]:

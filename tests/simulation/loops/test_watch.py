@@ -163,6 +163,8 @@ async def test_a_node_without_watches_is_polled_at_a_modest_rate(monkeypatch):
 @virtual_time
 async def test_a_wrong_call_is_refused_at_once():
     async with running() as (_, client):
-        for arguments in [(FLAGS.all, print), (print, FLAGS.put, "a", 1), (print, FLAGS.get, 1), (dict.clear,) * 2]:
+        with pytest.raises(TypeError, match="and the query next"):
+            client.watch(FLAGS.all, print)
+        for arguments in [(print, FLAGS.put, "a", 1), (print, FLAGS.get, 1), (dict.clear,) * 2]:
             with pytest.raises(TypeError):
                 client.watch(*arguments)
