@@ -287,7 +287,7 @@ def test_a_client_leaves_a_node_that_is_cut_off_and_has_no_news() -> None:
                     assert await theirs == ["b'a'"]
                 cluster.kill(others[0])
                 cluster.kill(others[1])
-                lost = asyncio.create_task(take(reader.changes(since=LogIndex(100)), 1))
+                lost = asyncio.create_task(take(reader.changes(since=LogIndex(100), reconnect=False), 1))
                 with pytest.raises(replog.ReplogError):
                     await lost
                 await reader.close()
@@ -343,14 +343,14 @@ async def test_readers_that_wait_hold_up_no_commands_and_are_counted(monkeypatch
     node = Follower("n1")
     async with served(node) as client:
         readers: Sequence[asyncio.Task[Any]] = [
-            asyncio.create_task(take(client.changes(since=LogIndex(1)), 1)) for _ in range(10)
+            asyncio.create_task(take(client.changes(since=LogIndex(1), reconnect=False), 1)) for _ in range(10)
         ]
         await until(lambda: node.asked == 10)
 
         assert await client.propose(b"a") == b"did a"
         client.timeout = 0.05
         with pytest.raises(replog.Busy, match="long polls"):
-            await take(client.changes(since=LogIndex(1)), 1)
+            await take(client.changes(since=LogIndex(1), reconnect=False), 1)
         for reader in readers:
             reader.cancel()
         await asyncio.gather(*readers, return_exceptions=True)
