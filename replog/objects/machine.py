@@ -487,11 +487,11 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
             return encode(described_versions(self.code, self.versions, self.commands))
         if request[:1] == MARKER:
             watch = decode_watch(request)
-            result, sources = self.query_with_sources(watch.query)
-            return watch.response(self.stamp_of(sources), result)
+            result, sources = self._replog_query_with_sources(watch.query)
+            return watch.response(self._replog_stamp_of(sources), result)
         return self.__answer(self._query_call(request))
 
-    def query_with_sources(self, request: bytes) -> tuple[bytes, Collection[Hosted]]:
+    def _replog_query_with_sources(self, request: bytes) -> tuple[bytes, Collection[Hosted]]:
         """Return the result of a query, and the objects on which it depends."""
         call, transactions = self._query_call(request), self.__host.transactions
         if self.__host.executor is not transactions:
@@ -499,7 +499,7 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         result, sources = transactions.with_sources(partial(self.__answer, call))
         return result, dict.fromkeys([self.__methods.by_call[type(call)][0], *sources])
 
-    def stamp_of(self, sources: Collection[Hosted]) -> bytes:
+    def _replog_stamp_of(self, sources: Collection[Hosted]) -> bytes:
         """See `replog.objects.watch_protocol`."""
         return digest_of(self.__stamp_salt + encode([(each.name, each.changes) for each in sources]))
 

@@ -71,9 +71,11 @@ class Watchers:
 
     def _evaluate(self, query: bytes) -> _Evaluation:
         found = self._evaluations.get(query)
-        if found is None or found.stamp != self._machine.stamp_of(found.sources):
-            result, sources = run_query(_QUERY_SECONDS_MAX, self._machine.query_with_sources, query)
-            found = self._evaluations[query] = _Evaluation(self._machine.stamp_of(sources), digest_of(result), sources)
+        if found is None or found.stamp != self._machine._replog_stamp_of(found.sources):
+            result, sources = run_query(_QUERY_SECONDS_MAX, self._machine._replog_query_with_sources, query)
+            found = self._evaluations[query] = _Evaluation(
+                self._machine._replog_stamp_of(sources), digest_of(result), sources
+            )
         return found
 
     async def _until_changed(self, sources: Collection[Hosted], ends: float) -> None:
