@@ -64,7 +64,7 @@ _P = ParamSpec("_P")
 _SERVICE_CALLS_SECONDS_MAX = 1.0
 _ONE_NODE_PER_DIRECTORY = (
     "only one node can use a directory. For a server with several workers, such as gunicorn, run the node with"
-    " `replog serve MACHINE --config FILE` and give each worker a ReplogClient, as in examples/shop"
+    " `replog serve MACHINE --config FILE` and give each worker a ReplogClient, as in examples/shop/web.py"
 )
 
 
