@@ -45,6 +45,7 @@ def test_callers_follow_the_nodes_in_an_upgrade_and_precede_them_in_a_rollback(s
     assert shop.world.started == [(host, *step.split()) for step in steps for host in THREE]
 
 
+@pytest.mark.long
 def test_an_unhealthy_application_stops_at_one_host_and_leaves_its_log(shop):
     Path("code").write_text("bad web")
 
@@ -60,6 +61,7 @@ def test_an_unhealthy_application_stops_at_one_host_and_leaves_its_log(shop):
     assert "no node has had a release 9" in shop.refusal("logs --release 9")
 
 
+@pytest.mark.long
 def test_a_rollback_goes_on_if_the_former_application_needs_the_former_nodes(shop):
     Path("code").write_text("bad nodes")
     shop.refusal("upgrade")
@@ -69,6 +71,7 @@ def test_a_rollback_goes_on_if_the_former_application_needs_the_former_nodes(sho
     assert shop.world.applications() == shop.world.running() == dict.fromkeys(THREE, "first")
 
 
+@pytest.mark.long
 def test_a_rollback_to_an_unhealthy_application_is_no_success(new_operator):
     Path("code").write_text("bad web")
     add_service("web")
@@ -78,6 +81,7 @@ def test_a_rollback_to_an_unhealthy_application_is_no_success(new_operator):
     assert "the application is not healthy" in new_operator.refusal("rollback")
 
 
+@pytest.mark.long
 def test_a_rollback_has_the_services_of_its_release(shop):
     add_service("worker")
     shop.deploy("second")
@@ -89,6 +93,7 @@ def test_a_rollback_has_the_services_of_its_release(shop):
     assert (shop.world.applications("worker"), len(shop.world.applications())) == ({}, 3)
 
 
+@pytest.mark.long
 def test_the_application_moves_with_a_node_and_its_former_key_is_revoked(shop):
     keys = {host: key_mark(certificate(shop, host)) for host in THREE}
 
@@ -99,6 +104,7 @@ def test_the_application_moves_with_a_node_and_its_former_key_is_revoked(shop):
     assert revoked(shop) & set(keys.values()) == {keys["gamma"]}
 
 
+@pytest.mark.long
 def test_a_label_sets_the_role_and_only_a_new_certificate_needs_the_ca(shop):
     former, authority = certificate(shop, "beta"), Path(".replog/hosts/certificates/authority").resolve()
     shutil.move(authority, aside := shop.root / "aside")

@@ -36,6 +36,7 @@ def test_a_file_adds_and_changes_secrets_and_removes_none(deployed):
 
 
 @pytest.mark.parametrize("line", ["replace gamma delta", "restore s3://bucket"])
+@pytest.mark.long
 def test_a_clone_without_secrets_starts_nodes_with_those_of_the_release(deployed, line):
     FILE.write_text("")
 
@@ -44,6 +45,7 @@ def test_a_clone_without_secrets_starts_nodes_with_those_of_the_release(deployed
     assert secrets(deployed, "TOKEN") == ["current"]
 
 
+@pytest.mark.long
 def test_a_removal_is_explicit(deployed):
     assert "still sets KEY" in deployed.refusal("upgrade --remove-secret KEY")
     FILE.write_text("")
@@ -56,6 +58,7 @@ def test_a_removal_is_explicit(deployed):
     assert "--reuse-secret KEY" in deployed.refusal("upgrade")
 
 
+@pytest.mark.long
 def test_an_outdated_clone_does_not_bring_back_a_rotated_secret(deployed):
     FILE.write_text("TOKEN=rotated\n")
     deployed("upgrade")
@@ -70,6 +73,7 @@ def test_an_outdated_clone_does_not_bring_back_a_rotated_secret(deployed):
 
 
 @pytest.mark.parametrize("code", ["first", "crashes"])
+@pytest.mark.long
 def test_a_rollback_returns_to_the_secrets_of_its_release(deployed, code):
     FILE.write_text("TOKEN=wrong\nNEW=n\n")
     Path("code").write_text(code)
@@ -82,6 +86,7 @@ def test_a_rollback_returns_to_the_secrets_of_its_release(deployed, code):
     assert secrets(deployed, "TOKEN", "NEW") == ["wrong", "n"]
 
 
+@pytest.mark.long
 def test_the_secrets_that_an_earlier_replog_has_deployed_are_kept(deployed):
     known_to_it = ("number", "image", "image_name", "settings", "variables", "time", "is_finished")
     for path in deployed.world.directory.glob("*/store/*/*/releases/*.json"):
@@ -94,6 +99,7 @@ def test_the_secrets_that_an_earlier_replog_has_deployed_are_kept(deployed):
     assert secrets(deployed, "TOKEN", "KEY") == ["current", "k"]
 
 
+@pytest.mark.long
 def test_a_secret_is_on_no_command_line_and_goes_with_its_image(deployed, monkeypatch):
     output, lines = Engine.output, []
 
@@ -116,6 +122,7 @@ def test_a_secret_is_on_no_command_line_and_goes_with_its_image(deployed, monkey
     assert holders() == []
 
 
+@pytest.mark.long
 def test_a_secret_that_the_backup_refuses_does_not_replace_one_that_works(operator):
     Host().append("replog.env", "REPLOG_BACKUP_TO=s3://bucket\n")
     FILE.write_text("AWS_SECRET_ACCESS_KEY=good\n")
