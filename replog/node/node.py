@@ -502,6 +502,7 @@ class Node(EmbeddedAccess):
                 return False
 
     async def _replog_hold(self, request: bytes, seconds: float) -> bytes:
+        """See `ObjectAccess`."""
         self._replog_running_objects()
         return await self.query(await self._group.reads.hold_query(request, seconds))
 
