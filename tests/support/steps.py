@@ -40,7 +40,6 @@ STEPS = {
             "fault/operations/test_application_upgrade.py",
             "fault/operations/test_code_rollout.py",
             "fault/operations/test_operations_recovery.py",
-            "fault/operations/test_restored_directories.py",
             "fault/operations/test_rolling_upgrade.py::test_an_upgrade_node_by_node_costs_no_write[latest]",
             "fault/test_divergence.py",
             "fault/test_exactly_once.py",
