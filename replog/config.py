@@ -569,7 +569,7 @@ class NodeConfig:
     """
     app_settings: Mapping[str, object] = field(default_factory=dict, repr=False, hash=False)
     """The settings of the application's services, as in the section `[app]` of the file."""
-    _app_sources: AppSources | None = field(default=None, repr=False, compare=False)
+    _replog_app_sources: AppSources | None = field(default=None, repr=False, compare=False)
 
     def __post_init__(self) -> None:
         check_name("node_id", self.node_id)

@@ -82,7 +82,7 @@ class RestorePoint:
         sizes = {part.name: part.size_bytes for part in (*parts, *(copy.part for copy in self._copies))}
         self.size_bytes: int = sum(sizes.values())
         """The compressed size of the files that are needed."""
-        self._outcomes: list[Mark] = []
+        self._replog_outcomes: list[Mark] = []
         """The marks in the files that `entries` has opened, which saves a download of each."""
         self._base_mark = base.base_mark
         term, unix_ms = last.manifest.last_mark.term, last.manifest.last_unix_ms
@@ -144,7 +144,7 @@ class RestorePoint:
             raise BackupCorrupt(f"{error}; the snapshot {path} needs it") from error
 
     @contextmanager
-    def _reporting(self, progress: Callable[[float, int], None]) -> Iterator[None]:
+    def _replog_reporting(self, progress: Callable[[float, int], None]) -> Iterator[None]:
         """Report the share and the bytes of one pass over the snapshot and the entries."""
         read_bytes, total_bytes = (
             0,
@@ -178,7 +178,7 @@ class RestorePoint:
     def entries(self) -> Iterator[EntryFrames]:
         """Each entry after the snapshot, up to and including `index`, exactly once and in order."""
         done, mark = self.snapshot.index, self._base_mark
-        self._outcomes = []
+        self._replog_outcomes = []
 
         def read(part: BackupPart, file: ReadableStore) -> Iterator[EntryFrames]:
             nonlocal done, mark
@@ -186,7 +186,7 @@ class RestorePoint:
             if part.base_index == done:
                 check_continues(reader.path, done, mark, reader.manifest.base_mark)
             recorded = (each for each in reader.manifest.outcomes if done < each.index <= self.index)
-            self._outcomes += thinned(recorded, max(1, _MARKS_MAX // len(self._parts)))
+            self._replog_outcomes += thinned(recorded, max(1, _MARKS_MAX // len(self._parts)))
             for frames in reader.entries():
                 if frames.first_index <= done <= frames.last_index:
                     check_continues(reader.path, done, mark, EntryMark.of(frames, done))

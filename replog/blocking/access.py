@@ -31,17 +31,19 @@ class Caller(Proxy["caller.Caller"]):
 
     def call(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
         """See `BlockingAccess.call`."""
-        return self._loop_thread.run(lambda: self._inner.call(method, *args, **kwargs), self._inner._timeout)
+        return self._loop_thread.run(lambda: self._inner.call(method, *args, **kwargs), self._inner._replog_timeout)
 
     def read(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
         """See `BlockingAccess.read`."""
         inner = self._inner
-        return self._loop_thread.run(lambda: inner.read(method, *args, **kwargs), inner._timeout, reads=True)
+        return self._loop_thread.run(lambda: inner.read(method, *args, **kwargs), inner._replog_timeout, reads=True)
 
     def read_with_index(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> tuple[_R, LogIndex]:
         """See `BlockingAccess.read_with_index`."""
         inner = self._inner
-        return self._loop_thread.run(lambda: inner.read_with_index(method, *args, **kwargs), inner._timeout, reads=True)
+        return self._loop_thread.run(
+            lambda: inner.read_with_index(method, *args, **kwargs), inner._replog_timeout, reads=True
+        )
 
 
 class BlockingAccess(ThreadOwner):

@@ -43,7 +43,7 @@ class Consumer(Proxy[events.Consumer]):
     @contextmanager
     def working_on(self, record: Record) -> Iterator[None]:
         """Keep the claim on `record` for a block. See `replog.events.Consumer.working_on`."""
-        end = self._loop_thread.run(partial(self._inner._begin_work, record, threading.current_thread()))
+        end = self._loop_thread.run(partial(self._inner._replog_begin_work, record, threading.current_thread()))
         try:
             yield
         except BaseException as error:
@@ -68,7 +68,7 @@ class Consumer(Proxy[events.Consumer]):
         return self
 
     def __next__(self) -> Record:
-        if (record := self._loop_thread.run(partial(self._inner._next, threading.current_thread()))) is None:
+        if (record := self._loop_thread.run(partial(self._inner._replog_next, threading.current_thread()))) is None:
             raise StopIteration
         return record
 

@@ -14,8 +14,8 @@ from replog.blocking.wrappers import Proxy, blocking
 from replog.errors import ClientClosed, LeaseLost, OutcomeUnknown, ReplogError
 from replog.kv.client import KeyValueClient as AsyncClient
 from replog.kv.commands import Item
+from replog.kv.lock import Contender
 from replog.kv.lock import KeyValueLock as AsyncLock
-from replog.kv.lock import _Contender
 from replog.service.leases.blocks import Blocks
 from replog.types import Consistency
 from replog.validation.arguments import WrongArgument
@@ -90,7 +90,7 @@ class KeyValueClient(Proxy[AsyncClient]):
         self.close()
 
 
-_Hold = tuple[_Contender, Lease]
+_Hold = tuple[Contender, Lease]
 
 
 class KeyValueLock(Proxy[AsyncLock]):
@@ -108,6 +108,7 @@ class KeyValueLock(Proxy[AsyncLock]):
             raise WrongArgument("client", client, "a blocking KeyValueClient; asyncio uses replog.kv.KeyValueLock")
         super().__init__(client, AsyncLock(client._inner, name, ttl=ttl))
         self.name, self.ttl = name, ttl
+        self._client = client._inner
         self._blocks = Blocks[_Hold]()
         self._latest: _Hold | None = None
 
@@ -132,10 +133,10 @@ class KeyValueLock(Proxy[AsyncLock]):
         if (own := self._own) is None:
             return False
         contender, lease = own
-        return contender._was_lost if contender.lease is None else not lease
+        return contender.was_lost if contender.lease is None else not lease
 
     def __enter__(self) -> Self:
-        thread, contender = self._loop_thread, _Contender(self._inner._client, self.name, self.ttl)
+        thread, contender = self._loop_thread, Contender(self._client, self.name, self.ttl)
 
         async def acquire() -> Lease:
             await contender.acquire()
@@ -163,5 +164,5 @@ class KeyValueLock(Proxy[AsyncLock]):
         was_lost = not lease
         with suppress(ReplogError):  # the client was closed
             self._loop_thread.run_to_end(contender.release)
-        if kind is None and (was_lost or lease._held._was_revoked):
-            raise LeaseLost(contender._description)
+        if kind is None and (was_lost or lease._tenure.was_revoked):
+            raise LeaseLost(contender.description)

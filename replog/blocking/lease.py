@@ -23,7 +23,7 @@ class Lease:
         """A fencing token, larger than all earlier holders'. Pass it to the protected resource."""
         self.lost = threading.Event()
         """Set when the lock is lost or released. `lease.lost.wait(5)` is an interruptible sleep."""
-        self._held = held
+        self._held, self._tenure = held, held._replog_tenure
         self._description = description or f"the lock {held.name!r}"
         self._thread: LoopThread | None = None
         self._loss_watcher: asyncio.Task[None] | None = None
@@ -40,7 +40,7 @@ class Lease:
     @property
     def remaining(self) -> float:
         """Seconds for which the lock is certainly held, even if no further renewal succeeds."""
-        return 0.0 if self.lost.is_set() else self._held._remaining_at(time.monotonic() - self._ahead)
+        return 0.0 if self.lost.is_set() else self._tenure.remaining_at(time.monotonic() - self._ahead)
 
     def release(self) -> None:
         """End exactly this hold, from any thread. Further calls do nothing."""

@@ -63,14 +63,14 @@ class Lock(Proxy[lock.Lock]):
         except Exception:
             raise
         except BaseException:  # Ctrl-C may race with the grant of the lock
-            thread.run_later(lambda: self._inner._release_own(user))
+            thread.run_later(lambda: self._inner._replog_release_own(user))
             raise
         if lease is not None:
             self._leases[user], lease._thread = lease, thread
         return lease
 
     async def _acquire(self, user: threading.Thread, blocking: bool, timeout: float | None) -> Lease | None:
-        held = await self._inner._acquire_for(Users(user, user), blocking, timeout)
+        held = await self._inner._replog_acquire_for(Users(user, user), blocking, timeout)
         if held is None:
             return None
         return Lease._following(held)
@@ -84,11 +84,11 @@ class Lock(Proxy[lock.Lock]):
         user = threading.current_thread()
         self._leases.pop(user, None)
         with suppress(ReplogError):  # the node has stopped
-            self._loop_thread.run_to_end(lambda: self._inner._release_for(Users(user, user)))
+            self._loop_thread.run_to_end(lambda: self._inner._replog_release_for(Users(user, user)))
 
     def __enter__(self) -> Lease:
         lease, user = self.acquire(), threading.current_thread()
-        lease._held._is_in_block = True
+        lease._tenure.is_in_block = True
         self._blocks.enter(user, user)
         return lease
 
@@ -97,10 +97,10 @@ class Lock(Proxy[lock.Lock]):
     ) -> None:
         user = self._blocks.leave(threading.current_thread())
         latest = self._leases.pop(user, None)  # the block may have acquired the lock again
-        was_lost = latest is not None and not latest and latest._held._release is not None
+        was_lost = latest is not None and not latest and latest._tenure.release is not None
         if latest is not None:
             latest.release()
-            was_lost |= latest._held._was_revoked
+            was_lost |= latest._tenure.was_revoked
         if was_lost and kind is None:
             raise LeaseLost(f"the lock {self.name!r}")
 
@@ -158,7 +158,7 @@ class Working(Proxy[queue.Working[_T]]):
     @property
     def lease(self) -> Lease:
         """The claim of the job that this thread is working on. It is true while the claim holds."""
-        return self._leases[self._inner._claim_of(threading.current_thread())]
+        return self._leases[self._inner._replog_claim_of(threading.current_thread())]
 
     def __enter__(self) -> queue.Job[_T]:
         """Claim a job. Raises `TimeoutError` if none arrives in time."""
@@ -166,14 +166,14 @@ class Working(Proxy[queue.Working[_T]]):
         call: list[queue.Job[_T]] = []
 
         async def enter() -> queue.Job[_T]:
-            call.append(await self._inner._enter_for(user))
-            claim = self._inner._claim_of(user)
+            call.append(await self._inner._replog_enter_for(user))
+            claim = self._inner._replog_claim_of(user)
             self._leases[claim] = Lease._following(claim.lease, claim.name)
             return call[0]
 
         async def give_back() -> None:
             if call:
-                await self._inner._leave_for(user, KeyboardInterrupt)
+                await self._inner._replog_leave_for(user, KeyboardInterrupt)
 
         try:
             return thread.run(enter)
@@ -188,7 +188,7 @@ class Working(Proxy[queue.Working[_T]]):
     ) -> None:
         """Finish the job. Raises `LeaseLost` if the claim was lost meanwhile."""
         user = threading.current_thread()
-        self._loop_thread.run_to_end(lambda: self._inner._leave_for(user, kind))
+        self._loop_thread.run_to_end(lambda: self._inner._replog_leave_for(user, kind))
 
 
 class Barrier(Proxy[barriers.Barrier]):

@@ -40,7 +40,7 @@ class ThreadedNode(NodeInThread, ObjectAccess):
     queries and observers run in the node's thread.
     """
 
-    _objects_ready = False
+    _replog_objects_ready = False
     _resends_after_timeout = True
 
     propose = threaded(Node.propose)
@@ -131,10 +131,12 @@ class ThreadedNode(NodeInThread, ObjectAccess):
     def _own_objects(self) -> Sequence[Replicated] | None:
         return self._inner._own_objects()
 
-    async def _before_objects(self, timeout: float | None = None, *, reads: bool = False) -> None:
+    async def _replog_before_objects(self, timeout: float | None = None, *, reads: bool = False) -> None:
         """See `ObjectAccess`."""
-        await self._loop_thread.arun(lambda: self._inner._before_objects(timeout, reads=reads), timeout, reads=True)
-        self._objects_ready = self._inner._objects_ready
+        await self._loop_thread.arun(
+            lambda: self._inner._replog_before_objects(timeout, reads=reads), timeout, reads=True
+        )
+        self._replog_objects_ready = self._inner._replog_objects_ready
 
     async def _replog_older_call(self, call: bytes, timeout: float | None) -> bytes | None:
         return await self._loop_thread.arun(lambda: self._inner._replog_older_call(call, timeout), timeout, reads=True)

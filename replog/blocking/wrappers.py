@@ -160,3 +160,13 @@ def _as_synchronous(wrapper: Callable[..., _R], method: Callable[..., Any]) -> C
     result = re.sub(r"^Coroutine\[Any, Any, (.*)\]$", r"\1", str(signature.return_annotation))
     derived.__signature__ = signature.replace(return_annotation=result)
     return wrapper
+
+
+def inner_of(wrapper: Wrapper) -> Any:
+    """Return the asyncio object behind `wrapper`. Only its loop may use that object."""
+    return wrapper._inner
+
+
+def loop_thread_of(wrapper: Wrapper) -> LoopThread:
+    """Return the background loop on which the calls of `wrapper` run."""
+    return wrapper._loop_thread

@@ -40,7 +40,7 @@ def disarm(request: Request = Request()) -> None:
     async def clear(client: KeyValueClient) -> None:
         for each in alarms:
             if (kind := number_of_kind(each["kind"])) is not None:
-                await client._execute_as_admin(Alarm(each["member_id"], kind, False), request.timeout)
+                await client._replog_execute_as_admin(Alarm(each["member_id"], kind, False), request.timeout)
 
     if alarms:
         kv.ask(request, clear)

@@ -31,11 +31,12 @@ def has_other_code(versions: Sequence[str], config: str | None, environment: Map
 
 def _compare(config: str, *versions: str) -> int:
     from replog.node.code_version import identify_code
+    from replog.node.internals import group_of
     from replog.server.config_file import load
     from replog.server.process import make_node
 
     node = make_node(load(config or None, os.environ))
-    code = identify_code(node.state_machine, node.config.code_version, node._group.served_modules)
+    code = identify_code(node.state_machine, node.config.code_version, group_of(node).served_modules)
     return 0 if all(map(code.matches, versions)) else _DIFFERS
 
 

@@ -78,7 +78,9 @@ def try_replay(plan: RestorePlan, target: Configuration, config: str | None, env
         space.check()
         directory.mkdir(mode=0o700)
         trial = _isolated(target, directory)
-        restore_node(replace(plan, _reader=_GuardedSource(plan._reader, space)), trial.cluster, trial.node)
+        restore_node(
+            replace(plan, _replog_source=_GuardedSource(plan._replog_source, space)), trial.cluster, trial.node
+        )
         _run_child([sys.executable, "-P", "-m", __name__, str(directory), config or ""], environment, space)
         if (directory / _REPLAYED).exists():
             return True
@@ -101,9 +103,9 @@ def runs_other_code(
 ) -> bool:
     """Whether `target` names code that may not be the backup's. Most restores need no trial."""
     app = target.process.app
-    if not plan._code_versions or plan.state_machine not in ("", _SERVICE_CLASSES.get(app, plan.state_machine)):
+    if not plan._replog_code_versions or plan.state_machine not in ("", _SERVICE_CLASSES.get(app, plan.state_machine)):
         return False  # the program that embeds or serves the node names its state machine
-    return app in _SERVICE_CLASSES or has_other_code(plan._code_versions, config, environment)
+    return app in _SERVICE_CLASSES or has_other_code(plan._replog_code_versions, config, environment)
 
 
 def _has_code_of(plan: RestorePlan, target: Configuration) -> bool:
@@ -111,7 +113,7 @@ def _has_code_of(plan: RestorePlan, target: Configuration) -> bool:
     from replog.node.code_version import identify_code
 
     code = identify_code(cast("StateMachine", load_application(target.process.app)), target.node.code_version)
-    return all(map(code.matches, plan._code_versions))
+    return all(map(code.matches, plan._replog_code_versions))
 
 
 def _isolated(target: Configuration, directory: Path) -> Configuration:
@@ -123,7 +125,7 @@ def _isolated(target: Configuration, directory: Path) -> Configuration:
         discard=target.node.discard,
         cluster_version_max=target.node.cluster_version_max,
         app_settings=target.node.app_settings,
-        _app_sources=target.node._app_sources,
+        _replog_app_sources=target.node._replog_app_sources,
         preallocate=False,
         disk_reserve_for_state=False,
     )
@@ -216,6 +218,7 @@ def _end_with_parent(directory: Path) -> None:
 async def _replay(directory: Path, config: str | None) -> None:
     """Write the verdict and end the process. A clean stop would write a snapshot for nothing."""
     from replog.node.driver.watchdog import Watchdog
+    from replog.node.internals import group_of
     from replog.security.authority import Authority
     from replog.server.process import make_node
 
@@ -229,7 +232,7 @@ async def _replay(directory: Path, config: str | None) -> None:
     except ConfigError as error:  # the application cannot be loaded
         (directory / _REFUSED).write_text(str(error), encoding="utf-8")
         return
-    node._group.services.omit_resources()
+    group_of(node).services.omit_resources()
     # The node's own watchdog is silent, because logging is disabled.
     Watchdog(
         "the trial",

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any, Final, cast
+from typing import Any, Final
 
-from replog.blocking.client import ReplogClient as BlockingClient
+from replog.blocking.wrappers import inner_of, loop_thread_of
 from replog.cli.exit_codes import NegativeAnswer
 from replog.cli.output import print_warning, say
 from replog.client import ReplogClient
@@ -13,6 +13,7 @@ from replog.errors import QueryFailed, ReplogError
 from replog.security.discovery import Tls
 from replog.sqlite import protocol
 from replog.sqlite.dbapi import Connection
+from replog.sqlite.dbapi.internals import channel_of
 from replog.sqlite.service.activity import Activity
 
 COLUMNS: Final = ("node", *Activity._fields)
@@ -22,17 +23,15 @@ _NOT_LISTED: Final = "a node did not list its statements; check that the cluster
 
 def list_all(connection: Connection, cluster_id: str, tls: Tls) -> list[tuple[Any, ...]]:
     """Return the rows of all nodes that answer, and warn of the others."""
-    channel = connection._open()
-    client, request = cast("BlockingClient", channel._client), protocol.pack(bytes(16), protocol.ListActivity(0))
-    tracker = client._inner._leader_tracker
+    channel = channel_of(connection)
+    client: ReplogClient = inner_of(channel.client)
+    request = protocol.pack(bytes(16), protocol.ListActivity(0))
 
     async def ask(name: str, address: str) -> list[tuple[Any, ...]]:
-        is_required = address == tracker.current
+        is_required = address == client.leader_address
         try:
             async with ReplogClient([address], cluster_id=cluster_id, tls=tls, follow_leader=False) as node:
-                response = await node.query(
-                    request, "stale", timeout=channel._timeout if is_required else _NODE_SECONDS
-                )
+                response = await node.query(request, "stale", timeout=channel.timeout if is_required else _NODE_SECONDS)
         except QueryFailed:
             raise NegativeAnswer(_NOT_LISTED) from None
         except ReplogError as error:
@@ -45,16 +44,16 @@ def list_all(connection: Connection, cluster_id: str, tls: Tls) -> list[tuple[An
         return [(name, *row[: len(Activity._fields)]) for row in reply.rows]
 
     async def ask_all() -> list[tuple[Any, ...]]:
-        members = dict(zip(tracker.members, tracker._member_addresses(), strict=True)) or {"": tracker.current}
+        members = client._replog_members() or {"": client.leader_address}
         return [row for rows in await asyncio.gather(*map(ask, members, members.values())) for row in rows]
 
-    return client._loop_thread.run(ask_all)
+    return loop_thread_of(channel.client).run(ask_all)
 
 
 def kill(connection: Connection, cluster_id: str, tls: Tls, activity_id: str) -> None:
     activities = (Activity(*row[1:]) for row in list_all(connection, cluster_id, tls))
     if (found := next((each for each in activities if each.id == activity_id), None)) is None:
         raise NegativeAnswer(f"no statement or transaction has the id {activity_id!r}; it may have ended already")
-    channel = connection._open()
-    channel._client.propose(protocol.kill_command(found.id), timeout=channel._timeout)
+    channel = channel_of(connection)
+    channel.client.propose(protocol.kill_command(found.id), timeout=channel.timeout)
     say(f"ended the {'transaction' if found.holds_lock else 'statement'} {found.id} of {found.client or 'a client'}")

@@ -99,7 +99,11 @@ class AdminClient:
         await self._ask(methods.STATUS, pb.StatusRequest(), reply, harmless=True)
         return self._parsed(reply.json)
 
-    async def _other_statuses(self) -> dict[str, dict[str, Any]]:
+    def _replog_limit_connecting(self, seconds: float) -> None:
+        """Give up connecting after `seconds`, so that the caller has time to try another node."""
+        self._channel.connect_seconds_max = seconds
+
+    async def _replog_other_statuses(self) -> dict[str, dict[str, Any]]:
         """The statuses of the other members that the node reaches, by their addresses."""
         reply = pb.StatusReply()
         await self._ask(methods.STATUS, pb.StatusRequest(with_others=True), reply, harmless=True)

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec, Self, TypeVar
 
 from replog.client.admin import AdminClient, Unreachable
 from replog.client.attempts import Attempts
+from replog.client.connection import Connection
 from replog.client.connections import Connections
 from replog.client.follow import FollowCall, LongPolls, wait_for
 from replog.client.futures import ignore_error
@@ -95,6 +96,8 @@ class ReplogClient(ObjectAccess):
     - `PeerRefused`: the nodes belong to another cluster, or a certificate was rejected.
     """
 
+    _is_forwarder = False
+
     def __init__(
         self,
         addresses: Sequence[str],
@@ -129,7 +132,6 @@ class ReplogClient(ObjectAccess):
             check_type(f"addresses[{position}]", address, str)
             check_address("addresses", address)
         self.timeout = timeout
-        self._is_forwarder = False
         self._loop: asyncio.AbstractEventLoop | None = None
         self._tls = chosen(tls, addresses)
         self._leader_tracker = LeaderTracker(addresses, lambda: asyncio.get_running_loop().time())
@@ -143,13 +145,13 @@ class ReplogClient(ObjectAccess):
         self._attempts = Attempts(
             self._leader_tracker, self._connections, self._sessions, target, through_others=through_others
         )
-        self._long_polls = LongPolls(self._attempts, self._timeout, self._enter)
+        self._replog_long_polls = LongPolls(self._attempts, self._timeout, self._enter)
         self._open_proposals: dict[float | None, PipelinedCall | ShorterTimeout] = {}
         """The ways into the latest batch, by timeout. A command in an older one would overtake."""
         self._latest_proposal: PipelinedCall | None = None
         self._for_renewals: ReplogClient | None = None
         self._replog_open_connects: dict[float | None, ConnectCall] = {}
-        self._objects_ready = False
+        self._replog_objects_ready = False
         self._spare_futures: list[asyncio.Future[bytes]] = []
         self._open_queries: dict[_QueryKey, QueryCall] = {}
         self._plain_query: QueryCall | None = None
@@ -408,7 +410,7 @@ class ReplogClient(ObjectAccess):
         """
         check_bytes("request", request)
         check_timeout(timeout)
-        return await self._long_polls.query(request, None, timeout)
+        return await self._replog_long_polls.query(request, None, timeout)
 
     async def wait_for(
         self, seconds: float, method: Callable[_P, object], /, *args: _P.args, **kwargs: _P.kwargs
@@ -416,7 +418,7 @@ class ReplogClient(ObjectAccess):
         """Wait up to `seconds` for the query `method` to be true, and return whether it is."""
         self._enter()
         query = self._replog_query_of(method)
-        if not self._objects_ready:
+        if not self._replog_objects_ready:
             check_seconds("seconds", seconds)
             try:
                 seconds = await self._replog_prepare_call(seconds) or 0.0
@@ -427,9 +429,9 @@ class ReplogClient(ObjectAccess):
         return await wait_for(self._attempts, seconds, query, *args, **kwargs)
 
     async def _replog_hold(self, request: bytes, seconds: float) -> bytes:
-        if not self._objects_ready:
+        if not self._replog_objects_ready:
             await self._replog_prepare_call(None)
-        return await self._long_polls.query(request, None, hold_seconds=seconds)
+        return await self._replog_long_polls.query(request, None, hold_seconds=seconds)
 
     async def follow(self, since: Index, objects: Sequence[str] = ()) -> Page:
         """Return the next page of commands applied after index `since`. See also `changes`."""
@@ -488,10 +490,13 @@ class ReplogClient(ObjectAccess):
         """Open connections in `context`, so that they inherit no caller's context variables."""
         self._connections.context = context
 
-    def _forward_for(self, history_id: Callable[[], str], objection: Callable[[str], str]) -> None:
-        """Forward a node's proposals, but not to a node for whose id `objection` gives a reason."""
-        self._connections.forwards_for, self._connections.objection = history_id, objection
-        self._is_forwarder = True
+    def _replog_leader_connection(self) -> Connection | None:
+        """Return the open connection to the node that this client takes for the leader."""
+        return self._connections.get(self.leader_address)
+
+    def _replog_members(self) -> dict[str, str]:
+        """Return the address of each member that this client has learned of, by its id."""
+        return dict(zip(self._leader_tracker.members, self._leader_tracker.member_addresses(), strict=True))
 
     async def close(self) -> None:
         """Close all connections. Closing twice is harmless.
@@ -556,7 +561,7 @@ class ReplogClient(ObjectAccess):
         return is_over, timeout if left == seconds else left
 
     async def _replog_prepare_call(self, timeout: float | None, *, reads: bool = False) -> float | None:  # noqa: ARG002 - the interface
-        self._objects_ready, timeout = await self._replog_expect(self._replog_objects_service(), timeout)
+        self._replog_objects_ready, timeout = await self._replog_expect(self._replog_objects_service(), timeout)
         return timeout
 
     def _replog_history_id(self) -> str:

@@ -73,7 +73,7 @@ class LeaderTracker:
         if address != self.current or address not in self.configured:
             return False
         self._gives_up_at = min(self._gives_up_at, self._clock() + _LEADERLESS_SECONDS_MAX)
-        is_gone = {*self._unreachable, address}.issuperset(self._member_addresses())
+        is_gone = {*self._unreachable, address}.issuperset(self.member_addresses())
         return is_gone or (address not in self._retired and self._clock() >= self._gives_up_at)
 
     def forget_cluster(self) -> None:
@@ -104,10 +104,10 @@ class LeaderTracker:
                 if self._found_at.get(node) == address:
                     del self._found_at[node]
         self.members = members
-        self._retired = self._retired.intersection(self.configured).difference(self._member_addresses())
+        self._retired = self._retired.intersection(self.configured).difference(self.member_addresses())
         self.learned([*members.values()])
 
-    def _member_addresses(self) -> list[str]:
+    def member_addresses(self) -> list[str]:
         return [self._found_at.get(node, address) for node, address in self.members.items()]
 
     def candidates(self) -> list[str]:
@@ -160,7 +160,7 @@ class LeaderTracker:
         now = self._clock()
         self._skipped_until = {other: until for other, until in self._skipped_until.items() if until > now}
         self._skipped_until[address] = now + SKIP_SECONDS
-        self._unreachable = {*self._unreachable, address}.intersection(self._member_addresses())
+        self._unreachable = {*self._unreachable, address}.intersection(self.member_addresses())
         self.move_on_from(address)
 
     def move_on_from(self, address: str) -> None:
@@ -171,7 +171,7 @@ class LeaderTracker:
         at = known.index(address) if address in known else -1
         others = [other for other in (*known[at + 1 :], *known[: max(at, 0)]) if other != address]
         candidates = [*others, *(other for other in self._learned if other != address)]
-        if not self._unreachable.issuperset(self._member_addresses()):
+        if not self._unreachable.issuperset(self.member_addresses()):
             candidates = [other for other in candidates if other not in self._retired]
         # If all are failing, try them round-robin.
         self.current = next((other for other in candidates if not self._fails(other)), others[0] if others else address)

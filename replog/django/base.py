@@ -23,6 +23,7 @@ from replog.django.operations import DatabaseOperations
 from replog.django.options import connect_options, transaction_mode
 from replog.errors import ConfigError
 from replog.sqlite.dbapi import Connection
+from replog.sqlite.dbapi.internals import has_failed_transaction
 from replog.sqlite.protocol import OWN_TABLES
 
 _sqlite_versions: Final[dict[str, tuple[int, ...]]] = {}
@@ -125,8 +126,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         try:
             yield
         except Error:
-            transaction = self.connection and self.connection._transaction
-            if not (self.in_atomic_block and transaction and transaction.has_failed):
+            if not (self.in_atomic_block and self.connection and has_failed_transaction(self.connection)):
                 raise
 
     def get_database_version(self) -> tuple[int, ...]:

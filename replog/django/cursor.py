@@ -10,6 +10,7 @@ from typing import Final, Self
 from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
 from replog.sqlite.dbapi import Cursor, schema_copy
+from replog.sqlite.dbapi.internals import channel_of, run_unobserved
 from replog.sqlite.screening import Parameters
 
 _MAY_HAVE_TYPES: Final = re.compile(r"(?i)\bFROM\b(?!\s+sqlite_master\b)")
@@ -50,5 +51,5 @@ class FormatCursor(Cursor):
             return ()
         connection = self.connection
         return schema_copy.declared_types(
-            tuple(connection._open().rows(connection._run(_INVOLVED, "read", [sql]))), sql
+            tuple(channel_of(connection).rows(run_unobserved(connection, _INVOLVED, "read", [sql]))), sql
         )

@@ -15,6 +15,7 @@ from pathlib import PureWindowsPath
 from django.core.exceptions import ImproperlyConfigured
 
 from replog.sqlite.dbapi import Connection
+from replog.sqlite.dbapi.internals import run_unobserved
 from replog.sqlite.protocol import NAMES_TABLE, OWN_TABLES
 
 
@@ -25,9 +26,9 @@ def comparable(name: object) -> str:
 
 def check(connection: Connection, name: str) -> bool:
     """Raise if the database belongs to another name. Return whether it belongs to any."""
-    if not connection._run("SELECT 1 FROM sqlite_master WHERE name = ?", "read", [NAMES_TABLE]).rows:
+    if not run_unobserved(connection, "SELECT 1 FROM sqlite_master WHERE name = ?", "read", [NAMES_TABLE]).rows:
         return False
-    names = [each for (each,) in connection._run(f"SELECT name FROM {NAMES_TABLE}", "read", []).rows]
+    names = [each for (each,) in run_unobserved(connection, f"SELECT name FROM {NAMES_TABLE}", "read", []).rows]
     if name and name not in names:
         owner = " or ".join(repr(each) for each in names if each) or "settings without a NAME"
         literal = name.replace("'", "''")
@@ -40,7 +41,7 @@ def check(connection: Connection, name: str) -> bool:
 
 
 def has_tables(connection: Connection) -> bool:
-    tables = connection._run("SELECT name FROM sqlite_master WHERE type = 'table'", "read", []).rows
+    tables = run_unobserved(connection, "SELECT name FROM sqlite_master WHERE type = 'table'", "read", []).rows
     return any(name not in OWN_TABLES for (name,) in tables)
 
 
@@ -57,5 +58,5 @@ def check_reset(connection: Connection, name: str) -> None:
 
 def record(connection: Connection, name: str) -> None:
     """One statement creates and fills the table, so only one of two concurrent names succeeds."""
-    connection._run(f"CREATE TABLE IF NOT EXISTS {NAMES_TABLE} AS SELECT ? AS name", "definition", [name])
+    run_unobserved(connection, f"CREATE TABLE IF NOT EXISTS {NAMES_TABLE} AS SELECT ? AS name", "definition", [name])
     check(connection, name)

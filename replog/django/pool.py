@@ -45,6 +45,10 @@ class _PooledConnection(Connection):
         self._recorded_in: object = None
         """The transaction that has recorded the name. It may still roll back."""
 
+    def start(self) -> None:
+        self._start(isolation_level=None, detect_types=sqlite3.PARSE_COLNAMES, emulate="sqlite3")
+        self._settings.tolerates_maintenance = True
+
     def check_name(self) -> None:
         if not self._is_for_tests:
             names.check(self, self._name)
@@ -90,9 +94,8 @@ def connect(statement_timeout: float | None = None, name: object = "", **options
     except IndexError:
         channel = open_channel(**options, channel=_ReusedChannel)
     connection = _PooledConnection(channel, idle, name, _accepted_names.setdefault(options["cluster"], set()))
-    connection._start(isolation_level=None, detect_types=sqlite3.PARSE_COLNAMES, emulate="sqlite3")
+    connection.start()
     connection.statement_timeout = statement_timeout
-    connection._settings.tolerates_maintenance = True
     return connection
 
 

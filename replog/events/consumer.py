@@ -145,11 +145,11 @@ class Consumer:
         return self
 
     async def __anext__(self) -> Record:
-        if (record := await self._next(asyncio.current_task())) is None:
+        if (record := await self._replog_next(asyncio.current_task())) is None:
             raise StopAsyncIteration
         return record
 
-    async def _next(self, user: object) -> Record | None:
+    async def _replog_next(self, user: object) -> Record | None:
         """Return the next record for the task or thread `user`, or None after `idle_timeout`."""
         self._reader = user
         try:
@@ -276,7 +276,7 @@ class Consumer:
         call has failed, or the block raises or is cancelled, the record is retried with backoff.
         Entering raises `LeaseLost` if the record is no longer this worker's.
         """
-        end = await self._begin_work(record, asyncio.current_task())
+        end = await self._replog_begin_work(record, asyncio.current_task())
         try:
             yield
         except BaseException as error:
@@ -290,7 +290,7 @@ class Consumer:
     async def _retry(self, record: Record, delay: float | None) -> None:  # noqa: ARG002 - for `Worker`
         raise _needs_sharing("retry")
 
-    async def _begin_work(self, record: Record, user: object) -> EndOfWork:  # noqa: ARG002 - for `Worker`
+    async def _replog_begin_work(self, record: Record, user: object) -> EndOfWork:  # noqa: ARG002 - for `Worker`
         raise _needs_sharing("working_on")
 
     async def _commit(self, record: Record, command: protocol.Append | protocol.AppendFull) -> None:  # noqa: ARG002 - for `Worker`

@@ -417,7 +417,7 @@ class Worker(Consumer):
         with suppress(ReplogError):  # the record then expires
             await self._send_retry(record, self._retry_of(claim, self._held(), None, failed_at))
 
-    async def _begin_work(self, record: Record, user: object) -> EndOfWork:
+    async def _replog_begin_work(self, record: Record, user: object) -> EndOfWork:
         claim, holder = self._claim_of(record), self._held()
         if not claim.is_finished and self._claims.hold_again(record, _now()):  # its claim has expired
             self._has_claims.set()

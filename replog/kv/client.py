@@ -88,7 +88,7 @@ class KeyValueClient:
                 "client", client, "ReplogClient for asyncio; threads use replog.blocking.KeyValueClient"
             )
         self.client = client
-        self._long_polls = client._long_polls
+        self._long_polls = client._replog_long_polls
         self._replog_is_checked = False
 
     async def _replog_check(self, timeout: float | None, consistency: Consistency = "linearizable") -> float | None:
@@ -216,9 +216,9 @@ class KeyValueClient:
     async def compact(self, revision: int, *, timeout: float | None = None) -> None:
         """Discard the versions replaced or deleted before `revision`. Needs the admin role."""
         check_number("revision", revision)
-        await self._execute_as_admin(Compact(revision), timeout)
+        await self._replog_execute_as_admin(Compact(revision), timeout)
 
-    async def _execute_as_admin(self, command: Alarm | Compact | Keep, timeout: float | None) -> None:
+    async def _replog_execute_as_admin(self, command: Alarm | Compact | Keep, timeout: float | None) -> None:
         """Send `command` in its own batch, because a permission error fails the whole batch."""
         payload = commands.encode_checked(command)
         if not self._replog_is_checked:
@@ -235,7 +235,7 @@ class KeyValueClient:
         """
         check_number("revisions", revisions)
         check_number("size_bytes", size_bytes)
-        await self._execute_as_admin(Keep(revisions, size_bytes), timeout)
+        await self._replog_execute_as_admin(Keep(revisions, size_bytes), timeout)
 
     # -- reading ----------------------------------------------------------------------------------
 

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from replog.kv.client import KeyValueClient
 
 _T = TypeVar("_T")
-_ENTERED: Final[ContextVar[tuple[tuple[KeyValueLock, _Contender], ...]]] = ContextVar("replog_kv_locks", default=())
+_ENTERED: Final[ContextVar[tuple[tuple[KeyValueLock, Contender], ...]]] = ContextVar("replog_kv_locks", default=())
 """The blocks that the current task is in, or was started in."""
 
 
@@ -60,12 +60,12 @@ class KeyValueLock:
         self.name = commands.check_key(name)
         self.ttl = ttl
         self._client = client
-        self._contender = _Contender(client, self.name, ttl)
+        self._contender = Contender(client, self.name, ttl)
         """The holder, or else the latest contender."""
-        self._blocks = Blocks[_Contender]()
+        self._blocks = Blocks[Contender]()
 
     @property
-    def _own(self) -> _Contender:
+    def _own(self) -> Contender:
         """A former holder must not pass the fence with its successor's token."""
         entered = dict(_ENTERED.get()).get(self)
         return entered if entered is not None and entered.is_lost else self._contender
@@ -86,7 +86,7 @@ class KeyValueLock:
         return self._own.is_lost
 
     async def __aenter__(self) -> Self:
-        contender = _Contender(self._client, self.name, self.ttl)
+        contender = Contender(self._client, self.name, self.ttl)
         if self._contender.lease is None:
             self._contender = contender
         await contender.acquire()
@@ -103,7 +103,7 @@ class KeyValueLock:
         await self._blocks.leave(asyncio.current_task()).leave_block(error)
 
 
-class _Contender(LeaseKeeper):
+class Contender(LeaseKeeper):
     """One acquisition of a lock: a lease, and a key that waits for its predecessor."""
 
     def __init__(self, client: KeyValueClient, name: bytes, ttl: int) -> None:
@@ -115,11 +115,11 @@ class _Contender(LeaseKeeper):
         self._lease_id = 0
         self._checked = 0
         """The revision at which the key was last seen."""
-        self._was_lost = False
+        self.was_lost = False
 
     @property
     def is_lost(self) -> bool:
-        return self._was_lost or (self.lease is not None and not self.lease)
+        return self.was_lost or (self.lease is not None and not self.lease)
 
     async def acquire(self) -> None:
         """Wait for the lock. Raises `LeaseLost` if the key or the lease is lost first."""
@@ -131,12 +131,12 @@ class _Contender(LeaseKeeper):
             await self._watch_stalls(self._client.client, loop.time() - sent)
             sent = await self._wait(sent)
         except BaseException as error:
-            self._was_lost = isinstance(error, LeaseLost)
+            self.was_lost = isinstance(error, LeaseLost)
             await self.release()
             raise
         if not self._hold(self.token, sent):  # the last renewal took too long
             await self.release()
-            raise LeaseLost(self._description)
+            raise LeaseLost(self.description)
         self._tasks.append(loop.create_task(self._lose_with_key()))
 
     async def _wait(self, sent: float) -> float:
@@ -163,7 +163,7 @@ class _Contender(LeaseKeeper):
         async def renew() -> float:
             sent = asyncio.get_running_loop().time()
             if not await self._renew_once(self._ttl):
-                raise LeaseLost(self._description)
+                raise LeaseLost(self.description)
             return sent
 
         try:
@@ -171,7 +171,7 @@ class _Contender(LeaseKeeper):
         except ClientClosed:
             raise
         except (TryLater, OutcomeUnknown) as error:
-            raise LeaseLost(self._description) from error
+            raise LeaseLost(self.description) from error
 
     async def _outlast_stalls(self, request: Callable[[], Awaitable[_T]]) -> _T:
         """Repeat a request that times out in a stall of the cluster, in which no lease expires."""
@@ -203,7 +203,7 @@ class _Contender(LeaseKeeper):
             assert isinstance(answer.result, Found)
             found = [(item.key, item.created) for item in answer.result.items]
             if found[:1] != [(self.key, self.token)]:
-                raise LeaseLost(f"the waiter key of {self._description}")
+                raise LeaseLost(f"the waiter key of {self.description}")
             self._checked = answer.revision
             if len(found) == 1:
                 return
@@ -239,9 +239,9 @@ class _Contender(LeaseKeeper):
         return await self._client.renew(self._lease_id, timeout=timeout)
 
     async def _release(self) -> None:
-        lease, self._was_lost = self.lease, self.is_lost
+        lease, self.was_lost = self.lease, self.is_lost
         await super()._release()
-        self._was_lost |= lease is not None and lease._was_revoked
+        self.was_lost |= lease is not None and lease._replog_tenure.was_revoked
 
     async def _leave(self, timeout: float) -> bool:
         try:

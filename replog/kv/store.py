@@ -319,7 +319,7 @@ class KeyValueStore(BuiltInStateMachine, SpaceHooks, ReplayHooks):
         self.on_written()
         return results
 
-    def _prepare_advance(self, time: Time, is_over: Callable[[], bool]) -> bool:
+    def _replog_prepare_advance(self, time: Time, is_over: Callable[[], bool]) -> bool:
         if self._expiring is None:
             lease = next(self.leases.ended(time), None) if self.leases.by_id else None
             if lease is None or self.adoption.source:
@@ -362,7 +362,7 @@ class KeyValueStore(BuiltInStateMachine, SpaceHooks, ReplayHooks):
         for count, lease in enumerate(self.leases.ended(self.time)):
             if self._has_expired_enough(count, versions.appended - before):
                 return
-            if not count:  # a no-op if `_prepare_advance` has prepared the same leases
+            if not count:  # a no-op if `_replog_prepare_advance` has prepared the same leases
                 finished(self._transactions.prepare_expiry(self._ending_leases(lease, self.time), self.revision))
             self.revision = self._transactions.revoke(lease, self.revision)
 
@@ -408,7 +408,7 @@ class KeyValueStore(BuiltInStateMachine, SpaceHooks, ReplayHooks):
     def _replog_snapshot_bytes_min(self) -> int:
         return self.versions.snapshot_bytes_min()
 
-    def _shed(self) -> bool:
+    def _replog_shed(self) -> bool:
         with self.changing:
             is_pending = self.versions.hurry()
             self.versions.clean(IDLE_WRITES)
@@ -642,10 +642,10 @@ class KeyValueStore(BuiltInStateMachine, SpaceHooks, ReplayHooks):
     def check_snapshot(self, source: BinaryIO) -> None:
         read_magic(source)
 
-    def _begin_replay(self) -> None:
+    def _replog_begin_replay(self) -> None:
         self.versions.is_replaying = True
 
-    def _end_replay(self) -> Iterator[None]:
+    def _replog_end_replay(self) -> Iterator[None]:
         versions = self.versions
         yield from versions.sort_replayed()
         yield from versions.sort_replayed()  # the keys that were written meanwhile

@@ -28,7 +28,7 @@ def as_state_machine(hosted: StateMachine | Objects) -> StateMachine:
 
 
 class EmbeddedAccess(ObjectAccess):
-    _objects_ready = False
+    _replog_objects_ready = False
     _resends_after_timeout = True
 
     @abstractmethod
@@ -47,11 +47,11 @@ class EmbeddedAccess(ObjectAccess):
             raise wrong_service(MachineKind.OBJECTS, self._replog_machine_kinds())
         return self._replog_objects
 
-    def _in_older_words(self, call: bytes) -> bytes | None:
+    def _replog_in_older_words(self, call: bytes) -> bytes | None:
         return self._replog_objects.machine.in_older_words(call) if self._replog_objects is not None else None
 
-    async def _before_objects(self, timeout: float | None = None, *, reads: bool = False) -> None:
-        self._objects_ready = await self._replog_running_objects().until_announced(timeout, waits=not reads)
+    async def _replog_before_objects(self, timeout: float | None = None, *, reads: bool = False) -> None:
+        self._replog_objects_ready = await self._replog_running_objects().until_announced(timeout, waits=not reads)
 
     def _own_objects(self) -> Sequence[Replicated] | None:
         return self._replog_objects.machine.own_objects if self._replog_objects is not None else None

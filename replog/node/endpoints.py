@@ -175,7 +175,7 @@ class Endpoints:
             roles=roles,
             services=services,
         )
-        self._http_api = HttpApi(node, self._client_service.shared, self._pages.answer)
+        self.http_api = HttpApi(node, self._client_service.shared, self._pages.answer)
         reflection = ReflectionService(services.service_files if services is not None else tuple)
         self._methods = GrpcMethods(
             {
@@ -191,7 +191,7 @@ class Endpoints:
                 **dict.fromkeys(REFLECTION, reflection.converse),
                 **(services.streaming if services is not None else {}),
             },
-            self._http_api.answer,
+            self.http_api.answer,
             message_bytes_max=host.limits.envelope_bytes_max,
             refusal=roles.refusal,
         )
@@ -267,7 +267,7 @@ class Endpoints:
         allowed = slots_allowed()
         of_peers = allowed // _PEERS_PART if config.peer_bind_address else 0
         self.bound_address = at = await host.bind(
-            config.bind_address, allowed - of_peers, self._http_api.answer, upgrades, self._methods
+            config.bind_address, allowed - of_peers, self.http_api.answer, upgrades, self._methods
         )
         if (port := self.service_port) is not None:
             try:
@@ -396,7 +396,7 @@ class Endpoints:
         services = self.services
         more = services.requests if services is not None else {}
         yield from request_metrics(
-            {"native": self._client_service.shared.requests, "http": self._http_api.requests, **more}
+            {"native": self._client_service.shared.requests, "http": self.http_api.requests, **more}
         )
         if services is not None:
             yield from services.metrics()

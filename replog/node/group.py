@@ -73,7 +73,7 @@ class Group:
         """The owner has stopped or failed."""
         self.election_seconds_max = cluster.election_timeout_ticks_max * cluster.tick_ms / 1000
         self._failures = Failures(config.node_id, clock)
-        self._task: asyncio.Task[None] | None = None
+        self.task: asyncio.Task[None] | None = None
         self.loop_affinity = LoopAffinity(config.node_id)
         self.bursts = BurstGuard()
         self.local_state = LocalState(self, self._failures, self._check_snapshots)
@@ -142,10 +142,8 @@ class Group:
 
     def start(self) -> None:
         assert self.owner is not None
-        self._task = asyncio.get_running_loop().create_task(
-            self.owner.run(), name=f"replog-owner-{self.config.node_id}"
-        )
-        self._task.add_done_callback(lambda _: self.mark_ended())
+        self.task = asyncio.get_running_loop().create_task(self.owner.run(), name=f"replog-owner-{self.config.node_id}")
+        self.task.add_done_callback(lambda _: self.mark_ended())
         self.scrubber = Scrubber(self.owner, self._threads)
         self.scrubber.start()
 
@@ -170,16 +168,16 @@ class Group:
 
     @property
     def is_running(self) -> bool:
-        return self._task is not None and not self._task.done()
+        return self.task is not None and not self.task.done()
 
     async def end(self) -> None:
         """Stop the owner after its current turn. Every caller gets a result or an error."""
         try:
             await self.writes.close_forwarder()
         finally:
-            if self._task is not None:
+            if self.task is not None:
                 self.started().stop()
-                await asyncio.wait([self._task])
+                await asyncio.wait([self.task])
             elif self.owner is not None:
                 self.owner.close()
             await self.forwarded_reads.close()

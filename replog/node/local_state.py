@@ -152,14 +152,14 @@ class LocalState:
         is_bulk = committed_index - replica.applied_index >= (1 if is_large else _BULK_REPLAY_ENTRIES_MIN)
         is_bulk &= application.is_built_in
         if is_bulk:
-            application.hooks.replay._begin_replay()
+            application.hooks.replay._replog_begin_replay()
             replica.state.snapshots.schedule.begin_bulk_replay()
         while replica.applied_index < committed_index and self._group.is_running:
             if replica.refusal() is not None or replica.state.trust.suspension:
                 break  # it may never apply the rest
             await asyncio.sleep(_REPLAY_POLL_SECONDS)
         if is_bulk:
-            for _ in application.hooks.replay._end_replay():
+            for _ in application.hooks.replay._replog_end_replay():
                 await asyncio.sleep(0)
             replica.state.snapshots.schedule.end_bulk_replay()
         while self._group.is_running and _may_refuse_replay(replica):  # noqa: ASYNC110

@@ -482,7 +482,7 @@ class Node(EmbeddedAccess):
         """
         check_seconds("seconds", seconds)
         request = self._replog_query_of(method).encode_exact(*args, **kwargs)
-        await self._before_objects(reads=True)
+        await self._replog_before_objects(reads=True)
         group = self._group
         ends = group.clock() + seconds
 
@@ -566,9 +566,9 @@ class Node(EmbeddedAccess):
         """
         return await operations.change_membership(self._group, self._joiner, changes, force, timeout)
 
-    def _has_caught_up(self, node_id: NodeId) -> bool:
+    def _replog_has_caught_up(self, node_id: NodeId) -> bool:
         """Whether this node leads, and `node_id` has enough of the log to become a voter."""
-        return self._group.started().replica.core._has_caught_up(node_id)
+        return self._group.started().replica.core._replog_has_caught_up(node_id)
 
     async def replace_member(
         self,

@@ -17,7 +17,7 @@ from functools import partial
 from itertools import chain
 from typing import Any, Final, Protocol
 
-from replog.client.client import ReplogClient
+from replog.client.forwarder import Forwarder
 from replog.client.futures import set_error, set_result
 from replog.client.requests import BATCH_BYTES_MAX, BATCH_ITEMS_MAX
 from replog.errors import NotLeader, ReplogError
@@ -41,12 +41,12 @@ class Forwarding(Protocol):
     """What `OwnCommands` needs of `replog.node.writes.Writes`, which documents it."""
 
     @property
-    def client(self) -> ReplogClient | None: ...
+    def client(self) -> Forwarder | None: ...
 
     @property
     def may_forward(self) -> bool: ...
 
-    def forwarder(self) -> Awaitable[ReplogClient | None]: ...
+    def forwarder(self) -> Awaitable[Forwarder | None]: ...
 
     def propose_numbered(
         self,
@@ -258,10 +258,10 @@ class OwnCommands:
 
     async def _pass_to_inbox(self, owner: Owner) -> None:
         client = self._forwarding.client
-        if self._is_forwarding and client is not None and client._attempts.pipeline:
-            await client._attempts.pipeline.until_drained()
+        if self._is_forwarding and client is not None and client.has_commands_in_flight:
+            await client.until_drained()
             return
-        if self._is_forwarding and client is not None and client._sessions.has_abandoned:
+        if self._is_forwarding and client is not None and client.has_abandoned_commands:
             # A command that was given up may be on its way to a node that leads again later. Only
             # a later command of its own session makes every leader skip it.
             _forward(self._waiting.popleft(), client)
@@ -333,7 +333,7 @@ def _has_own_commands(owner: Owner) -> bool:
     return bool(inputs.payloads) or any(isinstance(each, list | OwnGroup) for each in waiters)
 
 
-def _forward(request: _Request, client: ReplogClient) -> None:
+def _forward(request: _Request, client: Forwarder) -> None:
     if request.done():
         return
     forwarded: asyncio.Future[Any]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextvars import copy_context
 from functools import cached_property
 
-from replog.client.client import ReplogClient
+from replog.client.forwarder import Forwarder
 from replog.node.group_context import GroupContext
 from replog.node.machine_kind.held import hosted_kinds
 from replog.node.welcome import cluster_view
@@ -60,9 +60,9 @@ class PeerView:
         history = self._group.started().replica.admission.identity.history
         return history.id if history is not None else ""
 
-    def new_client(self, addresses: list[str], *, follow_leader: bool) -> ReplogClient:
+    def new_client(self, addresses: list[str], *, follow_leader: bool) -> Forwarder:
         """Return a client that forwards on this node's behalf. The caller must close it."""
-        client = ReplogClient(
+        client = Forwarder(
             addresses,
             cluster_id=self._group.cluster.cluster_id,
             timeout=SECONDS_MAX,  # each caller has its own
@@ -71,8 +71,7 @@ class PeerView:
             tls=self._group.config.certificate_files or "",
         )
         client.connect_in(self.context)
-        client._forward_for(self.history_id, self._conflict_with)
-        client._connections.belong_to(self._group.config.node_id, self.cluster_view)
+        client.belong_to(self._group.config.node_id, self.cluster_view, self.history_id, self._conflict_with)
         return client
 
     def _conflict_with(self, node: str) -> str:

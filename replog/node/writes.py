@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 
-from replog.client.client import ReplogClient
+from replog.client.forwarder import Forwarder
 from replog.errors import NodeStopped, NotLeader, OutcomeUnknown, ReplogError, SessionExpired
 from replog.node.group_context import GroupContext
 from replog.node.own_commands import OwnCommands
@@ -23,7 +23,7 @@ class Writes:
     def __init__(self, group: GroupContext, peers: PeerView) -> None:
         self._group = group
         self._peers = peers
-        self._client: ReplogClient | None = None
+        self._client: Forwarder | None = None
         self.may_forward = True
         self.own = OwnCommands(group, self, lambda: peers.context)
         """The way in for the commands of this node's own callers."""
@@ -115,11 +115,11 @@ class Writes:
         return results
 
     @property
-    def client(self) -> ReplogClient | None:
+    def client(self) -> Forwarder | None:
         """The client that `forwarder` has created, if any."""
         return self._client
 
-    async def forwarder(self) -> ReplogClient | None:
+    async def forwarder(self) -> Forwarder | None:
         """A client for forwarding to the leader. Raises `Unavailable` or `NodeStopped`.
 
         Returns None if it knows no other member, so that the caller tries this node again.
@@ -137,22 +137,21 @@ class Writes:
                     await asyncio.sleep(self._group.cluster.tick_ms / 1000)
                 return None
             self._client = self._peers.new_client(addresses, follow_leader=True)
-            self._client._connections.follow_own_node()
+            self._client.follow_own_node()
         return self._client
 
     def redirect_forwarder(self, observed: Observe) -> None:
         """Tell the forwarder of a new leader or membership, since its own peer may be silent."""
         has_changed = any(isinstance(event, MembershipChanged | LeaderChanged) for event in observed.events)
         if has_changed and self._client is not None:
-            asyncio.get_running_loop().call_soon(self._client._connections.follow_own_node)
+            asyncio.get_running_loop().call_soon(self._client.follow_own_node)
 
     def reaches_leader(self) -> bool:
         """Whether a proposal here can expect an outcome, however slow the leader or its link is."""
         view, client = self._peers.cluster_view(), self._client
         if view.leader == self._group.config.node_id or any(each.node == view.leader for each in view.busy):
             return True
-        connection = client._connections.get(client.leader_address) if client is not None else None
-        return connection is not None and connection.welcome.node == view.leader
+        return client is not None and client.is_connected_to_leader(view.leader)
 
     def stop_forwarding(self) -> None:
         """Refuse to forward further writes. Those in flight continue."""
@@ -160,7 +159,7 @@ class Writes:
 
     def is_forwarding(self) -> bool:
         """Whether a forwarded write waits for its outcome."""
-        return self._client is not None and self._client._attempts.has_calls
+        return self._client is not None and self._client.has_calls
 
     async def close_forwarder(self) -> None:
         self.stop_forwarding()

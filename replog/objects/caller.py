@@ -54,7 +54,7 @@ class Caller:
         if max_age is not None:
             check_seconds("max_age", max_age)
         self._access = access
-        self._timeout = timeout
+        self._replog_timeout = timeout
         self._consistency: Consistency = consistency
         self._max_age = max_age
         self._key = key
@@ -65,8 +65,8 @@ class Caller:
         if known.renews and not is_renewing.get():
             with renewing():
                 return await self.call(method, *args, **kwargs)
-        access, payload, timeout = self._access, known.encode_exact(*args, **kwargs), self._timeout
-        if not access._objects_ready:
+        access, payload, timeout = self._access, known.encode_exact(*args, **kwargs), self._replog_timeout
+        if not access._replog_objects_ready:
             timeout = await access._replog_prepare_call(timeout)
         propose = access.propose if self._key is None else self._key.proposer(known, args, kwargs)
         is_new = True
@@ -77,7 +77,7 @@ class Caller:
                 if failure.kind == NOT_ANNOUNCED:
                     await asyncio.sleep(_ANNOUNCE_PAUSE_SECONDS)
                 elif failure.kind == UPGRADE_PENDING and is_new:
-                    if (older := await access._replog_older_call(payload, self._timeout)) is None:
+                    if (older := await access._replog_older_call(payload, self._replog_timeout)) is None:
                         _raise(failure, known)
                     payload, is_new = older, False
                 else:
@@ -89,7 +89,9 @@ class Caller:
     async def _decode(self, method: ObjectMethod, data: bytes) -> Any:
         if not method.result_may_have_gaps:
             return method.decode_result(data)
-        query = partial(self._access.query, consistency=self._consistency, max_age=self._max_age, timeout=self._timeout)
+        query = partial(
+            self._access.query, consistency=self._consistency, max_age=self._max_age, timeout=self._replog_timeout
+        )
         return await decode_with_gaps(method, data, self._access._replog_known_results, query)
 
     async def read(self, method: Callable[_P, _R], /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
@@ -116,8 +118,8 @@ class Caller:
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
     ) -> _R:
-        request, timeout = method.encode_exact(*args, **kwargs), self._timeout
-        if not self._access._objects_ready:
+        request, timeout = method.encode_exact(*args, **kwargs), self._replog_timeout
+        if not self._access._replog_objects_ready:
             timeout = await self._access._replog_prepare_call(timeout, reads=True)
         try:
             return await send(request, timeout=timeout)

@@ -146,7 +146,7 @@ class _Sender(Requests):
         self._node = node
         self._request = request
         self._content = content
-        self._objects_ready = node._objects_ready
+        self._replog_objects_ready = node._replog_objects_ready
         self._replog_known_results = node._replog_known_results
 
     async def propose(self, command: bytes, *, timeout: float | None = None) -> bytes:  # noqa: ARG002 - see `HttpApi`
@@ -168,9 +168,9 @@ class _Sender(Requests):
     async def query_with_index(self, request: bytes, *, timeout: float | None = None) -> tuple[bytes, Index]:
         return await self._node.query_with_index(request, timeout=timeout)
 
-    async def _before_objects(self, timeout: float | None = None, *, reads: bool = False) -> None:
+    async def _replog_before_objects(self, timeout: float | None = None, *, reads: bool = False) -> None:
         # The shorter timeout reports that nothing was sent, where the request's own could not tell.
-        await self._node._before_objects(timeout and timeout / 2, reads=reads)
+        await self._node._replog_before_objects(timeout and timeout / 2, reads=reads)
 
-    def _in_older_words(self, call: bytes) -> bytes | None:
-        return self._node._in_older_words(call)
+    def _replog_in_older_words(self, call: bytes) -> bytes | None:
+        return self._node._replog_in_older_words(call)

@@ -440,7 +440,7 @@ class RaftCore:
         """Suspend `auto_promote`, because the driver decides when a learner is promoted."""
         self._s.defers_promotions = is_deferred
 
-    def _has_caught_up(self, node: NodeId, lag_from: Index | None = None) -> bool:
+    def _replog_has_caught_up(self, node: NodeId, lag_from: Index | None = None) -> bool:
         """See `reconfiguration.has_caught_up`. It is false unless this node leads."""
         peer = self._s.peers.get(node)
         return peer is not None and reconfiguration.has_caught_up(self._s, peer, lag_from)
@@ -949,3 +949,8 @@ class RaftCore:
         s = self._s
         known = {node: member for node, member in s.membership.members.items() if node != s.node_id}
         return {**s.removed_members, **known}
+
+
+def state_of(core: RaftCore) -> State:
+    """Return the state of `core`, which the simulator's checks read. Nobody may change it."""
+    return core._s

@@ -404,7 +404,7 @@ class SpaceGuard:
             if (yield from snapshots.compaction.compact_fully()):
                 return  # the next measurement shows whether that was enough
         if self.is_low or self.refused != self._shed_refused:  # a large command is refused before a node is low
-            if snapshots.has_state and self._application.hooks.space._shed():
+            if snapshots.has_state and self._application.hooks.space._replog_shed():
                 return
             self._shed_refused = self.refused
         has_grown = space.log_bytes > space.snapshot_bytes // 4 + 2 * space.segment_bytes

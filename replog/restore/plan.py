@@ -54,10 +54,10 @@ class RestorePlan:
     """Further facts and advice for the operator."""
     code_version: str = ""
     """The code version that applied the last command; empty if the source does not say."""
-    _reader: RestoreSource = field(repr=False, compare=False)
+    _replog_source: RestoreSource = field(repr=False, compare=False)
     _last: LastEntry = field(repr=False)
     _outcomes: tuple[Mark, ...] = field(default=(), repr=False, compare=False)
-    _code_versions: tuple[str, ...] = field(default=(), repr=False, compare=False)
+    _replog_code_versions: tuple[str, ...] = field(default=(), repr=False, compare=False)
 
     def describe(self) -> str:
         """The plan as text, for the operator to review."""
@@ -138,10 +138,10 @@ def plan_restore(
         command_bytes_max=command_bytes_max,
         notes=(*reader.notes, *warnings),
         code_version=commands.code_version,
-        _reader=reader,
+        _replog_source=reader,
         _last=last,
         _outcomes=outcomes,
-        _code_versions=commands.code_versions,
+        _replog_code_versions=commands.code_versions,
     )
 
 
@@ -195,7 +195,7 @@ def restore_node(
     if plan.command_bytes_max > cluster.entry_bytes_max:
         allowed = f"at least {plan.command_bytes_max}, the size of the largest command in the backup"
         raise ConfigError("entry_bytes_max", cluster.entry_bytes_max, allowed)
-    reader = plan._reader
+    reader = plan._replog_source
     body: SnapshotWriter = reader
     if reader.state_files is not None and filesystem is OS_FILE_SYSTEM:
         pool = FilePool(StateDirectory(filesystem, node.directory).path)

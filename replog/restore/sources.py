@@ -217,10 +217,10 @@ class _Backup(RestoreSource):
         return self._point.entries()
 
     def outcomes(self) -> list[Mark]:
-        return self._point._outcomes
+        return self._point._replog_outcomes
 
     def reporting(self, progress: Progress | None) -> AbstractContextManager[None]:
-        return self._point._reporting(progress) if progress is not None else nullcontext()
+        return self._point._replog_reporting(progress) if progress is not None else nullcontext()
 
 
 class _ExportedSnapshot(RestoreSource):

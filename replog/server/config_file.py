@@ -260,7 +260,7 @@ def load(path: str | None, environment: Mapping[str, str]) -> Configuration:
             refuse_removed(name, variable, environment[variable])
     cluster = _section("cluster", ClusterConfig, document, path, environment)
     node = _section("node", NodeConfig, document, path, environment)
-    node = replace(node, app_settings=document.get(app_settings.SECTION, {}), _app_sources=of_app)
+    node = replace(node, app_settings=document.get(app_settings.SECTION, {}), _replog_app_sources=of_app)
     node.check_seeds(cluster)
     listed = cluster.initial_members.get(node.node_id)
 

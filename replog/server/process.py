@@ -42,6 +42,7 @@ from replog.kv.store import KeyValueStore
 from replog.net.certificates import Certificates
 from replog.net.scheduling import loop_factory
 from replog.node.endpoints import check_host
+from replog.node.internals import endpoints_of, group_of
 from replog.node.node import Node
 from replog.server import event_loop
 from replog.server.audit_file import audit_to
@@ -120,7 +121,7 @@ def make_node(configuration: Configuration) -> Node:
     registry = CollectorRegistry()
     ProcessCollector(registry=registry)  # memory, descriptors and CPU, under their standard names
     node = Node(configuration.cluster, configuration.node, machine, services=services, registry=registry)
-    node._group.served_modules = module_names(configuration.process.app)
+    group_of(node).served_modules = module_names(configuration.process.app)
     return node
 
 
@@ -159,7 +160,7 @@ def check(configuration: Configuration, *, reads_certificates: bool = True) -> A
     prepared = _prepare(configuration, make_node, is_local=reads_certificates)
     if reads_certificates and node.certificate_files is not None:
         Certificates(node.certificate_files, node=node.node_id)  # a starting node does this itself
-    return prepared._group.app_settings
+    return group_of(prepared).app_settings
 
 
 def ignored_variables(configuration: Configuration) -> Iterator[str]:
@@ -213,9 +214,9 @@ async def _serve(configuration: Configuration, make: MakeNode, control: Control 
     if reload is not None:
         platform.on_signals(loop, ("SIGHUP",), lambda _: hangup.set())
     node = _prepare(configuration, make)
-    for variable in node._group.app_settings.unknown_variables():
+    for variable in group_of(node).app_settings.unknown_variables():
         logger.warning("%s", UNKNOWN_VARIABLE.format(variable))
-    if node._group.served_modules:
+    if group_of(node).served_modules:
         SIGNAL.install()
     async with node:
         _write_ready_file(configuration, node)
@@ -300,8 +301,8 @@ def _write_ready_file(configuration: Configuration, node: Node) -> None:
         "app": configuration.process.app,
         "started_unix": time.time(),
     }
-    if node._endpoints is not None and node._endpoints.bound_service_address:
-        content["service_address"] = node._endpoints.bound_service_address
+    if (endpoints := endpoints_of(node)) is not None and endpoints.bound_service_address:
+        content["service_address"] = endpoints.bound_service_address
     write_atomically(path, json.dumps(content) + "\n")
 
 

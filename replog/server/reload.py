@@ -9,8 +9,8 @@ from typing import Any, Final
 
 from replog.errors import ConfigError
 from replog.kv.etcd.api import EtcdApi
+from replog.node.internals import endpoints_of, reconfigure, report_trouble
 from replog.node.node import Node
-from replog.node.troubles import Kind
 from replog.server.config_file import Configuration, effective_values
 from replog.server.logs import configure_log
 from replog.text.loggers import named_logger
@@ -43,16 +43,16 @@ class Reloader:
                 self._apply(await asyncio.to_thread(self._load))
             except ConfigError as error:
                 logger.error("%s: reload failed, nothing was changed: %s", self._running.node.node_id, error)  # noqa: TRY400
-                self._report("config_reload_failed", f"reload failed, so the old configuration stays in use: {error}")
+                report_trouble(
+                    self._node, "config_reload_failed", f"reload failed, so the old configuration stays in use: {error}"
+                )
             except Exception as error:
                 logger.exception("%s: reload failed", self._running.node.node_id)
-                self._report("config_reload_failed", f"reload failed with {type(error).__name__}; see the node's log")
+                report_trouble(
+                    self._node, "config_reload_failed", f"reload failed with {type(error).__name__}; see the node's log"
+                )
             else:
-                self._report("config_reload_failed", "")
-
-    def _report(self, kind: Kind, text: str) -> None:
-        assert self._node._host is not None, "the node has started"
-        self._node._host.troubles.reported[kind] = text
+                report_trouble(self._node, "config_reload_failed", "")
 
     def _apply(self, loaded: Configuration) -> None:
         running, before = self._running, effective_values(self._running)
@@ -73,14 +73,13 @@ class Reloader:
         deferred += [f"app.{name}" for name in {**used, **given} if used.get(name) != given.get(name)]
         self._running = running
         configure_log(running)
-        replica = self._node._group.started().replica
-        replica.reconfigure(running.node)
-        if self._node._join_service is not None:
-            self._node._join_service.accepts_joins = running.node.accept_joins
-        if self._node._endpoints is not None and isinstance(api := self._node._endpoints.services, EtcdApi):
+        reconfigure(self._node, running.node)
+        if (endpoints := endpoints_of(self._node)) is not None and isinstance(api := endpoints.services, EtcdApi):
             api.options = running.etcd
         node_id = running.node.node_id
         logger.info("%s: reloaded the configuration: %s", node_id, ", ".join(applied) or "nothing to apply")
-        self._report("restart_needed", f"these changes need a restart: {', '.join(deferred)}" if deferred else "")
+        report_trouble(
+            self._node, "restart_needed", f"these changes need a restart: {', '.join(deferred)}" if deferred else ""
+        )
         if deferred:
             logger.warning("%s: these changes need a restart: %s", node_id, ", ".join(deferred))

@@ -54,13 +54,13 @@ class Requests(ABC):
 
     async def _replog_prepare_call(self, timeout: float | None, *, reads: bool = False) -> float | None:
         """Prepare for the use of objects, and return the timeout for the request that follows."""
-        await self._before_objects(timeout, reads=reads)
+        await self._replog_before_objects(timeout, reads=reads)
         return timeout
 
-    _objects_ready = True
+    _replog_objects_ready = True
     """If False, `_replog_prepare_call` must be awaited before objects are used."""
 
-    async def _before_objects(  # noqa: B027 - a client has nothing to do
+    async def _replog_before_objects(  # noqa: B027 - a client has nothing to do
         self, timeout: float | None = None, *, reads: bool = False
     ) -> None:
         """Wait until this node's commands have been announced to the cluster.
@@ -78,10 +78,10 @@ class Requests(ABC):
         """The id of the cluster's history, as in `NodeStatus`; empty if it is unknown."""
         return ""
 
-    def _in_older_words(self, call: bytes) -> bytes | None:  # noqa: ARG002 - a client does not know the others' versions
+    def _replog_in_older_words(self, call: bytes) -> bytes | None:  # noqa: ARG002 - a client does not know the others' versions
         """Re-encode `call` for members that are not upgraded yet; None if that is impossible."""
         return None
 
     async def _replog_older_call(self, call: bytes, _timeout: float | None) -> bytes | None:
-        """Run `_in_older_words` in the thread that applies commands."""
-        return self._in_older_words(call)
+        """Run `_replog_in_older_words` in the thread that applies commands."""
+        return self._replog_in_older_words(call)

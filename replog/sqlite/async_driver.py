@@ -16,6 +16,7 @@ from typing import Any, Final, Self
 from sqlalchemy.util import await_only, greenlet_spawn
 from sqlalchemy.util.concurrency import in_greenlet
 
+from replog.blocking.wrappers import loop_thread_of
 from replog.sqlite.dbapi.channel import SQLChannel
 from replog.sqlite.dbapi.connection import Connection, Cursor, open_channel
 from replog.sqlite.screening import Parameters
@@ -63,7 +64,7 @@ class _AwaitingChannel(SQLChannel):
 
     def _send(self, method: str, arguments: tuple[object, ...], timeout: float) -> bytes:
         request = self._coroutine(method, arguments, timeout)
-        reply: bytes = await_only(self._client._loop_thread.arun(request, timeout, reads=method == "query"))
+        reply: bytes = await_only(loop_thread_of(self.client).arun(request, timeout, reads=method == "query"))
         return reply
 
     def _wait(self, future: Future[Any], timeout: float) -> None:

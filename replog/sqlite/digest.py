@@ -73,7 +73,7 @@ def digest(connection: sqlite3.Connection, sweep: int, clock: Callable[[], float
         tables = survey(connection, parts, is_complete=is_complete)
         all_parts = partial(_all_parts, [*parts], tables)
         connection.text_factory = _as_text if is_complete else bytes
-        _digest_rows(connection, tables, sweep, parts, clock)
+        _replog_digest_rows(connection, tables, sweep, parts, clock)
     except sqlite3.Error as error:
         if suggests_corruption(error):
             raise
@@ -178,7 +178,7 @@ def _tokens(sql: str) -> str:
     return " ".join(text or other.lower() for text, other in _TOKEN.findall(sql) if text or other)
 
 
-def _digest_rows(
+def _replog_digest_rows(
     connection: sqlite3.Connection, tables: list[Table], sweep: int, parts: Parts, clock: Callable[[], float]
 ) -> None:
     began = clock()

@@ -225,7 +225,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
 
     def _start_queries(self, requests: Sequence[bytes]) -> Sequence[object]:
         """They may see the batch in flight, which is committed in the log."""
-        if not self._may_use_threads:
+        if not self._replog_may_use_threads:
             return self.query_batch(requests)
         is_idle = self._last.done()
         futures = [self._submit(partial(self.__read_until, current_deadline(), request)) for request in requests]
@@ -292,7 +292,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
             if self._deadline != math.inf:
                 self._deadline = -math.inf
 
-    def _run_background_step(self) -> None:
+    def _replog_run_background_step(self) -> None:
         """End an overdue query whose steps are so slow that SQLite rarely polls the deadline."""
         with self.__interrupting:
             if clock.monotonic() > self._deadline:
@@ -301,7 +301,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
     def _replog_digest(self, sweep: int) -> Generator[None, None, Digest]:
         work = partial(self._file.digest, sweep, self._step_clock, self._cluster_version)
         future = self._submit_at_applied(partial(self.__open_transaction.read, work))
-        while self._may_use_threads and not is_done_soon(future):
+        while self._replog_may_use_threads and not is_done_soon(future):
             yield
         return Digest({}) if isinstance(future.exception(), sqlite3.Error | MemoryError) else future.result()
 
@@ -310,7 +310,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         work = partial(self._file.inspect, digest.read_slice)
         while True:
             future = self._submit_at_applied(partial(self.__open_transaction.read, work))
-            while self._may_use_threads and not is_done_soon(future):
+            while self._replog_may_use_threads and not is_done_soon(future):
                 yield
             if isinstance(future.exception(), sqlite3.Error | MemoryError):
                 return Digest({})
@@ -318,7 +318,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
                 return Digest(digest.parts)
             yield
 
-    def _digest_rows(self) -> bytes:
+    def _replog_digest_rows(self) -> bytes:
         """For tests: a digest of the schema and all rows, whatever their layout in the file."""
 
         def digest(db: Engine) -> bytes:
@@ -373,7 +373,7 @@ class SQLiteStateMachine(DiskStateMachine, BuiltInStateMachine):
         """Space for the new pages, and for two copies of those in use."""
         if self._last is not self.__measuring:  # the thread has had other work since
             self.__measuring = self._submit(partial(self.__measure_pages, self.__submitted_bytes))
-            if not self._may_use_threads:
+            if not self._replog_may_use_threads:
                 wait([self.__measuring])
         # The measurement lags behind. Later commands count for the file and its two copies.
         unmeasured_bytes = self.__submitted_bytes - self.__measured_bytes

@@ -419,13 +419,13 @@ class DiskStateMachine(StateMachine):
 
     # These members are internal. They are here since a wrapper may reach them with `__getattr__`.
 
-    _may_use_threads = True
+    _replog_may_use_threads = True
     """False in virtual time, where a query must not wait for a thread of the state machine."""
     _queries_on_loop = True
     """`_start_queries` may read the disk, so a large batch is passed in portions."""
 
     def _start_queries(self, requests: Sequence[bytes]) -> Sequence[object]:
-        if type(self).start_query is DiskStateMachine.start_query or not self._may_use_threads:
+        if type(self).start_query is DiskStateMachine.start_query or not self._replog_may_use_threads:
             return self.query_batch(requests)
         return answer_each(self.start_query, requests)
 

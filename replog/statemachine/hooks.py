@@ -45,7 +45,7 @@ class SpaceHooks:
         """A lower bound for the size of a snapshot, if the state can outgrow its log."""
         return 0
 
-    def _shed(self) -> bool:
+    def _replog_shed(self) -> bool:
         """Space is short: drop some of what a snapshot need not have. True: call again."""
         return False
 
@@ -53,10 +53,10 @@ class SpaceHooks:
 class ReplayHooks:
     """Lets a state machine rebuild its state from the log, at a start or for a backup."""
 
-    def _begin_replay(self) -> None:
+    def _replog_begin_replay(self) -> None:
         """The node replays its log at startup. Work that is cheaper in bulk may be deferred."""
 
-    def _end_replay(self) -> Iterator[None]:
+    def _replog_end_replay(self) -> Iterator[None]:
         """The steps of the deferred work. Commands and queries may run between them."""
         return iter(())
 
@@ -97,11 +97,11 @@ class BuiltInStateMachine(StateMachine, HasTraits, FormatHooks):
         """
         return self._replog_digest(0)
 
-    def _prepare_advance(self, time: Time, is_over: Callable[[], bool]) -> bool:  # noqa: ARG002 - for subclasses
+    def _replog_prepare_advance(self, time: Time, is_over: Callable[[], bool]) -> bool:  # noqa: ARG002 - for subclasses
         """Precompute for `advance` without changing state, until `is_over()`. False: call again."""
         return True
 
-    def _run_background_step(self) -> None:
+    def _replog_run_background_step(self) -> None:
         """Do a short step of local work that changes no result. Called on every tick."""
 
     def _replog_call_in_thread(self) -> tuple[int, object] | None:

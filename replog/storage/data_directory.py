@@ -462,7 +462,7 @@ class DiskStorage:
 
     def _replog_seal_segment(self) -> None:
         """Call it as a `RepairStep`, after which `persist` records the new extent."""
-        self._log._roll_now()
+        self._log._replog_roll_now()
         self._kept.note_durable(self.last_index)
         self._segment_count, self._extent.is_due = self._log.segment_count, True
 

@@ -147,7 +147,7 @@ class DirectorySpace:
         if found is None:
             return None
         free_bytes, capacity_bytes = found
-        newest, segments = self._snapshots.newest(), self._log()._peek_segments()
+        newest, segments = self._snapshots.newest(), self._log()._replog_peek_segments()
         covered = newest.index if newest is not None else 0
         return Space(
             free_bytes=free_bytes,

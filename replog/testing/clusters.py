@@ -32,6 +32,7 @@ from typing import Any, Final, ParamSpec, Self, TypeVar, overload
 
 from replog import blocking
 from replog.client import ReplogClient
+from replog.node.internals import group_of
 from replog.node.node import Node
 from replog.objects import moments
 from replog.objects.binding import method_of
@@ -177,7 +178,7 @@ class Cluster:
     def _check_services(self) -> None:
         """A node only logs these failures, so a test would pass beside them."""
         for name, node in self.nodes.items():
-            for hook, (_, failure) in node._group.services.failures.by_hook.items():
+            for hook, (_, failure) in group_of(node).services.failures.by_hook.items():
                 if hook in ("run", "route", "conditions", "metrics", "not_ready_reason", "serve"):
                     raise StateMachineFault("service", f"{name}: {failure}")
 

@@ -60,7 +60,7 @@ class PeerTransport:
         self._members: dict[NodeId, str] = {}
         self._callers: dict[NodeId, str] = {}
         """Advertised addresses of the nodes connected to us, for replies to non-members."""
-        self._inbound = InboundConnections(
+        self.inbound = InboundConnections(
             self._local, on_connected=self._peer_connected, on_disconnected=self._forget, is_busy=self._is_busy
         )
         self.on_pulse: Callable[[NodeId, Pulse], None] = lambda _node, _pulse: None
@@ -75,7 +75,7 @@ class PeerTransport:
 
     async def start(self, receive: Receive, peer_lost: PeerLost, peer_down: PeerDown | None = None) -> None:
         """Deliver to `receive` from now on, and connect to the peers that are set."""
-        self._inbound.receive, self._peer_lost, self._peer_down = receive, peer_lost, peer_down
+        self.inbound.receive, self._peer_lost, self._peer_down = receive, peer_lost, peer_down
         self._reconcile()
 
     def send(self, messages: Sequence[Message]) -> None:
@@ -100,18 +100,18 @@ class PeerTransport:
         us.
         """
         assert self.identity.node_id not in addresses
-        self._members = self._inbound.members = dict(addresses)
-        self._inbound.close_replaced()
-        if self._inbound.receive is not None:
+        self._members = self.inbound.members = dict(addresses)
+        self.inbound.close_replaced()
+        if self.inbound.receive is not None:
             self._reconcile()
 
     async def stop(self) -> None:
         """Close every connection; nothing is delivered from now on."""
-        self._inbound.receive = self._peer_lost = self._peer_down = None
+        self.inbound.receive = self._peer_lost = self._peer_down = None
         self._members.clear()
         self._callers.clear()
         self._reconcile()
-        self._inbound.close_all()
+        self.inbound.close_all()
         while self._stopping:
             await asyncio.wait(self._stopping)
 
@@ -123,14 +123,14 @@ class PeerTransport:
         for node, peer in self._peers.copy().items():
             if target not in (None, node) or not peer.connected:
                 continue
-            if (writer := self._inbound.pulse_writer(node)) is not None:
+            if (writer := self.inbound.pulse_writer(node)) is not None:
                 writer.write(LENGTH.pack(len(payload)) + payload)
             elif (message := as_message(pulse, self.identity.node_id, node)) is not None:
                 with suppress(RuntimeError):  # the loop has just been closed
                     peer.loop.call_soon_threadsafe(peer.write_at_once, message)
 
     def partial_bytes(self) -> dict[NodeId, int]:
-        return self._inbound.partial_bytes()
+        return self.inbound.partial_bytes()
 
     def _report_pulse(self, node: NodeId, pulse: Pulse) -> None:
         self.on_pulse(node, pulse)
@@ -145,7 +145,7 @@ class PeerTransport:
 
     def upgrade(self, request: HttpRequest) -> asyncio.Protocol | Response:
         """Take over a connection that requests the peer protocol."""
-        return self._inbound.upgrade(request)
+        return self.inbound.upgrade(request)
 
     @property
     def connected(self) -> tuple[NodeId, ...]:
@@ -175,7 +175,7 @@ class PeerTransport:
     def _answer_to(self, node: NodeId) -> Peer | None:
         """Open a `Peer` for a non-member that is connected to us; None for any other node."""
         address = self._callers.get(node)
-        return self._open(node, address) if address is not None and self._inbound.receive is not None else None
+        return self._open(node, address) if address is not None and self.inbound.receive is not None else None
 
     def _open(self, node: NodeId, address: str) -> Peer:
         peer = self._peers[node] = Peer(
@@ -189,7 +189,7 @@ class PeerTransport:
 
     def _report_down(self, node: NodeId) -> None:
         """A peer that still sends to us is alive, whatever keeps us from reaching it."""
-        if self._peer_down is not None and not self._inbound.is_connected(node):
+        if self._peer_down is not None and not self.inbound.is_connected(node):
             self._peer_down(node)
 
     # -- inbound ----------------------------------------------------------------------------------

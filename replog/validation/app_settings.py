@@ -53,7 +53,7 @@ class AppSettings:
 
     def __init__(self, config: NodeConfig) -> None:
         self._values = config.app_settings
-        self._sources = config._app_sources
+        self._sources = config._replog_app_sources
         self._variables = (self._sources or AppSources(None, {})).variables
         self._read: dict[type, Any] = {}
         self._is_closed = False

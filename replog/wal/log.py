@@ -217,9 +217,9 @@ class Log:
     def segments(self) -> tuple[SegmentInfo, ...]:
         """The log's segments, oldest first."""
         with self._append_lock:
-            return self._peek_segments()
+            return self._replog_peek_segments()
 
-    def _peek_segments(self) -> tuple[SegmentInfo, ...]:
+    def _replog_peek_segments(self) -> tuple[SegmentInfo, ...]:
         """As `segments`, without waiting for an append, which holds its lock during a rollover.
 
         No truncation may be running.
@@ -516,7 +516,7 @@ class Log:
 
     # -- rollover --
 
-    def _roll_now(self) -> None:
+    def _replog_roll_now(self) -> None:
         """Start the next segment early, so that `truncate_before` can remove every entry."""
         with self._append_lock:
             if self._interrupted:

@@ -36,7 +36,7 @@ def greet(service):
 
 def reply_to(service, secret, query):
     (reply,) = service._start_queries([b"\x01" + secret + query])
-    service._run_background_step()
+    service._replog_run_background_step()
     return reply.result()
 
 
@@ -47,7 +47,7 @@ def test_a_renewal_names_its_client():
 def test_a_refusal_of_the_lock_names_its_holder(service):
     service.set_cluster_version(VERSION_11)
     service._dispatcher.writers.handover.role = lambda: (1, True)
-    service._run_background_step()
+    service._replog_run_background_step()
     greet(service)
     (granted,) = service._start_queries([b"\x01" + FIRST + RENEWAL])
     assert granted.result() == b"\x99\x02\xa0" + NO_RESULT

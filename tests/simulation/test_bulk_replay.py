@@ -14,11 +14,11 @@ def test_the_gate_stays_closed_until_the_deferred_work_is_done():
     refusals, nodes = [], []
 
     class Store(KeyValueStore):
-        def _end_replay(self):
+        def _replog_end_replay(self):
             while nodes[-1]._group.owner.replica.read_refusal() is not None:  # nothing else closes the gate
                 virtual_loop().block(0.02)
                 yield
-            for step in super()._end_replay():
+            for step in super()._replog_end_replay():
                 refusals.append(nodes[-1]._group.gate.refusal())
                 yield step
 
@@ -70,9 +70,9 @@ def test_a_few_large_transactions_are_replayed_in_bulk_too():
     replays = []
 
     class Store(KeyValueStore):
-        def _begin_replay(self):
+        def _replog_begin_replay(self):
             replays.append(self.revision)
-            super()._begin_replay()
+            super()._replog_begin_replay()
 
     async def main():
         async with VirtualCluster(Store, count=1) as cluster:

@@ -92,7 +92,7 @@ class ClusterCalls:
 
     async def _others(self, address: str) -> dict[str, Status]:
         try:
-            return await self._client(address, self._status_seconds())._other_statuses()
+            return await self._client(address, self._status_seconds())._replog_other_statuses()
         except ReplogError:
             return {}
 
@@ -125,7 +125,7 @@ class ClusterCalls:
             try:
                 # Behind a load balancer, only a new connection can reach another node.
                 async with AdminClient(address, timeout=seconds, tls=self._tls, forward=True) as admin:
-                    admin._channel.connect_seconds_max = connect_seconds
+                    admin._replog_limit_connecting(connect_seconds)
                     return await call(admin)
             except NotLeader as elsewhere:
                 why = f"{address} is {elsewhere}"

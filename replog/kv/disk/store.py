@@ -107,7 +107,7 @@ class DiskKeyValueStore(KeyValueStore, DiskStateMachine):
         versions, _ = self._opened()
         return versions.database.copy_bytes() + 2 * versions.unstored_bytes
 
-    def _run_background_step(self) -> None:
+    def _replog_run_background_step(self) -> None:
         """Freeing is slower here than on a leader in memory, whose entries may end too soon."""
         is_idle, self._index_at_tick = self._index_at_tick == self.applied_index, self.applied_index
         self.versions.clean(IDLE_WRITES if is_idle else engine.STEP)

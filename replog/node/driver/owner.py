@@ -107,7 +107,7 @@ class Owner:
         )
         self._observers = observers
         self.snapshots = SnapshotThreads(replica, inbox, threads)
-        self._propose_again = propose_again
+        self.propose_again = propose_again
         self._stopping = False
         self._name = replica.config.node.node_id
         self.writer = LogWriter(persister, self._on_write_ended)
@@ -430,7 +430,7 @@ class Owner:
         if isinstance(effect.error, Busy):
             self.inbox.count_refused(len(effect.waiters))
         if effect.commands and isinstance(effect.error, (NotLeader, Interrupted)):
-            self._propose_again(effect.waiters, effect.commands, effect.error)
+            self.propose_again(effect.waiters, effect.commands, effect.error)
         else:
             fail(effect.waiters, effect.error)
 

@@ -205,7 +205,7 @@ class MembershipPlan:
         """Wait until `node_id` has caught up, by the same rule as for an automatic promotion."""
         while True:
             status = self._leading()
-            if node_id == self._node.config.node_id or self._node._has_caught_up(node_id):
+            if node_id == self._node.config.node_id or self._node._replog_has_caught_up(node_id):
                 return
             match = next((peer.match_index for peer in status.peers if peer.node == node_id), 0)
             error = status.peer_errors.get(node_id, "")

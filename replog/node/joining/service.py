@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import partial
 
 from replog.cluster_version import VERSION_14
+from replog.config import NodeConfig
 from replog.errors import MalformedMessage, MembershipRefused, ReplogError
 from replog.net import streams
 from replog.net.grpc import Answer, UnaryCall
@@ -41,9 +42,12 @@ class JoinService:
     def __init__(self, group: Group, joiner: Joiner, audit: AuditLog) -> None:
         self._group = group
         self._joiner = joiner
-        self.accepts_joins = group.config.accept_joins
+        self._accepts_joins = group.config.accept_joins
         self._audit = audit
         self.calls = UnaryCalls(group.config.node_id)
+
+    def reconfigure(self, config: NodeConfig) -> None:
+        self._accepts_joins = config.accept_joins
 
     @property
     def methods(self) -> Mapping[str, Answer]:
@@ -149,7 +153,7 @@ class JoinService:
             self._joiner.profile(),
             replica.core.membership,
             required_version=replica.capabilities.peer_version_min(),
-            is_open=self.accepts_joins or bool(joiner.member_of),
+            is_open=self._accepts_joins or bool(joiner.member_of),
             replaceable=self._replaceable(joiner),
         )
         if refusal:
@@ -162,7 +166,7 @@ class JoinService:
         """
         config, replica = self._group.config, self._group.running().replica
         replacement, members = replica.peers.replacement, replica.core.membership.members
-        if not (config.auto_replace and (self.accepts_joins or joiner.member_of)):
+        if not (config.auto_replace and (self._accepts_joins or joiner.member_of)):
             return None
         if joiner.node_id in members and not config.auto_readmit:
             return None

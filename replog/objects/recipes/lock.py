@@ -77,14 +77,14 @@ class Lock:
         wait). With `blocking=False`, returns None instead of waiting if the lock is held.
         """
         users = current_users()
-        lease = await self._acquire_for(users, blocking, timeout)
+        lease = await self._replog_acquire_for(users, blocking, timeout)
         holder, earlier = self._holds.acquired_by(users.runner), self._blocks.innermost(users.caller)
         if holder is not None and earlier is not None and earlier not in self._holds:
             holder.continue_block(self._blocks.leave(users.caller))
             self._blocks.enter(users.caller, holder)
         return lease
 
-    async def _acquire_for(self, users: Users, blocking: bool, timeout: float | None) -> Lease | None:
+    async def _replog_acquire_for(self, users: Users, blocking: bool, timeout: float | None) -> Lease | None:
         check_timeout(timeout)
         if any(side is not None and side._holds.is_run_by(users.runner) for side in (self, self._other_side)):
             if not blocking:
@@ -112,13 +112,13 @@ class Lock:
         A task without a hold ends the only hold of this object, or raises `RuntimeError` if that is
         evidently a mistake. To hand a hold to another task, use `Lease.release`.
         """
-        await self._release_for(current_users())
+        await self._replog_release_for(current_users())
 
-    async def _release_for(self, users: Users) -> None:
+    async def _replog_release_for(self, users: Users) -> None:
         if (holder := self._holds.released_by(users)) is not None:
             await holder.release()
 
-    async def _release_own(self, user: object) -> None:
+    async def _replog_release_own(self, user: object) -> None:
         if (holder := self._holds.acquired_by(user)) is not None:
             await holder.release()
 

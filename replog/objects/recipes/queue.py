@@ -291,7 +291,7 @@ class _Claim(LeaseKeeper, Generic[_T]):
         if now - sent > self._ttl / 2:
             with suppress(ReplogError):
                 sent = now if await self._renew_once(self._ttl / 2) else sent
-        self._hold(self.job.attempt, sent)._release = None  # only the end of the block ends a job
+        self._hold(self.job.attempt, sent)._replog_tenure.release = None  # only the end of the block ends a job
 
     async def _renew_once(self, timeout: float) -> bool:
         calls, job = self._access.options(timeout=timeout), self.job
@@ -338,20 +338,20 @@ class Working(Generic[_T]):
     @property
     def lease(self) -> Lease:
         """The claim of the job that this task is working on. It is true while the claim holds."""
-        return self._claim_of(asyncio.current_task()).lease
+        return self._replog_claim_of(asyncio.current_task()).lease
 
-    def _claim_of(self, user: object) -> _Claim[_T]:
+    def _replog_claim_of(self, user: object) -> _Claim[_T]:
         if (claim := self._blocks.innermost(user)) is None:
             raise RuntimeError("`lease` exists only inside the `with` block, in the task or thread that entered it")
         return claim
 
     async def __aenter__(self) -> Job[_T]:
         """Claim a job. Raises `TimeoutError` if none arrives in time."""
-        job = await self._enter_for(task := asyncio.current_task())
-        self._claim_of(task).enter_block()
+        job = await self._replog_enter_for(task := asyncio.current_task())
+        self._replog_claim_of(task).enter_block()
         return job
 
-    async def _enter_for(self, user: object) -> Job[_T]:
+    async def _replog_enter_for(self, user: object) -> Job[_T]:
         """`user`: the task or thread that wants a job."""
         clock = asyncio.get_running_loop().time
         deadline = clock() + self._timeout if self._timeout is not None else float("inf")
@@ -412,9 +412,9 @@ class Working(Generic[_T]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Finish the job. Raises `LeaseLost` if the claim was lost meanwhile."""
-        await self._leave_for(asyncio.current_task(), kind)
+        await self._replog_leave_for(asyncio.current_task(), kind)
 
-    async def _leave_for(self, user: object, kind: type[BaseException] | None) -> None:
+    async def _replog_leave_for(self, user: object, kind: type[BaseException] | None) -> None:
         """`kind` is the type of the exception that the block raised."""
         claim = self._blocks.leave(user)
         patience = claim.lease.remaining + LEAVE_SECONDS
@@ -425,9 +425,9 @@ class Working(Generic[_T]):
                     await asyncio.sleep(0)  # the block ended just before the cancellation reached it
             ending = detached(self._end(claim.job, kind))
             while not ending.done() and patience > 0:  # a stall of the cluster moves the deadline
-                deadline = claim.lease._deadline()
+                deadline = claim.lease._replog_tenure.deadline()
                 await asyncio.wait([ending], timeout=patience)
-                patience = claim.lease._deadline() - deadline
+                patience = claim.lease._replog_tenure.deadline() - deadline
             if not ending.done():  # it continues, and finishes the job unless that was redelivered
                 raise LeaseLost(claim.name)
             ending.result()

@@ -115,7 +115,7 @@ class Application:
 
     def prepare_advance(self, time: Time) -> bool:
         """Whether `advance` may be called now. False: the state machine needs another turn."""
-        return self.hooks.steps._prepare_advance(time, lambda: self.commands.is_turn_over)
+        return self.hooks.steps._replog_prepare_advance(time, lambda: self.commands.is_turn_over)
 
     def advance(self, time: Time, index: Index) -> None:
         """Advance the cluster time to `time`, at the entry `index`."""

@@ -228,7 +228,7 @@ class Replacement:
             for peer in peers
             if peer.node in membership.learners and not membership.members[peer.node].stays_learner
             if peer.recently_active and self._capabilities.is_connected(peer.node)
-            if core._has_caught_up(peer.node, lag_from)
+            if core._replog_has_caught_up(peer.node, lag_from)
         }
 
     def _due_steps(self) -> Iterator[_Step]:

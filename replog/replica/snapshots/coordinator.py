@@ -362,7 +362,7 @@ class Snapshots:
             if self._is_postponed and not self.stored.is_flushing:
                 yield from self._take_postponed()
             if self._quarantine.reason_not_to_store() is None:
-                self._application.hooks.steps._run_background_step()
+                self._application.hooks.steps._replog_run_background_step()
                 if self.schedule.is_due:
                     yield from self.take_due()
         if self._waiters:

@@ -32,40 +32,48 @@ _STALL_SECONDS: Final = 60.0
 """A renewal waits this much beyond the deadline, which a stall may move. A loss cancels it."""
 
 
+class Tenure:
+    """What the keeper and the recipes know about one hold. Applications see it as a `Lease`."""
+
+    def __init__(self, deadline: Callable[[], float], release: Callable[[], Awaitable[None]]) -> None:
+        self.deadline = deadline
+        """Returns the loop's time until which the lock is certainly held."""
+        self.release: Callable[[], Awaitable[None]] | None = release
+        """None once the hold has been released."""
+        self.lost = asyncio.Event()
+        self.is_in_block = False
+        self.was_revoked = False
+        """The release found that the cluster had ended the hold before its time."""
+        self._has_expired = False
+
+    def remaining_at(self, now: float) -> float:
+        """Any thread may call this. A lease that was false stays so, whatever is proven later."""
+        if (seconds := self.deadline() - now) <= 0:
+            self._has_expired = True
+        return 0.0 if self._has_expired or self.lost.is_set() else seconds
+
+
 class Lease:
     """A held lock. It is true for as long as the lock is held: `while lease: ...`."""
 
-    def __init__(self, name: str, token: int, seconds: Callable[[], float]) -> None:
+    def __init__(self, name: str, token: int, seconds: Callable[[], float], tenure: Tenure) -> None:
         self.name = name
         self.token = token
         """A fencing token, larger than all earlier holders'. Pass it to the protected resource."""
-        self.lost = asyncio.Event()
+        self.lost = tenure.lost
         """Set when the lock is lost or released."""
         self._seconds = seconds
-        self._deadline: Callable[[], float] = lambda: 0.0
-        """Returns the loop's time until which the lock is certainly held."""
-        self._has_expired = False
-        self._is_in_block = False
-        self._was_revoked = False
-        """The release found that the cluster had ended the hold before its time."""
-        self._release: Callable[[], Awaitable[None]] | None = None
-        """None once the hold has been released."""
+        self._replog_tenure = tenure
 
     async def release(self) -> None:
         """End exactly this hold, from any task. Further calls do nothing."""
-        if self._release is not None:
-            await self._release()
+        if (release := self._replog_tenure.release) is not None:
+            await release()
 
     @property
     def remaining(self) -> float:
         """Seconds for which the lock is certainly held, even if no further renewal succeeds."""
-        return self._remaining_at(self._seconds())
-
-    def _remaining_at(self, now: float) -> float:
-        """Any thread may call this. A lease that was false stays so, whatever is proven later."""
-        if (seconds := self._deadline() - now) <= 0:
-            self._has_expired = True
-        return 0.0 if self._has_expired or self.lost.is_set() else seconds
+        return self._replog_tenure.remaining_at(self._seconds())
 
     def __bool__(self) -> bool:
         return self.remaining > 0
@@ -87,7 +95,7 @@ class LeaseKeeper(ABC):
         """None while the lock is not held."""
         self.on_release: Callable[[], None] = lambda: None
         self._ttl = ttl
-        self._description = description
+        self.description = description
         self._tasks: list[asyncio.Task[None]] = []
         """Background tasks that run while the lock is held."""
         self._stalls: Stalls | None = None
@@ -115,9 +123,9 @@ class LeaseKeeper(ABC):
 
     def _hold(self, token: int, sent: float) -> Lease:
         loop = asyncio.get_running_loop()
-        lease = self.lease = Lease(self.name, token, loop.time)
-        lease._release = self.release
-        self._extend(lease, sent)
+        tenure = Tenure(self._deadline_after(sent, loop.time), self.release)
+        lease = self.lease = Lease(self.name, token, loop.time, tenure)
+        self._await_deadline(lease)
         self._first_renewal = loop.call_at(sent + self._ttl / RENEWALS, self._begin_renewing, lease, sent)
         return lease
 
@@ -132,15 +140,17 @@ class LeaseKeeper(ABC):
         for each in filter(None, (self._timer, self._first_renewal, *self._tasks)):
             each.cancel()
 
-    def _extend(self, lease: Lease, sent: float) -> None:
-        """Extend the deadline after a successful renewal that was sent at time `sent`."""
+    def _deadline_after(self, sent: float, seconds: Callable[[], float]) -> Callable[[], float]:
+        """Return the deadline that a successful request, sent at the time `sent`, gives."""
         ends, stalls = sent + _SHARE_USED * self._ttl, self._stalls
         if stalls is None:
-            lease._deadline = lambda: ends
-        else:
-            self._clock_offset = min(self._clock_offset, -lease._seconds() + stalls.now())
-            since = sent + self._clock_offset
-            lease._deadline = lambda: ends + stalls.seconds_since(since)
+            return lambda: ends
+        self._clock_offset = min(self._clock_offset, -seconds() + stalls.now())
+        since = sent + self._clock_offset
+        return lambda: ends + stalls.seconds_since(since)
+
+    def _extend(self, lease: Lease, sent: float) -> None:
+        lease._replog_tenure.deadline = self._deadline_after(sent, lease._seconds)
         self._await_deadline(lease)
 
     def _await_deadline(self, lease: Lease) -> None:
@@ -148,11 +158,11 @@ class LeaseKeeper(ABC):
             self._stalls.watch(self._ttl)
         if self._timer is not None:
             self._timer.cancel()
-        deadline = lease._deadline()
+        deadline = lease._replog_tenure.deadline()
         self._timer = asyncio.get_running_loop().call_at(deadline, self._at_deadline, lease, deadline)
 
     def _at_deadline(self, lease: Lease, deadline: float) -> None:
-        if lease and lease._deadline() > deadline:
+        if lease and lease._replog_tenure.deadline() > deadline:
             self._await_deadline(lease)
         else:
             self._lose()
@@ -204,7 +214,7 @@ class LeaseKeeper(ABC):
         if tasks:
             await asyncio.wait(tasks)
         if lease is not None:
-            lease._release = None
+            lease._replog_tenure.release = None
             lease.lost.set()
         await until_done(in_background(self._try_to_leave(lease)), LEAVE_SECONDS)
 
@@ -212,7 +222,7 @@ class LeaseKeeper(ABC):
         with suppress(ReplogError):
             if not await self._leave(min(self._ttl, _LEAVE_SECONDS_MAX)) and lease is not None:
                 # After its deadline it may merely have expired while the release was in flight.
-                lease._was_revoked = lease._seconds() < lease._deadline()
+                lease._replog_tenure.was_revoked = lease._seconds() < lease._replog_tenure.deadline()
 
     def enter_block(self) -> None:
         """Arrange for the current task to be cancelled if the lock is lost."""
@@ -220,7 +230,7 @@ class LeaseKeeper(ABC):
         self._has_cancelled = False
         self._cancelling = self._block.cancelling() if self._block is not None else 0
         assert self.lease is not None
-        self.lease._is_in_block = True
+        self.lease._replog_tenure.is_in_block = True
 
     def continue_block(self, earlier: LeaseKeeper) -> None:
         """Take over the block that has released `earlier` and acquired the lock again."""
@@ -238,8 +248,8 @@ class LeaseKeeper(ABC):
             with suppress(asyncio.CancelledError):
                 await asyncio.sleep(0)  # the block ended just before the cancellation reached it
         await self.release()
-        was_lost |= lease is not None and lease._was_revoked
+        was_lost |= lease is not None and lease._replog_tenure.was_revoked
         if cancelled and (error is None or isinstance(error, asyncio.CancelledError)):
-            raise LeaseLost(self._description) from error
+            raise LeaseLost(self.description) from error
         if was_lost and error is None:
-            raise LeaseLost(self._description)
+            raise LeaseLost(self.description)

@@ -20,6 +20,7 @@ from msgspec import DecodeError, structs
 
 from replog import errors
 from replog.blocking.client import ReplogClient
+from replog.blocking.wrappers import inner_of, loop_thread_of
 from replog.client.requests import Affinity, Consistency
 from replog.service.check import is_machine_error, wrong_service
 from replog.sqlite import protocol
@@ -109,14 +110,14 @@ class SQLChannel:
     def __init__(self, get_client: Callable[[], ReplogClient | Node], timeout: float) -> None:
         """`get_client` returns the client for the current process."""
         self._get_client, self._pid = get_client, os.getpid()
-        self._client, self._timeout = get_client(), timeout
-        self._is_embedded = not isinstance(self._client, ReplogClient)
+        self.client, self.timeout = get_client(), timeout
+        self._is_embedded = not isinstance(self.client, ReplogClient)
         self._secret = os.urandom(16)
         self._name = protocol.public_name(self._secret)
         self.mutex = self._new_mutex()
         """Held during each call of the program, so that overlapping calls run one after another."""
         self.serial = count(1).__next__
-        self.renewal = LockRenewal(self._client, self._secret, self.serial)
+        self.renewal = LockRenewal(self.client, self._secret, self.serial)
         self._handover_seconds = 0.0
         """How long new leaders have held this connection back."""
         self._holder = ""
@@ -139,15 +140,15 @@ class SQLChannel:
 
     def sibling(self) -> SQLChannel:
         """Return a channel with the same options, which shares neither the lock nor a snapshot."""
-        return type(self)(self._get_client, self._timeout)
+        return type(self)(self._get_client, self.timeout)
 
     def greet(self) -> None:
         """Send the probe of `replog.service.check`. It is never skipped, as it is also a ping."""
         try:
-            self._query(protocol.Unlock(0), "linearizable", self._timeout)
+            self._query(protocol.Unlock(0), "linearizable", self.timeout)
         except Exception as error:
             cause = (isinstance(error, sqlite3.Error) and error.__cause__) or error
-            kinds = self._client._inner._replog_machine_kinds()
+            kinds = inner_of(self.client)._replog_machine_kinds()
             if kinds and MachineKind.SQL_SERVICE.name not in kinds and is_machine_error(cause):
                 refusal = wrong_service(MachineKind.SQL_SERVICE, kinds)
                 raise sqlite3.InterfaceError(f"{refusal} {_HOW_TO_START}") from refusal
@@ -158,7 +159,7 @@ class SQLChannel:
     @property
     def _has_plain_client(self) -> bool:
         """The application may have replaced `propose`, which must then see each command."""
-        return getattr(self._client.propose, "__func__", None) is ReplogClient.propose
+        return getattr(self.client.propose, "__func__", None) is ReplogClient.propose
 
     def _coroutine(self, method: str, arguments: tuple[Any, ...], timeout: float) -> Callable[[], Any]:
         """The call to make on the client's event loop. A query's arguments end with its node."""
@@ -168,20 +169,20 @@ class SQLChannel:
             method = "_replog_query_near"
         elif self._has_plain_client:
             method = "_replog_submit_within"
-        return partial(getattr(self._client._inner, method), *arguments, timeout=timeout)
+        return partial(getattr(inner_of(self.client), method), *arguments, timeout=timeout)
 
     def _send(self, method: str, arguments: tuple[Any, ...], timeout: float) -> bytes:
         """Call the client's `query` or `propose`. This is where a connection to addresses waits."""
         request: Callable[[], bytes]
         if method == "query" or self._has_plain_client:
             request = partial(
-                self._client._loop_thread.run,
+                loop_thread_of(self.client).run,
                 self._coroutine(method, arguments, timeout),
                 timeout,
                 reads=method == "query",
             )
         else:
-            request = partial(self._client.propose, *arguments, timeout=timeout)
+            request = partial(self.client.propose, *arguments, timeout=timeout)
         if asyncio._get_running_loop() is None:
             return request()
         # The client refuses to block a loop, but programs and notebooks use `sqlite3` there.
@@ -195,7 +196,7 @@ class SQLChannel:
     def _query_in_time(self, arguments: tuple[object, ...], timeout: float) -> bytes:
         """Send a query, and wait for its response only until the statement times out."""
         self._check_time()
-        sent: Future[bytes] = self._client._loop_thread.submit(self._coroutine("query", arguments, timeout))
+        sent: Future[bytes] = loop_thread_of(self.client).submit(self._coroutine("query", arguments, timeout))
         while not sent.done():
             self._check_time()
             self._wait(sent, min(self.statement_ends_at - time.monotonic(), timeout))
@@ -249,7 +250,7 @@ class SQLChannel:
     def _propose(self, command: protocol.Command, seconds: float = 0) -> SQLReply:
         payload = protocol.pack(self._name, command)
         try:
-            return self._request(self._timeout + seconds, "propose", payload)
+            return self._request(self.timeout + seconds, "propose", payload)
         except errors.ReplogError as error:
             raise _translated(error, may_commit=isinstance(command, protocol.RunStatements)) from error
 
@@ -258,7 +259,7 @@ class SQLChannel:
         return time.monotonic() - self._handover_seconds
 
     def deadline(self) -> float:
-        return self._now() + self._timeout
+        return self._now() + self.timeout
 
     def check(self, deadline: float) -> None:
         if self._now() > deadline:
@@ -311,7 +312,7 @@ class SQLChannel:
             began = time.monotonic()
             if isinstance(query, protocol.Speculate | protocol.Share):
                 node.address = ""  # the lock moves with the leader
-            reply = self._query(query, consistency, self._timeout, node)
+            reply = self._query(query, consistency, self.timeout, node)
             self._holder = reply.error if reply.status is Status.LOCKED else ""
             if reply.status is Status.LOCKED and not self.waits_for_lock:
                 deadline = -math.inf
@@ -323,7 +324,7 @@ class SQLChannel:
                 self._handover_seconds += time.monotonic() - began
             elif self._now() > deadline + seconds:
                 raise sqlite3.OperationalError(
-                    f"the statement timed out after {self._timeout + seconds:g} s, and nothing was changed;"
+                    f"the statement timed out after {self.timeout + seconds:g} s, and nothing was changed;"
                     " raise the timeout, or run it in a transaction"
                 )
             self.check_statement()
@@ -352,7 +353,7 @@ class SQLChannel:
             self.unlock()
             if self._is_embedded:  # nor does that reach it, but any other command ends the dry run
                 with suppress(sqlite3.Error):
-                    self._propose(protocol.Hello(), _CLEANUP_SECONDS - self._timeout)
+                    self._propose(protocol.Hello(), _CLEANUP_SECONDS - self.timeout)
             raise
         return reply
 
@@ -382,7 +383,7 @@ class SQLChannel:
         return reply
 
     def _dry_run(self, statement: Statement) -> None:
-        steps, deadline = [SQLStep(StepKind.WRITE, statement)], self._now() + 2 * self._timeout
+        steps, deadline = [SQLStep(StepKind.WRITE, statement)], self._now() + 2 * self.timeout
         reply = SQLReply(Status.STALE)
         while reply.status is Status.STALE:
             self.check(deadline)
@@ -438,14 +439,14 @@ class SQLChannel:
 
     def _clean_up(self, query: protocol.Query, wait_seconds: float, node: Affinity | None = None) -> None:
         """Send a query in the background, so that it survives the cancellation of the caller."""
-        sent = self.in_background(partial(self.query_on_loop, query, node or Affinity(), wait_seconds or self._timeout))
+        sent = self.in_background(partial(self.query_on_loop, query, node or Affinity(), wait_seconds or self.timeout))
         if sent and wait_seconds:
             self._wait(sent, wait_seconds)
 
     def in_background(self, work: Callable[[], Coroutine[Any, Any, _T]]) -> Future[_T] | None:
         """Start work on the client's event loop. None if that has stopped."""
         try:
-            return self._client._loop_thread.submit(work)
+            return loop_thread_of(self.client).submit(work)
         except (errors.ReplogError, RuntimeError):  # locks, snapshots and spools also expire
             return None
 

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 
 from replog import errors
 from replog.blocking.client import ReplogClient
+from replog.blocking.wrappers import inner_of, loop_thread_of
 from replog.client import ReplogClient as AsyncClient
 from replog.sqlite import protocol
 
@@ -57,7 +58,7 @@ class IdleConnections:
             had_timer, self._has_timer = self._has_timer, True
         if not had_timer and (client := self._client()):
             with suppress(errors.ReplogError, RuntimeError):  # the client has stopped
-                client._loop_thread.submit(self._begin_watching)
+                loop_thread_of(client).submit(self._begin_watching)
 
     def discard(self, secret: bytes) -> None:
         with self._mutex:
@@ -66,7 +67,7 @@ class IdleConnections:
     def _current_socket(self) -> object:
         if (client := self._client()) is None:
             return None
-        if (connection := client._inner._connections.get(client._inner.leader_address)) is not None:
+        if (connection := inner_of(client)._replog_leader_connection()) is not None:
             connection.watch()  # a leader that falls silent does not close it
             connection.when_broken = self._check_now
         return connection
@@ -97,7 +98,7 @@ class IdleConnections:
             if self._socket is not None and self._socket is self._current_socket():
                 self._set_timer()
             else:
-                client._loop_thread.submit(partial(self._report, client._inner, newest))
+                loop_thread_of(client).submit(partial(self._report, inner_of(client), newest))
 
     async def _report(self, inner: AsyncClient, secret: bytes) -> None:
         """A reference to the blocking client would keep it running after its last connection."""

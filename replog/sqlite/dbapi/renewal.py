@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 from replog import errors
 from replog.blocking.client import ReplogClient
+from replog.blocking.wrappers import inner_of, loop_thread_of
 from replog.sqlite import protocol
 from replog.sqlite.dbapi.idle import idle_connections_of
 
@@ -62,7 +63,7 @@ class LockRenewal:
             had_timer, self._has_timer = self._has_timer, True
         if not had_timer and (client := self._client()):
             with suppress(errors.ReplogError, RuntimeError):  # the client has stopped
-                client._loop_thread.submit(self._set_timer)
+                loop_thread_of(client).submit(self._set_timer)
 
     def stop(self) -> None:
         with self._mutex:
@@ -100,10 +101,10 @@ class LockRenewal:
                     query, self._transaction = protocol.Unlock(self._serial()), None
                 else:
                     query = protocol.renewal(self._serial(), self._holder, self._number)
-                self._in_flight = client._loop_thread.submit(lambda: self._send(client, query))
+                self._in_flight = loop_thread_of(client).submit(lambda: self._send(client, query))
 
     async def _send(self, client: ReplogClient | Node, query: protocol.Query) -> None:
-        inner, request = client._inner, protocol.pack(self._secret, query)
+        inner, request = inner_of(client), protocol.pack(self._secret, query)
         try:
             reply = protocol.REPLIES.decode(await inner.query(request, timeout=_TIMEOUT_SECONDS))
             if reply.status is protocol.Status.UNKNOWN_WRITER:

@@ -295,8 +295,8 @@ class SQLService(SQLiteStateMachine):
                 return True
         return super()._is_cancelled()
 
-    def _run_background_step(self) -> None:
-        super()._run_background_step()
+    def _replog_run_background_step(self) -> None:
+        super()._replog_run_background_step()
         self._dispatcher.tick()
 
     # -- files --

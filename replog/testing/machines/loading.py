@@ -129,9 +129,9 @@ def open_machine(machine: DiskStateMachine, directory: str = "") -> bytes | None
     """Open `machine`, by default in a new directory. It is closed by `scratch_scope`."""
     directory = directory or tempfile.mkdtemp(prefix="replog-check-")
     _opened.append((machine, directory))
-    machine._may_use_threads = False
+    machine._replog_may_use_threads = False
     if isinstance(machine, SQLiteStateMachine) and type(machine).state_digest is StateMachine.state_digest:
-        vars(machine)["state_digest"] = machine._digest_rows  # too slow for a node, but exact
+        vars(machine)["state_digest"] = machine._replog_digest_rows  # too slow for a node, but exact
     return machine.open(directory)
 
 

@@ -12,6 +12,7 @@ from itertools import combinations
 
 from replog.cluster_version import VERSION_2
 from replog.raft import RaftCore
+from replog.raft.core import state_of
 from replog.raft.messages import AppendEntriesReply, PreVoteReply, PreVoteRequest, VoteReply, VoteRequest
 from replog.replica.effects import Result
 from replog.replica.messages import Message, SnapshotChunk, SnapshotChunkReply, SnapshotRequest
@@ -111,7 +112,7 @@ class Monitor:
         if core.is_leader:
             self._one_change(record, core, first_new)
         # A hint may be written before the `Ready` with the entries that have just arrived.
-        if not core._s.entries and core._s.install is None:
+        if not state_of(core).entries and state_of(core).install is None:
             self.watch(record, replica)
 
     # --- The protocol
@@ -296,7 +297,7 @@ class Monitor:
         over from nothing. (An old rejection that is delivered again looks the same. Starting over
         is harmless then.)
         """
-        progress = core._s.peers.get(reply.source)
+        progress = state_of(core).peers.get(reply.source)
         if progress is None or reply.source not in core.membership.members:
             record.match_seen.pop(reply.source, None)
             return

@@ -35,6 +35,7 @@ from replog.config import KIB, MIB, ClusterConfig, NodeConfig
 from replog.errors import NodeStopped, UnknownNode
 from replog.node.driver.owner import Observer
 from replog.node.handlers.interfaces import MoreServices
+from replog.node.internals import group_of
 from replog.node.node import Node
 from replog.objects.machine import Objects
 from replog.replica.replica import ReplicaConfig
@@ -77,12 +78,8 @@ class VirtualNode(Node):
             if not future.done():
                 future.set_exception(self._was_killed())
         # The forwarder retries such a call in its caller's context, which the crash does not stop.
-        forwarder = self._group.writes._client
-        while forwarder is not None:
-            forwarder._attempts.closed = True
-            for retry in forwarder._attempts._calls:
-                retry.cancel()
-            forwarder = forwarder._for_renewals
+        if (forwarder := self._group.writes.client) is not None:
+            forwarder.crash()
 
     def _was_killed(self) -> NodeStopped:
         return NodeStopped(f"the process of {self.config.node_id} was killed")
@@ -211,7 +208,7 @@ class VirtualCluster:
             storage = open_virtual_storage(disk, ReplicaConfig(cluster=cluster, node=config))
             if (directory := data_directory_of(storage)) and isinstance(state_machine, DiskStateMachine):
                 files = directory.state_directory
-                state_machine._may_use_threads = False
+                state_machine._replog_may_use_threads = False
                 files.path = self.state_directory(name)
                 if not files.exists:  # the virtual disk is new or was wiped
                     state_machine.discard(files.path)
@@ -327,7 +324,7 @@ class VirtualCluster:
         left_ms = round(seconds * 1000)
         while left_ms > 0:
             node = self.nodes[await self.leader()]
-            replica = node._group.started().replica
+            replica = group_of(node).started().replica
             with self.network.host(self._host_name(node.config.node_id)):
                 wakes_at = replica.application.wakes_at()
             step_ms = left_ms if wakes_at is None else min(left_ms, max(0, wakes_at - node.cluster_time()))
@@ -340,7 +337,7 @@ class VirtualCluster:
     def _move_to_this_thread(self) -> None:
         """Let the nodes accept calls from the current thread, which is about to run their loop."""
         for node in self.nodes.values():
-            if (affinity := node._group.loop_affinity).thread:
+            if (affinity := group_of(node).loop_affinity).thread:
                 affinity.thread = get_ident()
 
     # -- faults -----------------------------------------------------------------------------------

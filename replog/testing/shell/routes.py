@@ -8,6 +8,7 @@ from contextlib import aclosing, suppress
 from typing import Final
 
 from replog.net.http1 import HttpRequest
+from replog.node.internals import endpoints_of
 from replog.node.node import Node
 from replog.security.callers import Principal
 from replog.security.identity import ClientRole, Subject
@@ -28,8 +29,9 @@ async def call_route(
         peer="test:0",
         caller=Principal(Subject("client", role.value, role, "00")),
     )
-    assert node._endpoints is not None
-    response = await node._endpoints._http_api.answer(request)
+    endpoints = endpoints_of(node)
+    assert endpoints is not None
+    response = await endpoints.http_api.answer(request)
     received = bytearray(response.body)
     if response.parts is not None:
         with suppress(TimeoutError):

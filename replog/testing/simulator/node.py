@@ -25,7 +25,9 @@ from replog.cluster_version import VERSION_2
 from replog.errors import DiskFull, ReplogError, StorageError
 from replog.node.driver.persist_thread import OneThread
 from replog.node.driver.waiters import fail
+from replog.node.internals import endpoints_of, group_of, start_on_this_loop
 from replog.raft import RaftCore
+from replog.raft.core import state_of
 from replog.raft.messages import AppendEntriesReply
 from replog.raft.rules.read_index import lease_is_valid
 from replog.replica.application import Application
@@ -266,11 +268,11 @@ class SimulatedNode:
             draw_timeout=partial(self._random.randint, *ticks),
             clock=lambda: self._loop.time() * self.clock_rate,
         )
-        self._group = group = process._group
+        self._group = group = group_of(process)
         vars(group.local_state).update(_in_thread=_inline, _new_application=partial(world.application, machine))
         group.loop_affinity.begin()
         with suppress(StopIteration):
-            process._start().send(None)
+            start_on_this_loop(process).send(None)
             raise AssertionError("the start of a node waits for something other than a thread")
         on_sigterm.forget(process.stop)  # scenarios never stop their nodes
         self._owner = owner = group.started()
@@ -284,15 +286,16 @@ class SimulatedNode:
         record.supported_version = replica.capabilities.supported_version()
         self.replica, self.machine = replica, machine
         vars(replica)["turn"] = partial(self._observed_turn, replica, machine)
-        assert process._endpoints is not None
-        transport = process._endpoints.transport
+        endpoints = endpoints_of(process)
+        assert endpoints is not None
+        transport = endpoints.transport
         self._send, vars(transport)["send"] = transport.send, self._observed_send
         self._send_pulse, vars(transport)["send_pulse"] = transport.send_pulse, self._filtered_pulse
-        vars(transport._inbound)["report_malformed"] = self._malformed
+        vars(transport.inbound)["report_malformed"] = self._malformed
         # The simulated clients retry instead, because they also duplicate and delay their requests.
-        owner._propose_again = lambda waiters, _, error: fail(waiters, error)
-        assert group._task is not None
-        group._task.add_done_callback(self._owner_ended)
+        owner.propose_again = lambda waiters, _, error: fail(waiters, error)
+        assert group.task is not None
+        group.task.add_done_callback(self._owner_ended)
         return process
 
     def sync_seconds(self) -> float:
@@ -352,7 +355,7 @@ class SimulatedNode:
         if self.busy:
             world.coverage.add("turns during a sync")
         with world.clock.aborting(AssertionError):
-            if self._uses_leases and lease_is_valid(replica.core._s, inputs.now_ticks):
+            if self._uses_leases and lease_is_valid(state_of(replica.core), inputs.now_ticks):
                 world.properties.on_lease(self.node, replica.core.term)
             for effect in Replica.turn(replica, inputs):
                 if type(effect) is Append:
@@ -360,7 +363,7 @@ class SimulatedNode:
                 elif type(effect) is Persist:
                     self._begin_write(replica, effect.change)
                 elif type(effect) is AwaitAppends and replica.core.needs_barrier:
-                    is_truncation = replica.core._s.discard_from is not None
+                    is_truncation = state_of(replica.core).discard_from is not None
                     world.coverage.add("truncations behind a sync" if is_truncation else "terms behind a sync")
                     self._crash_if_due()
                 elif type(effect) is TakeSnapshot:

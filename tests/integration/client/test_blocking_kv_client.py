@@ -61,7 +61,7 @@ def test_a_watch_yields_past_and_new_writes_until_the_client_is_closed(store):
         store.delete(b"k")
         assert [item.version for item in later.result(20)] == [2, 0]
         waiting = thread.submit(next, watch)
-        wait_until(lambda: store.client._inner._long_polls._count)
+        wait_until(lambda: store.client._inner._replog_long_polls._count)
         store.close()
         assert isinstance(waiting.exception(20), ClientClosed)
 

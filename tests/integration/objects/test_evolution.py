@@ -309,7 +309,7 @@ async def test_arguments_are_matched_by_name_also_in_calls_from_before_the_names
         "replog.objects.evolution.announcements.agreed_parameters", lambda _: {}
     )  # as in earlier releases
     async with Fleet(named_as("Jobs", Jobs), count=1, cluster_version_max=3) as fleet:
-        await fleet.nodes["n1"]._before_objects()
+        await fleet.nodes["n1"]._replog_before_objects()
         await fleet.nodes["n1"].propose(method_of(Jobs().add).encode("backup", "ann"))  # a plain call
         with pytest.raises(IncompatibleSchema, match=r"could be misassigned.*keyword-only"):
             await fleet.deploy(named_as("Jobs", QueuedJobs))

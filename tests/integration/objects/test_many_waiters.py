@@ -94,7 +94,7 @@ async def test_a_short_hold_has_no_task_and_is_freed_without_the_garbage_collect
         gc.disable()
         try:
             async with client.lock("report") as lease:
-                holder = weakref.ref(lease._release.__self__)
+                holder = weakref.ref(lease._replog_tenure.release.__self__)
                 assert not [each for each in asyncio.all_tasks() if each.get_name().startswith("replog-lock")]
             await asyncio.sleep(0.1)
             assert holder() is None

@@ -206,7 +206,7 @@ def test_the_store_is_compacted_at_its_current_revision_by_default(up: Up) -> No
 
 def test_alarms_are_listed_and_disarmed(up: Up) -> None:
     assert up("alarm", "list") == up("alarm", "disarm") == "no alarm is active"
-    kv.ask(Request(directory=str(up.directory)), lambda client: client._execute_as_admin(Alarm(7, 2, True), 10))
+    kv.ask(Request(directory=str(up.directory)), lambda client: client._replog_execute_as_admin(Alarm(7, 2, True), 10))
 
     assert up("alarm", "list").startswith("CORRUPT: ")
     assert json.loads(up("alarm", "list", "--json"))["alarms"][0]["member_id"] == 7

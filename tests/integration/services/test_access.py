@@ -203,7 +203,7 @@ async def test_a_follower_forwards_admin_calls_only_for_admins_and_audits_the_ca
         assert name in follower.status().membership.members
 
         async with AdminClient(follower.bound_address, tls=authority.client("anna"), forward=True) as admin:
-            assert len(await admin._other_statuses()) == 2
+            assert len(await admin._replog_other_statuses()) == 2
             assert await admin.change_membership([remove(name)]) == f"{name} is removed"
 
     lines = [json.loads(record.getMessage()) for record in caplog.records if record.name == "replog.audit"]

@@ -67,7 +67,7 @@ class OperatedNode:
     def not_ready_reason(self) -> str:
         return self.why_not
 
-    def _has_caught_up(self, node_id: NodeId) -> bool:
+    def _replog_has_caught_up(self, node_id: NodeId) -> bool:
         return any(each.node == node_id and each.match_index == self.now.last_index for each in self.now.peers)
 
     async def change_membership(

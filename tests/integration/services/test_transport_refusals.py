@@ -80,7 +80,7 @@ def test_refusals_of_ever_new_names_are_not_remembered_for_ever(
     """When there are too many, all are forgotten. So a known one is news once more."""
     monkeypatch.setattr(inbound, "REFUSALS_REMEMBERED_MAX", 3)
     caplog.set_level(logging.WARNING, "replog.transport")
-    connections = Endpoint("b").transport._inbound
+    connections = Endpoint("b").transport.inbound
 
     for stranger in ("s1", "s1", "s2", "s3", "s1", "s4", "s1"):
         connections.report_refused(stranger, "somewhere", ANONYMOUS, "no")

@@ -64,7 +64,7 @@ def test_a_batch_has_the_effect_of_its_commands(batches, fails, tmp_path, monkey
             results = []
             for batch in [[SCHEMA], *batches]:
                 results += map(repr, service.apply_batch(len(results) + 1, 1, 0, batch))
-            return results, service._digest_rows()
+            return results, service._replog_digest_rows()
 
     singly = [[each] for batch in batches for each in batch]
     assert outcome(tmp_path / "together", batches) == outcome(tmp_path / "singly", singly)

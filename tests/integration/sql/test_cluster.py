@@ -69,7 +69,7 @@ def test_a_partitioned_leader_serves_no_stale_read_and_loses_no_update(conflicts
         isolated.add(leaders[0])
         with dbapi.connect(nodes[min(nodes.keys() - isolated)]) as majority:
             majority.execute("UPDATE t SET v = v + 10 WHERE id = ?", [1 if conflicts else 2])
-        reader._channel._timeout = 0.3
+        reader._channel.timeout = 0.3
         for sql in ("SELECT v FROM t", SLOW, "BEGIN IMMEDIATE"):
             with pytest.raises(sqlite3.OperationalError):
                 reader.execute(sql)

@@ -108,10 +108,10 @@ def test_a_connection_continues_after_an_outage(tmp_path):
     with sql_node(tmp_path / "n1", members={"n1": address}, bind_address=address):
         db = dbapi.connect(address, tls="")
         db.executescript("CREATE TABLE t (id, v)")
-    timeout, db._channel._timeout = db._channel._timeout, 0.2
+    timeout, db._channel.timeout = db._channel.timeout, 0.2
     with pytest.raises(sqlite3.OperationalError), db:
         db.execute(INSERT, [1])
-    db._channel._timeout = timeout
+    db._channel.timeout = timeout
     with sql_node(tmp_path / "n1", members={"n1": address}, bind_address=address), closing(db):
         with db:
             db.execute(INSERT, [2])
@@ -188,7 +188,7 @@ def test_a_connection_does_not_get_the_client_that_another_thread_is_closing(nod
 
     monkeypatch.setattr(LoopThread, "begin_closing", connect_meanwhile)
     channel = open_channel(node.bound_address, tls="")
-    channel._client._start()  # a request would keep the client alive a little longer
+    channel.client._start()  # a request would keep the client alive a little longer
     del channel
     with closing(*opened) as later:
         assert column(later, "SELECT 1") == [1]

@@ -110,7 +110,7 @@ try:
         with contextlib.suppress(KeyError), transaction.atomic():
             channel = connection.connection._channel
             (holder,) = channel.query(protocol.ListActivity(channel.serial())).rows
-            channel._client.propose(protocol.kill_command(holder[0]))
+            channel.client.propose(protocol.kill_command(holder[0]))
             raise KeyError
 except OperationalError as error:
     print(error)

@@ -313,7 +313,7 @@ def test_a_commit_without_a_response_is_not_an_error_to_retry(auto, monkeypatch)
     def propose(*_, **__):
         raise OutcomeUnknown("timed out")
 
-    monkeypatch.setattr(auto._channel._client, "propose", propose)
+    monkeypatch.setattr(auto._channel.client, "propose", propose)
     with pytest.raises(dbapi.CommitUnknown) as caught:
         auto.execute(INSERT, [1])
     assert not isinstance(caught.value, sqlite3.OperationalError)

@@ -122,7 +122,7 @@ def test_a_client_that_an_election_has_left_at_a_follower_takes_the_lock_of_the_
     stray.executescript("BEGIN IMMEDIATE; ROLLBACK")
     follower = min(cluster.members.keys() - {cluster.leader()})
     for _ in range(2):  # a first handshake names the leader, but none does so during an election
-        stray._channel._client._inner._attempts._tracker.current = cluster.members[follower]
+        stray._channel.client._inner._attempts._tracker.current = cluster.members[follower]
         column(stray)
     assert stray.execute(INSERT, ["stray"]).lastrowid == 2
     leader = cluster.nodes[cluster.leader()]._inner.state_machine
@@ -313,7 +313,7 @@ def test_the_client_ends_with_its_last_connection_also_while_the_cluster_is_down
         db = dbapi.connect(node.bound_address, tls="", isolation_level=None)
         db.executescript("BEGIN; CREATE TABLE t (v); COMMIT")
         monkeypatch.setattr(AsyncClient, "propose", lambda *args, **kw: is_reporting.set() or propose(*args, **kw))
-    client = weakref.ref(db._channel._client)
+    client = weakref.ref(db._channel.client)
     assert is_reporting.wait(AMPLE_SECONDS)
 
     db.close()

@@ -172,11 +172,11 @@ def test_a_rehearsed_write_has_the_effect_of_an_ordinary_one(statements, event, 
                 service._submit(lambda: service._speculation.dry_run(rehearsed, 8, is_long=True)).result()
             if event == "undo":  # as for a checkpoint while the batch is in flight
                 service._begin([Entry(2, 1, EntryKind.COMMAND, log[0], 7)])
-                service._digest_rows()
+                service._replog_digest_rows()
             results = [service.apply_batch(index, 1, 7, [each]) for index, each in enumerate(log, 2)]
             if event == "redo":
                 service._submit(service._replog_discard_changes).result()
-            return [repr(each) for (each,) in results], service._digest_rows()
+            return [repr(each) for (each,) in results], service._replog_digest_rows()
 
     assert outcome(tmp_path / "leader", rehearses=True) == outcome(tmp_path / "follower", rehearses=False)
     assert len(adopted) == (event != "another write" and "(9)" not in statements[-1])

@@ -105,7 +105,7 @@ def outcome_of_random_batches(directory):
                 write(chance.choices(WRITES, k=chance.randint(1, 2)), chance.choice(["", "", version]))
                 for _ in range(chance.randint(1, 3))
             ]
-        return results, service._digest_rows()
+        return results, service._replog_digest_rows()
 
 
 @pytest.mark.usefixtures("eager")
@@ -241,7 +241,7 @@ def test_a_signal_handler_that_exits_during_an_inline_batch_stops_the_node(servi
     with pytest.raises(LocalFailure, match="SystemExit"):
         apply_sql(service, 3, "INSERT INTO t VALUES (1)")
     with pytest.raises(LocalFailure):
-        service._digest_rows()
+        service._replog_digest_rows()
 
 
 @pytest.mark.usefixtures("eager")

@@ -166,17 +166,17 @@ async def test_a_node_that_cannot_replay_keeps_what_its_code_has_built(kind):
 
 @virtual
 async def test_a_leader_that_is_outvoted_in_rows_outside_the_sample_keeps_them(monkeypatch):
-    digest_rows = sqlite_digest._digest_rows
+    digest_rows = sqlite_digest._replog_digest_rows
     async with Counters(as_sqlite) as cluster:
         leader, *followers = await whole(cluster)
-        monkeypatch.setattr(sqlite_digest, "_digest_rows", lambda *_: None)
+        monkeypatch.setattr(sqlite_digest, "_replog_digest_rows", lambda *_: None)
         await asyncio.sleep(1)
         await cluster.add(1, 7)
         for name in followers:
             cluster.kill(name)
         cluster.rules |= dict.fromkeys(followers, doubles_seven)
         assert not await cluster.deploy(doubles_seven, *followers)
-        monkeypatch.setattr(sqlite_digest, "_digest_rows", digest_rows)
+        monkeypatch.setattr(sqlite_digest, "_replog_digest_rows", digest_rows)
 
         await until(lambda: repaired(cluster, leader), "repaired")
 

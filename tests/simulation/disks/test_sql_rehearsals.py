@@ -123,7 +123,7 @@ def state_of(machine):
 
     *_, whole_digest = digest()
     assert whole_digest.parts
-    return whole_digest, machine._digest_rows()
+    return whole_digest, machine._replog_digest_rows()
 
 
 async def rehearsals_under_faults():

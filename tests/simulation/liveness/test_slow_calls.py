@@ -137,7 +137,7 @@ async def test_a_busy_node_that_has_stepped_down_holds_off_no_election():
 async def test_the_pulses_of_a_loaded_leader_do_not_hide_stalled_connections(call_seconds, patience):
     async with running() as (cluster, (name, *followers)):
         for each in followers:  # the stream stops in the middle of a frame
-            frames = cluster.nodes[each]._endpoints.transport._inbound._newest[name].frames
+            frames = cluster.nodes[each]._endpoints.transport.inbound._newest[name].frames
             frames.data_received(LENGTH.pack(5000) + b"x")
             frames.data_received = lambda _: None
         write = asyncio.create_task(cluster.nodes[name].propose(b"key=value", timeout=patience))

@@ -201,7 +201,7 @@ async def a_rival_follows(fault, *, can_renew=True):
     async with running() as (cluster, names, (client, other)):
         lease = await on(cluster, "c1", client.lock("a", ttl=4).acquire())
         if not can_renew:
-            lease._release.__self__._renew_once = lambda _: asyncio.Future()
+            lease._replog_tenure.release.__self__._renew_once = lambda _: asyncio.Future()
         await asyncio.sleep(0.5)
         await fault(cluster, names)
         async with other.lock("a"):

@@ -140,7 +140,7 @@ class Store(KeyValueStore):
     def expiring(self):
         while self.leases.by_id:
             time = max(10_000, self.wakes_at())
-            if self._prepare_advance(time, lambda: True):
+            if self._replog_prepare_advance(time, lambda: True):
                 self.advance(time)
             yield
 

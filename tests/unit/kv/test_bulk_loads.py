@@ -111,13 +111,13 @@ def test_the_disk_engine_pauses_between_slow_reads_and_then_writes_without_readi
 
 def test_the_disk_engine_frees_history_only_after_a_replay(tmp_path):
     with closing(opened(tmp_path)) as store:
-        store._begin_replay()
+        store._replog_begin_replay()
         store.apply_batch(1, 1, 0, [*map(encode_command, [Put(b"a", b"")] * 3 + [Compact(4)])])
         store.versions.hurry()
         store.versions.clean(100)
         assert store.versions.stored == 3
 
-        list(store._end_replay())
+        list(store._replog_end_replay())
         while store.versions.hurry():
             store.versions.clean(100)
 

@@ -73,8 +73,8 @@ def contents(store):
 @pytest.mark.parametrize("seed", range(6))
 def test_a_replay_with_deferred_sorting_and_a_restore_give_the_same_state(seed):
     plain, replayed, restored = KeyValueStore(), KeyValueStore(), KeyValueStore()
-    replayed._begin_replay()
-    steps = replayed._end_replay()
+    replayed._replog_begin_replay()
+    steps = replayed._replog_end_replay()
     for number, batch in enumerate(batches(seed, 300)):
         assert apply(replayed, batch) == apply(plain, batch)
         if number > 200:
@@ -89,13 +89,13 @@ def test_a_replay_with_deferred_sorting_and_a_restore_give_the_same_state(seed):
 
 def test_a_replay_sorts_nothing_until_its_end():
     store = KeyValueStore()
-    store._begin_replay()
+    store._replog_begin_replay()
     for number in range(100):
         apply(store, [encode_put(b"%d" % number, b""), encode_command(Compact(number))])
         store.versions.hurry()
     assert len(store.versions.fresh) == 100
 
-    list(store._end_replay())
+    list(store._replog_end_replay())
 
     assert (len(store.versions.fresh), store.versions.is_replaying, len(store)) == (0, False, 100)
 

@@ -342,7 +342,7 @@ async def test_a_stall_releases_the_callers_of_its_own_turn(monkeypatch, method,
     retried = []
 
     async with running(leader, "thread") as (owner, _, _):
-        owner._propose_again = lambda _, commands, cause: retried.extend((each, type(cause)) for each in commands)
+        owner.propose_again = lambda _, commands, cause: retried.extend((each, type(cause)) for each in commands)
         owner.inbox.inputs.snapshots_done.append((meta, None))
         owner.inbox.add(b"single").cancel()
         owner.inbox.add_group([b"grouped"], group)

@@ -364,7 +364,7 @@ def test_a_tick_ends_a_query_whose_steps_are_slow(tmp_path, monkeypatch):
         machine.query_seconds_max = 0.02
         (future,) = machine._start_queries([count_to(40_000_000).encode()])
         while not wait([future], 0.01).done:
-            machine._run_background_step()
+            machine._replog_run_background_step()
         assert isinstance(future.exception(), QueryFailed)
         assert run(machine, "INSERT INTO t VALUES (1)") == b"ok"
 
@@ -376,7 +376,7 @@ def test_an_interrupt_ends_with_its_query(machine, module):
     def read(db, _):
         db.execute(f"SELECT * FROM v WHERE {condition}")
         machine._deadline = -1
-        machine._run_background_step()
+        machine._replog_run_background_step()
         db.execute("SELECT 1")
 
     run(machine, f"CREATE VIRTUAL TABLE v USING {module}")

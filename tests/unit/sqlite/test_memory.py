@@ -64,7 +64,7 @@ def test_nodes_with_different_caches_order_ties_alike(query, tmp_path):
             (directory := tmp_path / str(available)).mkdir()
             machine.open(str(directory))
             assert machine.apply_batch(1, 1, 0, [*map(str.encode, script)]) == [b"0", b"0"]
-            found.add(machine._digest_rows())
+            found.add(machine._replog_digest_rows())
     assert len(found) == 1
 
 

@@ -212,9 +212,9 @@ def test_trials_change_no_outcome(tmp_path, name):
             run(machine, f"{INDEX}; CREATE TABLE child (a REFERENCES t (x) DEFERRABLE INITIALLY DEFERRED)")
             BASES["checkpoint"](machine)
             machine.execute = execute
-            result, digest = run(machine, ""), machine._digest_rows()
+            result, digest = run(machine, ""), machine._replog_digest_rows()
             machine._submit(partial(machine._SQLiteStateMachine__open_transaction._redo, verifies=False)).result()
-            assert machine._digest_rows() == digest
+            assert machine._replog_digest_rows() == digest
             return result, rows(machine, "SELECT rowid, x FROM t"), rows(machine, "SELECT rowid FROM f('word')")
 
     assert outcome(VERSION_8) == outcome(VERSION_7)

@@ -117,14 +117,14 @@ def test_sql_that_could_diverge_is_refused_and_its_command_is_rolled_back(machin
 )
 def test_deterministic_sql_is_accepted_and_survives_a_snapshot(machine, sql):
     assert run(machine, sql) == b"ok"
-    before, sink = machine._digest_rows(), io.BytesIO()
+    before, sink = machine._replog_digest_rows(), io.BytesIO()
     checkpoint(machine)()
     writer = machine.snapshot()
     run(machine, "INSERT INTO t VALUES ('later')")
     checkpoint(machine)()
     writer.write(sink)
     machine.restore(io.BytesIO(sink.getvalue()))
-    assert machine._digest_rows() == before
+    assert machine._replog_digest_rows() == before
 
 
 def test_a_failing_command_is_rolled_back_alone(machine):

@@ -34,7 +34,7 @@ VERSION_9_PARTS = {
 @pytest.fixture
 def machine(tmp_path):
     with closing(Scripts()) as machine:
-        machine._may_use_threads = False
+        machine._replog_may_use_threads = False
         machine.open(str(tmp_path))
         machine.set_cluster_version(NEWEST_VERSION)
         machine.apply(Entry(1, 1, 0, (SCRIPT + ROWS).encode()))

@@ -137,7 +137,7 @@ def settled(store):
 
 def apply(store, index, time, payloads, between_steps=None):
     is_over = lambda: between_steps is not None  # noqa: E731
-    while not store._prepare_advance(time, is_over):
+    while not store._replog_prepare_advance(time, is_over):
         between_steps()
     store.advance(time)
     results = []
@@ -291,7 +291,7 @@ def test_an_expiry_that_was_prepared_need_not_happen(then, time, tmp_path):
             for lease in (1, 2):
                 commands = Grant(lease, 1), *(Put(b"%d/%d" % (lease, at), b"", lease) for at in range(5))
                 apply(store, store.applied_index + 1, 400 * lease - 400, [*map(encode_command, commands)])
-            assert store._prepare_advance(1_600, bool)
+            assert store._replog_prepare_advance(1_600, bool)
             store.apply_batch(store.applied_index + 1, 1, 900, [encode_command(then)])
             store.advance(time)
         assert (len(disk), disk.state_digest()) == (len(memory), memory.state_digest())

@@ -234,7 +234,7 @@ def test_a_compaction_takes_a_share_of_a_busy_store_and_all_of_an_idle_one(tmp_p
     with closing(opened(tmp_path)) as store:
         write(store, *[encode_put(b"k", b"")] * 10_000, encode_command(Compact(10_001)))
         store.versions.hurry()
-        store._run_background_step()
+        store._replog_run_background_step()
         before = store.versions.stored
 
         for tick in range(10):
@@ -242,11 +242,11 @@ def test_a_compaction_takes_a_share_of_a_busy_store_and_all_of_an_idle_one(tmp_p
                 store.advance(tick)
                 write(store, encode_put(b"k", b""))
             store.advance(tick)  # an entry without commands
-            store._run_background_step()
+            store._replog_run_background_step()
         assert 100 < before + 100 - store.versions.stored < 4_000
 
         for _ in range(5):
-            store._run_background_step()
+            store._replog_run_background_step()
         assert store.versions.stored == 101
 
 
