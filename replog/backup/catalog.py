@@ -303,7 +303,7 @@ class Catalog:
         defects, gaps = list(map(str, self.unreadable.values())), []
         for backup in self.backups:
             parts = [*backup._snapshots, *backup._log]
-            found, after_gaps = verify_files(self._store, self._identities, parts, advance or (lambda _: None))
+            found, after_gaps = verify_files(self._store, self._identities, parts, advance)
             defects += found
             for before, after in pairwise(backup.ranges):
                 missing = backup._missing_after(before.last_index, after.first_index)

@@ -17,7 +17,7 @@ def read_log(
     store: BackupStore,
     parts: Sequence[BackupPart],
     read: Callable[[BackupPart, ReadableStore], Iterator[_T]],
-    advance: Callable[[int], None] = lambda _: None,
+    advance: Callable[[int], None] | None = None,
     kept: dict[str, bytes] | None = None,
 ) -> Iterator[_T]:
     """Yield from `read` for each of the ordered `parts`. The rest is as for `read_ahead`.

@@ -51,7 +51,7 @@ class RestorePoint:
         self._identities = identities
         self._parts = parts
         self._has_fallback = _has_fallback
-        self._advance: Callable[[int], None] = lambda _: None
+        self._advance: Callable[[int], None] | None = None
         self._kept: dict[str, bytes] = {}
         self._files: Sequence[SharedFile] = ()
         with self._advising():

@@ -30,7 +30,9 @@ class _OneFile:
     `fetched` waits for the file's contents, and returns nothing for a file that is streamed.
     """
 
-    def __init__(self, store: ReadableStore, fetched: Callable[[], bytes], advance: Callable[[int], None]) -> None:
+    def __init__(
+        self, store: ReadableStore, fetched: Callable[[], bytes], advance: Callable[[int], None] | None
+    ) -> None:
         self._store = store
         self._fetched = fetched
         self._advance = advance
@@ -40,14 +42,15 @@ class _OneFile:
 
     def read(self, name: str, offset: int, length: int) -> bytes:
         data = self._fetched()[offset : offset + length] or self._store.read(name, offset, length)
-        self._advance(len(data))
+        if self._advance is not None:
+            self._advance(len(data))
         return data
 
 
 def read_ahead(
     store: ReadableStore,
     parts: Sequence[BackupPart],
-    advance: Callable[[int], None] = lambda _: None,
+    advance: Callable[[int], None] | None = None,
     kept: dict[str, bytes] | None = None,
 ) -> Iterator[tuple[BackupPart, ReadableStore]]:
     """Each part in order, with the store to open it from. `advance` gets the size of each read.

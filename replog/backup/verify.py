@@ -31,7 +31,7 @@ class Verification:
 
 
 def verify_files(
-    store: BackupStore, identities: Identities, parts: list[BackupPart], advance: Callable[[int], None]
+    store: BackupStore, identities: Identities, parts: list[BackupPart], advance: Callable[[int], None] | None
 ) -> tuple[list[str], set[Index]]:
     """The defects of one backup, and the indexes of its snapshots that follow a gap."""
     defects: list[str] = []
@@ -68,7 +68,8 @@ def verify_files(
         yield part.size_bytes
 
     for size_bytes in read_log(store, sorted({part.name: part for part in parts}.values()), check):
-        advance(size_bytes)
+        if advance is not None:
+            advance(size_bytes)
     return defects, after_gaps
 
 

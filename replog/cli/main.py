@@ -107,7 +107,7 @@ def make_app(word: str = "") -> typer.Typer:
     return app
 
 
-def run(arguments: Sequence[str], *, imported: Callable[[], None] = lambda: None) -> int:
+def run(arguments: Sequence[str], *, imported: Callable[[], None] | None = None) -> int:
     """Run a command line and return its exit code. Errors are printed as one line on stderr.
 
     `imported` is called after all imports, before the command runs.
@@ -117,7 +117,8 @@ def run(arguments: Sequence[str], *, imported: Callable[[], None] = lambda: None
 
     command = typer.main.get_command(app)
     try:
-        imported()
+        if imported is not None:
+            imported()
         code = command.main(list(arguments), prog_name="replog", standalone_mode=False)
     except typer.Abort:
         return _fail("aborted, nothing was changed", EXIT_FAILURE)

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec, Self, TypeVar
 
 from replog.client.admin import AdminClient, Unreachable
 from replog.client.attempts import Attempts
-from replog.client.connection import Connection
+from replog.client.connection import NodeConnection
 from replog.client.connections import Connections
 from replog.client.follow import FollowCall, LongPolls, wait_for
 from replog.client.futures import ignore_error
@@ -490,7 +490,7 @@ class ReplogClient(ObjectAccess):
         """Open connections in `context`, so that they inherit no caller's context variables."""
         self._connections.context = context
 
-    def _replog_leader_connection(self) -> Connection | None:
+    def _replog_leader_connection(self) -> NodeConnection | None:
         """Return the open connection to the node that this client takes for the leader."""
         return self._connections.get(self.leader_address)
 

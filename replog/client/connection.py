@@ -72,7 +72,7 @@ class NodeConnection:
         """If a node forwards proposals on this connection, `forwards_for` returns its history."""
         self.address = address
         self.broken = False
-        self.when_broken: Callable[[], None] = lambda: None
+        self.when_broken: Callable[[], None] | None = None
         self.has_shared_name = False
         """The host name stands for several machines, so a new connection may reach another node."""
         self.welcome = pb.Welcome()
@@ -339,7 +339,8 @@ class NodeConnection:
             call.end(Unavailable(f"{call.what}: {reason}; it is not repeated, because {call.delay}"))
         self._fail_calls(reason)
         self._pool.on_broken(self)
-        self.when_broken()
+        if self.when_broken is not None:
+            self.when_broken()
 
     def _fail_calls(self, reason: str) -> None:
         error = NotSent(f"the session with {self.address} broke: {reason}")

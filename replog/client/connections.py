@@ -55,7 +55,7 @@ class Connections:
         """
         self.forwards_for: Callable[[], str] | None = None
         """As in `NodeConnection`."""
-        self.objection: Callable[[str], str] = lambda _node: ""
+        self.objection: Callable[[str], str] | None = None
         """Why no request may go to a node that has answered; empty if it may."""
         self.machine_kinds: tuple[str, ...] | None = None
         """What the node of the latest connection hosts."""
@@ -63,7 +63,7 @@ class Connections:
         """A node that forwards asks itself about a silent node, and needs no other."""
         self.own_node = ""
         """The id of that node."""
-        self.is_wanted: Callable[[], object] = lambda: True
+        self.is_wanted: Callable[[], object] | None = None
         """False once the program has dropped the client without closing it."""
         self.leader_announced = asyncio.Event()
         """Set, and replaced, when a node announces a new leader."""
@@ -94,7 +94,7 @@ class Connections:
 
     def get(self, address: str) -> NodeConnection | None:
         connection = self._open.get(address)
-        if connection is not None and self.objection(connection.welcome.node):
+        if connection is not None and self._objection_to(connection):
             self._open.pop(address).close()
             return None
         return connection if connection is not None and not connection.broken else None
@@ -232,7 +232,7 @@ class Connections:
 
     def _check_node(self, connection: NodeConnection) -> None:
         """Close the connection and raise `NotSent` if no request may go to its node."""
-        objection = self.objection(connection.welcome.node) or _version_objection(connection)
+        objection = self._objection_to(connection) or _version_objection(connection)
         if not objection and self.own_welcome is None and not self._tracker.is_ours(connection.welcome):
             if self._tracker.may_change_cluster(connection.address):
                 self._tracker.forget_cluster()
@@ -265,6 +265,9 @@ class Connections:
                 # Stale reads stay with a node that serves them, since it may hold their cursors.
                 if self._is_searching or self._tracker.current not in self._open:
                     self._move_to_leader(connection.welcome)
+
+    def _objection_to(self, connection: NodeConnection) -> str:
+        return self.objection(connection.welcome.node) if self.objection is not None else ""
 
     def belong_to(self, node: str, welcome: Callable[[], pb.Welcome]) -> None:
         """This client forwards for `node`, and learns the leader from it."""
@@ -312,7 +315,11 @@ class Connections:
 
     def _stay_in_touch(self) -> bool:
         """Return whether the client will hear of new members. If not, connect to another node."""
-        if self.own_welcome is not None or not self._follow_leader or not self.is_wanted():
+        if (
+            self.own_welcome is not None
+            or not self._follow_leader
+            or (self.is_wanted is not None and not self.is_wanted())
+        ):
             self._refresh.stop()
             return True
         for connection in self._open.values():

@@ -54,9 +54,9 @@ class Ledger:
         """A cache of the versions of streams. It always has those with a consumer."""
         self._reset_versions()
         self._prefixes = PrefixFinder()
-        self.before_removal: Callable[[int], None] = lambda _: None
+        self.before_removal: Callable[[int], None] | None = None
         """The ledger calls this with the position up to which retention will remove records."""
-        self.after_append: Callable[[Sequence[tuple[str, int, bytes]]], None] = lambda _: None
+        self.after_append: Callable[[Sequence[tuple[str, int, bytes]]], None] | None = None
         """The ledger calls this with what it has added to the `Store`, before any removal."""
 
     def extension(self) -> Extension:
@@ -189,7 +189,8 @@ class Ledger:
             checksum = crc32(encoded, checksum)
         store.add(added)
         head.last_position, head.end_offset, head.checksum, head.time_ms = position, offset, checksum, time_ms
-        self.after_append(added)
+        if self.after_append is not None:
+            self.after_append(added)
         self._remove_excess()
 
     def _add_ids(self, ids: dict[bytes, tuple[int, int]]) -> None:
@@ -263,7 +264,8 @@ class Ledger:
             self._remove_before(self.store.view.first_block("offset", head.end_offset - head.max_bytes) or head.newest)
 
     def _remove_before(self, block: Block) -> None:
-        self.before_removal(block.position)
+        if self.before_removal is not None:
+            self.before_removal(block.position)
         self.head.oldest = block
 
     def _count_stream(self, position: int) -> None:

@@ -164,7 +164,7 @@ class Subscriber(Reader):
     """Continues with new records, and waits through outages."""
 
     def __init__(
-        self, access: Access, read: Scan, idle_timeout: float | None, check: Callable[[], object] = lambda: None
+        self, access: Access, read: Scan, idle_timeout: float | None, check: Callable[[], object] | None = None
     ) -> None:
         """`check` is called every few seconds of a wait, and may end it by raising."""
         super().__init__(access, read)
@@ -201,7 +201,8 @@ class Subscriber(Reader):
 
     async def fetch(self, *, waits: bool) -> list[Record]:
         """Make one request. With `waits` it is a long poll."""
-        self._check()
+        if self._check is not None:
+            self._check()
         records, following, last, anchor = await self._ask(self._access.long_poll if waits else self._access.query)
         self.has_caught_up = following > last
         if self._read.stream is not None:

@@ -128,7 +128,7 @@ class KeyValueStore(BuiltInStateMachine, SpaceHooks, ReplayHooks):
         self.adoption = Adoption()
         self.alarms: frozenset[tuple[int, int]] = frozenset()
         """The raised alarms, as member ID and kind."""
-        self.on_written: Callable[[], None] = lambda: None
+        self.on_written: Callable[[], None] | None = None
         """Called when the revision has grown, except by `restore`, which runs in another thread."""
         self.changing = Lock()
         """Held while `restore` swaps the state, which happens outside the node's thread."""
@@ -238,7 +238,7 @@ class KeyValueStore(BuiltInStateMachine, SpaceHooks, ReplayHooks):
         else:
             grown_bytes = sum(map(len, islice(payloads, len(results)))) + VERSION_BYTES * appended
             self.history.written_bytes += grown_bytes + self._copied_bytes
-        if self.revision != first_revision:
+        if self.revision != first_revision and self.on_written is not None:
             self.on_written()
         return results, are_bytes
 
@@ -316,7 +316,8 @@ class KeyValueStore(BuiltInStateMachine, SpaceHooks, ReplayHooks):
         """Replay commands of a migrated log. They precede all others, and no client can add one."""
         results = format_1_kv.apply_commands(self.versions, first_index, payloads)
         self.revision = self.applied_index = first_index + len(payloads) - 1
-        self.on_written()
+        if self.on_written is not None:
+            self.on_written()
         return results
 
     def _replog_prepare_advance(self, time: Time, is_over: Callable[[], bool]) -> bool:
@@ -351,7 +352,7 @@ class KeyValueStore(BuiltInStateMachine, SpaceHooks, ReplayHooks):
         if self._is_idle:  # otherwise each batch frees its share, which bounds latency
             self._clean_while_idle()
         self._is_idle = True
-        if self.revision != revision:
+        if self.revision != revision and self.on_written is not None:
             self.on_written()
 
     def _clean_while_idle(self) -> None:
@@ -393,7 +394,8 @@ class KeyValueStore(BuiltInStateMachine, SpaceHooks, ReplayHooks):
         self.revision = self.versions.compacted = self.versions.kept = beyond_loss(self.revision, floor)
         if rules_of(self.cluster_version).extends_only_expiring_leases:  # renewals may have been lost too
             self.leases.renew_all(self.time)
-        self.on_written()
+        if self.on_written is not None:
+            self.on_written()
 
     def set_cluster_version(self, version: int) -> None:
         self.cluster_version = version

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import math
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
@@ -28,7 +27,7 @@ class StoreUpkeep:
     """The node runs it for as long as it serves."""
 
     def __init__(self, store: CompactedStore, node: ServiceContext) -> None:
-        self.quota_room_bytes: Callable[[], float] = lambda: math.inf
+        self.quota_room_bytes: Callable[[], float] | None = None
         """A front end with a quota sets this to return what is left of it."""
         self._store, self._node = store, node
         self._early_compaction = EarlyCompaction(store, self._room_bytes)
@@ -64,7 +63,8 @@ class StoreUpkeep:
 
     def _room_bytes(self) -> float:
         """What the store may grow before a write is refused, for any reason."""
-        return min(self.quota_room_bytes(), self._node.free_bytes)
+        free_bytes = self._node.free_bytes
+        return free_bytes if self.quota_room_bytes is None else min(self.quota_room_bytes(), free_bytes)
 
     def _keep_room(self) -> None:
         """Compact early if room is short, and free what is compacted."""

@@ -65,7 +65,7 @@ class Watched(Protocol):
     versions: KeySpace
     revision: int
     changing: Lock
-    on_written: Callable[[], None]
+    on_written: Callable[[], None] | None
 
 
 @dataclass(slots=True, eq=False)
@@ -101,9 +101,9 @@ class WatchHub:
         self.watches = 0
         """The number of watches, including those that are behind."""
         self.quota = RequestQuota("watches", WATCHES_MAX, "watched keys", bytes_for("watched keys", caller_bytes_max))
-        self.joined: Callable[[], None] = lambda: None
+        self.joined: Callable[[], None] | None = None
         """Called when a watch begins, and `left` when it ends."""
-        self.left: Callable[[], None] = lambda: None
+        self.left: Callable[[], None] | None = None
         self._ended: list[Watch] = []
         self._parts_bytes = 0
         self._parts_bytes_max = bytes_for("history for watches", caller_bytes_max)
@@ -131,12 +131,14 @@ class WatchHub:
             return
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._awaited[future] = revision
-        self.joined()
+        if self.joined is not None:
+            self.joined()
         try:
             await future
         finally:
             del self._awaited[future]
-            self.left()
+            if self.left is not None:
+                self.left()
 
     def _deliver(self) -> None:
         try:
@@ -304,14 +306,16 @@ class WatchHub:
         if client is not None:
             self.quota.take(client, keys_bytes)
         self.watches += 1
-        self.joined()
+        if self.joined is not None:
+            self.joined()
 
     def count_out(self, client: str | None, keys_bytes: int) -> None:
         """Undo `count_in`."""
         if client is not None:
             self.quota.give_back(client, keys_bytes)
         self.watches -= 1
-        self.left()
+        if self.left is not None:
+            self.left()
 
     def forget_all(self, watches: Iterable[Watch]) -> None:
         """Cancel the watches of a departed reader, in bounded steps."""

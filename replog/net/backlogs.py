@@ -34,8 +34,7 @@ class BacklogGuard:
 
     def __init__(self) -> None:
         self._bytes_max = 0
-        self.is_short: Callable[[], bool] = lambda: False
-        """Measures whether memory is short."""
+        self._is_short: Callable[[], bool] | None = None
         self._connections: Callable[[], Iterable[Backlogged]] = tuple
         self._unmeasured_bytes = 0
 
@@ -46,7 +45,11 @@ class BacklogGuard:
 
         The largest does not count, so that a response of any size can be read.
         """
-        self._bytes_max, self.is_short, self._connections = bytes_max, is_short, connections
+        self._bytes_max, self._is_short, self._connections = bytes_max, is_short, connections
+
+    def is_short(self) -> bool:
+        """Measure whether memory is short. Without a memory limit, it never is."""
+        return self._is_short is not None and self._is_short()
 
     def check(self, added_bytes: int) -> None:
         """A backlog may have grown. This measures about once per MiB, and may close any client."""

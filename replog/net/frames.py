@@ -75,9 +75,9 @@ class FramedConnection(asyncio.Protocol):
         silence_seconds_max: float,
         deliver: Callable[[list[bytes]], None],
         ended: Callable[[Exception | None], None],
-        writable: Callable[[], None] = lambda: None,
-        is_waiting: Callable[[], bool] = lambda: False,
-        gives_up: Callable[[], bool] = lambda: True,
+        writable: Callable[[], None] | None = None,
+        is_waiting: Callable[[], bool] | None = None,
+        gives_up: Callable[[], bool] | None = None,
         slot: ConnectionSlot | None = None,
     ) -> None:
         assert payload_bytes_max < CONTROL_MIN
@@ -197,7 +197,7 @@ class FramedConnection(asyncio.Protocol):
         # With a limit of 0, writes reach the kernel immediately. uvloop would otherwise buffer them
         # until the end of the iteration, after the owner's sync.
         self._transport.set_write_buffer_limits(high=0)
-        if self._is_waiting():
+        if self._is_waiting is not None and self._is_waiting():
             self._schedule_check()
 
     def connection_lost(self, error: Exception | None) -> None:
@@ -207,8 +207,7 @@ class FramedConnection(asyncio.Protocol):
             self._watch = None
         self._partial = bytearray()
         self._count()
-        self._deliver, self._writable = lambda _: None, lambda: None  # break the cycle with their owner
-        self._gives_up = lambda: True
+        self._deliver, self._writable, self._gives_up = lambda _: None, None, None  # break the cycle with their owner
         ended, self._ended = self._ended, None
         if ended is not None:
             ended(self._error or error)
@@ -225,7 +224,8 @@ class FramedConnection(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self.is_blocked = False
-        self._writable()
+        if self._writable is not None:
+            self._writable()
 
     def data_received(self, data: bytes) -> None:
         if self._error is not None:
@@ -362,14 +362,14 @@ class FramedConnection(asyncio.Protocol):
         if transport is None or transport.is_closing():
             return
         has_advanced, waiting = self._progress.check(transport), transport.get_write_buffer_size()
-        is_owed = self._is_owed or self._is_waiting()
+        is_owed = self._is_owed or (self._is_waiting is not None and self._is_waiting())
         if self._has_received or has_advanced or (self._is_paused and not waiting):
             self._silent_checks = 0
             if not is_owed and not waiting:
                 return  # idle; the next write restarts the timer
         else:
             self._silent_checks += 1
-            if self._silent_checks >= _CHECKS - 1 and self._gives_up():
+            if self._silent_checks >= _CHECKS - 1 and (self._gives_up is None or self._gives_up()):
                 unread = f"; {waiting} bytes unsent" if waiting else ""
                 if self._slot is not None:
                     self._slot.count_timeout()
@@ -413,7 +413,7 @@ class FrameStream:
             is_waiting=lambda: slot is not None,  # so that a dead client frees its slot
             slot=slot,
         )
-        self.take_at_once: Callable[[bytes], bool] = lambda _: False
+        self.take_at_once: Callable[[bytes], bool] | None = None
         """Fast path for a single payload that arrives while `read` is waiting.
 
         It saves waking a task. If it returns False, the payload goes to `read`.
@@ -493,7 +493,7 @@ class FrameStream:
 
     def close(self, status: int = OK, text: str = "") -> None:
         """Close the connection. A status other than `OK` is sent to the client with `text`."""
-        self.take_at_once = lambda _: False  # break the cycle with its owner
+        self.take_at_once = None  # break the cycle with its owner
         self.frames.close(status, text)
 
     def _deliver(self, payloads: list[bytes]) -> None:
@@ -503,6 +503,7 @@ class FrameStream:
             and not self._queue
             and reader is not None
             and not reader.done()
+            and self.take_at_once is not None
             and self.take_at_once(payloads[0])
         ):
             return

@@ -356,9 +356,7 @@ def methods_of(name: str, instance: Replicated) -> dict[Any, ObjectMethod]:
 class CallDecoder:
     """Decodes plain and exact calls of some methods. The type of a decoded call tells which."""
 
-    def __init__(
-        self, methods: Iterable[ObjectMethod], cluster_version: Callable[[], int] = lambda: NEWEST_VERSION
-    ) -> None:
+    def __init__(self, methods: Iterable[ObjectMethod], cluster_version: Callable[[], int]) -> None:
         self._cluster_version = cluster_version
         unique = dict.fromkeys(methods)
         native = tuple(call_type for each in unique if each.is_native for call_type in each.call_types)

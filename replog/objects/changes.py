@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple, Self, TypeVar
 
 import msgspec
 
+from replog.cluster_version import NEWEST_VERSION
 from replog.errors import ClientClosed, HistoryCompacted, IndexUnknown, QueryFailed, TryLater
 from replog.objects.binding import name_in_cluster
 from replog.objects.calls import CallDecoder, ObjectMethod, methods_of
@@ -252,7 +253,7 @@ class _Calls:
         self._methods = {
             call_type: method for each in objects for method in _commands_of(each) for call_type in method.call_types
         }
-        self._decode = CallDecoder(self._methods.values())
+        self._decode = CallDecoder(self._methods.values(), lambda: NEWEST_VERSION)
         self._query = query
         self._foreign: dict[Tag, tuple[CallReader | None, list[str] | None]] = {}
         """For each tag of another version: the method that reads it, and its parameter names."""

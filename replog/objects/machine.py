@@ -95,9 +95,9 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         """
         self.thread = 0
         """The ID of the thread that is applying commands; 0 for none."""
-        self.changed: Callable[[], None] = lambda: None
+        self.changed: Callable[[], None] | None = None
         """Called after commands were applied, or time has passed."""
-        self.announced: Callable[[], None] = lambda: None
+        self.announced: Callable[[], None] | None = None
         """Called after an announcement has been applied."""
         self._replog_on_reset: Callable[[str], None] | None = None
         """Called with the path of each added attribute whose value a new schema resets."""
@@ -209,7 +209,8 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
             raise
         finally:
             current.source = outer
-        self.changed()
+        if self.changed is not None:
+            self.changed()
         return results
 
     @contextmanager
@@ -377,8 +378,10 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
                 if install is not None and time and each.active.hosted.advances:
                     with suppress(Exception):  # it is rolled back, and the next `advance` reports it
                         self.__timers.advance_one(each.active.hosted, time, "first advance")
-        self.announced()
-        self.changed()
+        if self.announced is not None:
+            self.announced()
+        if self.changed is not None:
+            self.changed()
 
     def preview(
         self, announcements: Sequence[tuple[Index, bytes]], commands: Callable[[Index, Index | None], Iterable[bytes]]
@@ -447,7 +450,8 @@ class ObjectMachine(BuiltInStateMachine, ObjectHooks):
         if is_protected:
             self.__select_executor(runs_transactions=True)
         self.__effects.timer_index = 0
-        self.changed()
+        if self.changed is not None:
+            self.changed()
         if failure is not None:
             raise failure
 

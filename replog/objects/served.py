@@ -24,8 +24,8 @@ class ServedObjects(Protocol):
     hosted: dict[str, Hosted]
     own_hosted: list[Hosted]
     own_objects: list[Replicated]
-    changed: Callable[[], None]
-    announced: Callable[[], None]
+    changed: Callable[[], None] | None
+    announced: Callable[[], None] | None
     _replog_on_reset: Callable[[str], None] | None
 
     def is_announced(self, node: NodeId) -> bool: ...

@@ -93,7 +93,8 @@ class StateCodec:
         self.mistyped: tuple[str, ...] = ()
         """The attributes that held a mistyped value when the object was last encoded."""
         self._logged: set[str] = set()
-        self._version: Callable[[], int] = lambda: VERSION_4  # the initial state may have tags, but must fit
+        self._version: Callable[[], int] | None = None
+        """None while the initial state is checked, which may have tags but must fit."""
         self._allow_extensions(allowed=True)
         try:
             self._initial = self.encode(instance)
@@ -106,7 +107,7 @@ class StateCodec:
 
     @property
     def _rules(self) -> Rules:
-        return rules_of(self._version())
+        return rules_of(VERSION_4 if self._version is None else self._version())
 
     def _may_tag(self) -> bool:
         return self._rules.tags_values

@@ -21,7 +21,7 @@ def apply_each(
     time: Time,
     payloads: Sequence[bytes],
     *,
-    seconds: Callable[[], float] = lambda: 0.0,
+    seconds: Callable[[], float] | None = None,
     until: float = 0.0,
 ) -> list[bytes | CommandError]:
     """Call `apply` for each command until the clock `seconds` passes `until`.
@@ -35,7 +35,7 @@ def apply_each(
         except BaseException as error:  # noqa: BLE001 - any exception is the command's result
             reraise_if_interrupt(error)
             results.append(CommandError.of(error))
-        if index & 1 and seconds() > until:  # halves the number of clock reads
+        if index & 1 and seconds is not None and seconds() > until:  # halves the number of clock reads
             break
     return results
 

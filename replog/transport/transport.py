@@ -63,7 +63,7 @@ class PeerTransport:
         self.inbound = InboundConnections(
             self._local, on_connected=self._peer_connected, on_disconnected=self._forget, is_busy=self._is_busy
         )
-        self.on_pulse: Callable[[NodeId, Pulse], None] = lambda _node, _pulse: None
+        self.on_pulse: Callable[[NodeId, Pulse], None] | None = None
         self._stopping = Tasks()
         self._peer_lost: PeerLost | None = None
         self._peer_down: PeerDown | None = None
@@ -133,7 +133,8 @@ class PeerTransport:
         return self.inbound.partial_bytes()
 
     def _report_pulse(self, node: NodeId, pulse: Pulse) -> None:
-        self.on_pulse(node, pulse)
+        if self.on_pulse is not None:
+            self.on_pulse(node, pulse)
 
     def _is_arriving(self, node: NodeId) -> bool:
         return node in self.partial_bytes()

@@ -34,7 +34,7 @@ class Door(Listener):
         unary: Mapping[str, Answer] | None = None,
         streaming: Mapping[str, Converse] | None = None,
     ) -> None:
-        methods = GrpcMethods(unary or {}, streaming or {}, handle, message_bytes_max=32 * MIB)
+        methods = GrpcMethods(unary or {}, streaming or {}, handle, message_bytes_max=32 * MIB, refusal=lambda *_: "")
         super().__init__(
             handle=handle,
             upgrades=upgrades or {},

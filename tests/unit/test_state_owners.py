@@ -1,4 +1,4 @@
-"""In `replica` and `node`, each field is assigned by one module, and no wiring has a default."""
+"""No callback defaults to a placeholder. In `replica` and `node`, one module assigns each field."""
 
 import ast
 from pathlib import Path
@@ -42,14 +42,22 @@ def foreign_assignments(source, records=()):
     ]
 
 
+def is_placeholder(value):
+    """A lambda that returns a literal or a constant."""
+    if not isinstance(value, ast.Lambda):
+        return False
+    return isinstance(value.body, ast.Constant) or (result := ast.unparse(value.body)).isupper() or result == "math.inf"
+
+
 def placeholders(source):
-    """The fields that begin with a function which ignores its arguments and its object."""
-    return [
-        ast.unparse(each.target)
-        for each in ast.walk(ast.parse(source))
-        if isinstance(each, ast.AnnAssign) and isinstance(each.target, ast.Attribute)
-        if isinstance(each.value, ast.Lambda) and not any(map(is_self, ast.walk(each.value)))
-    ]
+    """The fields and parameters that begin with a placeholder."""
+    found = []
+    for each in ast.walk(ast.parse(source)):
+        if isinstance(each, ast.AnnAssign) and is_placeholder(each.value):
+            found.append(ast.unparse(each.target))
+        elif isinstance(each, ast.arguments):
+            found += map(ast.unparse, filter(is_placeholder, [*each.defaults, *each.kw_defaults]))
+    return found
 
 
 def sources(package):
@@ -63,9 +71,8 @@ def test_no_module_assigns_the_fields_of_another(package):
     assert {name: each for name, each in found.items() if each} == {}
 
 
-@pytest.mark.parametrize("package", ["replica", "node"])
-def test_no_part_has_a_callback_that_hides_missing_wiring(package):
-    found = {name: placeholders(source) for name, source in sources(package).items()}
+def test_no_part_has_a_callback_that_hides_missing_wiring():
+    found = {name: placeholders(source) for name, source in sources(".").items() if "lambda" in source}
 
     assert {name: each for name, each in found.items() if each} == {}
 
@@ -73,11 +80,11 @@ def test_no_part_has_a_callback_that_hides_missing_wiring(package):
 def test_the_checks_find_both_faults():
     source = """
 class Part:
-    def __init__(self, application):
+    def __init__(self, application, *, quota=lambda: math.inf):
         self.is_corrupt: Callable[[], bool] = lambda: False
         self.is_due = application.is_switch_due = False
         self._log.is_due = True
 """
 
     assert foreign_assignments(source) == ["application.is_switch_due", "self._log.is_due"]
-    assert placeholders(source) == ["self.is_corrupt"]
+    assert placeholders(source) == ["lambda: math.inf", "self.is_corrupt"]

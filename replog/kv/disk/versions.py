@@ -188,7 +188,8 @@ class DiskVersions(KeySpace):
             key = payload[PUT_HEAD_BYTES : PUT_HEAD_BYTES + size]
             if not size or len(key) != size:
                 break
-            if lease := self.append(key, payload, number):  # the key and lease suffice, which saves a read
+            lease = self.append(key, payload, number)  # the key and lease suffice, which saves a read
+            if lease and self.on_superseded is not None:
                 self.on_superseded((Version(key, b"", 0, 0, 0, None, lease),))
             revisions.append(number)
             if is_over():
@@ -204,7 +205,8 @@ class DiskVersions(KeySpace):
             if len(found) < len(puts):
                 yield
         for each, rows in zip(first_versions(puts, revision), found, strict=True):
-            if lease := self.append(each.key, each.put, revision, each.lease, None, rows):
+            lease = self.append(each.key, each.put, revision, each.lease, None, rows)
+            if lease and self.on_superseded is not None:
                 self.on_superseded((Version(each.key, b"", 0, 0, 0, None, lease),))
 
     def _newest_rows(self, key: bytes) -> _NewestRows:
@@ -217,7 +219,8 @@ class DiskVersions(KeySpace):
     def remove(self, revision: int, found: Sequence[Version]) -> None:
         for version in found:
             self.append(version.key, b"", revision)
-        self.on_superseded(found)
+        if self.on_superseded is not None:
+            self.on_superseded(found)
 
     def remove_in_steps(
         self, revision: int, steps: Iterable[list[Version]], has_single_mark: Callable[[int], bool]

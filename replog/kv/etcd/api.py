@@ -48,7 +48,7 @@ class EtcdApi(Backend):
         refuse_overrides(cls, ask="execute", has_room="fits_quota", tell_refused="audit_refusal")
 
     def __init__(
-        self, node: Node, options: EtcdOptions | None = None, *, on_single_read: Callable[[], None] = lambda: None
+        self, node: Node, options: EtcdOptions | None = None, *, on_single_read: Callable[[], None] | None = None
     ) -> None:
         """`on_single_read` is called when an unbatched read has started. It must not raise."""
         super().__init__(node, options if options is not None else EtcdOptions())

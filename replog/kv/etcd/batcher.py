@@ -56,7 +56,7 @@ those get their quorum round, while the second half is read.
 class RequestBatcher:
     """Handles `KV/Put` and `KV/Range` for one node, from gRPC and from the JSON gateway."""
 
-    def __init__(self, api: Backend, put: Rpc, read: Rpc, on_single_read: Callable[[], None]) -> None:
+    def __init__(self, api: Backend, put: Rpc, read: Rpc, on_single_read: Callable[[], None] | None) -> None:
         """`put` and `read` are the general methods, for requests that are not plain.
 
         `on_single_read` is called after each read that has started without waiting for a batch.
@@ -256,7 +256,8 @@ class RequestBatcher:
         if len(self._reading) == 1:  # the first call of a batch arranges for it to be sent
             if self._is_unbatched():
                 self._send_reads()
-                self._on_single_read()
+                if self._on_single_read is not None:
+                    self._on_single_read()
             else:
                 self._loop.call_soon(self._send_reads)
 

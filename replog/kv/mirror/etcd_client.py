@@ -57,7 +57,7 @@ class EtcdClient:
         *,
         user: tuple[str, str] | None = None,
         timeout: float = 10.0,
-        warn: Callable[[str], None] = lambda _: None,
+        warn: Callable[[str], None] | None = None,
     ) -> None:
         """Take ownership of `channels`. `warn` is told of endpoints with a rejected certificate.
 
@@ -150,7 +150,7 @@ class EtcdClient:
                 return await send(channel)
             except ConnectFailed as error:
                 failure = str(error)
-                if isinstance(error, CertificateRejected):
+                if isinstance(error, CertificateRejected) and self._warn is not None:
                     self._warn(failure)
             except Refused as error:
                 if _TOKEN_ENDED in error.text and self._token and loop.time() < deadline:

@@ -33,7 +33,7 @@ async def check_readable(source: EtcdClient) -> None:
         raise EtcdRefused(source.where, f"{error.text}; a copy needs the login of a user with the role root") from None
 
 
-async def copy_users(source: EtcdClient, target: EtcdClient, tell: Callable[[str], None] = lambda _: None) -> UserCopy:
+async def copy_users(source: EtcdClient, target: EtcdClient, tell: Callable[[str], None]) -> UserCopy:
     """Copy all users and roles to the target, with exactly the permissions of the source.
 
     If the source has auth enabled, the target gets it too, and `tell` is told how to log in there.

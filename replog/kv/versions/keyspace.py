@@ -116,7 +116,7 @@ class KeySpace(ABC):
         """The sum of the marks of all writes ever made."""
         self.size_bytes = 0
         """Invariant: `size_of` all versions that are not freed yet. It counts against the quota."""
-        self.on_superseded: Callable[[Iterable[Version]], None] = lambda _: None
+        self.on_superseded: Callable[[Iterable[Version]], None] | None = None
         """Detaches deleted or overwritten versions from their leases, except those of `put`."""
         self.counted: deque[Counted] = deque(maxlen=_COUNTED_MAX)
         """A cache for `replog.kv.versions.scans.count_at`."""

@@ -210,7 +210,7 @@ class MemoryVersions(KeySpace):
             revision += 1
             found = newest.get(key)
             if found is not None and found.version != 0:
-                if found.lease != 0:
+                if found.lease != 0 and self.on_superseded is not None:
                     self.on_superseded((found,))
                 key = found.key  # the same object, so the dict lookup needs no comparison
                 made = Version(key, payload, revision, found.created, found.version + 1, found)
@@ -247,7 +247,7 @@ class MemoryVersions(KeySpace):
         written = [each.put for each in made]
         self.size_bytes += VERSION_BYTES * len(written) + sum(map(len, written))
         self.mark(map(crc32, written, repeat(revision & MARK_MASK)))
-        if superseded:
+        if superseded and self.on_superseded is not None:
             self.on_superseded(superseded)
         return ()
 
@@ -288,7 +288,8 @@ class MemoryVersions(KeySpace):
         found = [*map(self.newest.__getitem__, keys)]
         deletions = [version.deletion(revision) for version in found]
         self.newest.update(zip(keys, deletions, strict=True))
-        self.on_superseded(found)
+        if self.on_superseded is not None:
+            self.on_superseded(found)
         return deletions
 
     def _settle(self, key: bytes) -> None:

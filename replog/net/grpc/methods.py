@@ -33,7 +33,7 @@ class GrpcMethods:
         otherwise: Handle,
         *,
         message_bytes_max: int,
-        refusal: Refusal = lambda _caller, _address, _path: "",
+        refusal: Refusal,
     ) -> None:
         """`otherwise` handles requests that are not gRPC."""
         self.unary = unary

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
+from replog.cluster_version import NEWEST_VERSION
 from replog.objects.calls import CallDecoder
 from replog.objects.hosted import Hosted
 
@@ -21,4 +22,4 @@ class MethodTable:
         """The object and the method for each class of decoded call."""
         methods = [method for _, method in self.by_call.values()]
         self.decode_command = CallDecoder((method for method in methods if method.kind == "command"), cluster_version)
-        self.decode_query = CallDecoder(method for method in methods if method.kind == "query")
+        self.decode_query = CallDecoder((each for each in methods if each.kind == "query"), lambda: NEWEST_VERSION)

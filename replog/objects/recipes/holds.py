@@ -96,7 +96,7 @@ class Holds:
         self._competitors.update(dict.fromkeys(users, self._attempts))
 
     def _remove(self, holder: Holder, runner: object) -> None:
-        holder.on_release = lambda: None  # it refers to the holder
+        holder.on_release = None  # it refers to the holder
         self._waiting.pop(holder, None)
         self._held.pop(holder, None)
         if self._by_runner.get(runner) is holder:

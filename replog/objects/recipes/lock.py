@@ -98,7 +98,8 @@ class Lock:
         try:
             lease = await holder.acquire((self._timeout if timeout is None else timeout) if blocking else 0)
         except BaseException as error:
-            holder.on_release()
+            if holder.on_release is not None:
+                holder.on_release()
             if isinstance(error, TimeoutError) and not blocking:
                 return None
             self._holds.gave_up(users)

@@ -239,7 +239,7 @@ class ClaimJudge:
             if is_news and is_witness and peer.committed > known:
                 self._identity.note_witness(peer)
             return None
-        if contact.may_fence and (fence := rule.fence(contact)) is not None:
+        if contact.may_fence and rule.fence is not None and (fence := rule.fence(contact)) is not None:
             self._identity.raise_fence(fence)
         return rule
 

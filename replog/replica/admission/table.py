@@ -203,7 +203,7 @@ class Rule(NamedTuple):
     name: str
     applies: Callable[[Contact], object]
     refusal: Callable[[Contact], FieldMismatch]
-    fence: Callable[[Contact], Fence | None] = lambda _meeting: None
+    fence: Callable[[Contact], Fence | None] | None = None
 
 
 # -- copies --------------------------------------------------------------------------------------

@@ -93,7 +93,7 @@ class LeaseKeeper(ABC):
         self.name = name
         self.lease: Lease | None = None
         """None while the lock is not held."""
-        self.on_release: Callable[[], None] = lambda: None
+        self.on_release: Callable[[], None] | None = None
         self._ttl = ttl
         self.description = description
         self._tasks: list[asyncio.Task[None]] = []
@@ -204,7 +204,8 @@ class LeaseKeeper(ABC):
 
     async def release(self) -> None:
         """Release the lock. If no node is reachable, it expires after its TTL."""
-        self.on_release()
+        if self.on_release is not None:
+            self.on_release()
         await shielded(self._release())
 
     async def _release(self) -> None:

@@ -90,7 +90,7 @@ class RemoteResult:
         """The owner has checked only the rows within `_coverage`, so no others may be fetched."""
         self._written_tables: set[str] = set()
         """The tables that the cursor's own connection has written to since the query began."""
-        self.repeat_under_lock: Callable[[], SQLReply | None] = lambda: None
+        self.repeat_under_lock: Callable[[], SQLReply | None] | None = None
         """Runs a statement of a transaction again, in its place among the transaction's steps."""
         self._seconds_left = channel.statement_ends_at - time.monotonic()
         """What remains of the statement's timeout. The time between two fetches does not count."""
@@ -195,7 +195,7 @@ class RemoteResult:
     def _run_again(self) -> SQLReply | None:
         """Return the first page of a result that may replace the lost one, or None."""
         if self._statement is None:
-            return self._if_equal(self.repeat_under_lock())
+            return self._if_equal(self.repeat_under_lock() if self.repeat_under_lock is not None else None)
         self._may_be_newer = self._may_be_newer and not self._may_see_own_writes(self._statement)
         channel, step = self._channel, SQLStep(StepKind.READ, self._statement)
         if found := self._open_owner():

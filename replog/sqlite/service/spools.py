@@ -5,7 +5,6 @@ So a client that reads slowly does not hold the node's memory.
 
 from __future__ import annotations
 
-import math
 import os
 import sqlite3
 import tempfile
@@ -58,7 +57,7 @@ class _Spool:
 class Spools:
     """Thread-safe. A spool is a sequence of replies, each after its length."""
 
-    def __init__(self, available_bytes: Callable[[], float] = lambda: math.inf) -> None:
+    def __init__(self, available_bytes: Callable[[], float] | None = None) -> None:
         self._available_bytes = available_bytes
         self._spools: dict[bytes, _Spool] = {}
         self._lock = RLock()
@@ -102,7 +101,7 @@ class Spools:
 
     def check_memory(self, size_bytes: int) -> None:
         """Raise `MemoryError` unless the node can pass on a value of this size."""
-        if ROW_COPIES * size_bytes > self._available_bytes():
+        if self._available_bytes is not None and ROW_COPIES * size_bytes > self._available_bytes():
             raise MemoryError
 
     def text_decoder(self) -> Callable[[bytes], str]:

@@ -177,7 +177,7 @@ async def test_users_and_roles_are_copied_without_their_passwords(source: Store,
         await source.call(f"Auth/{method}", request, pb.AuthResponse)
 
     for _ in range(2):  # the second time they are there already
-        users = await copy_users(source, target)
+        users = await copy_users(source, target, print)
 
     assert (users.users, users.roles, users.is_enabled) == (["ann"], ["reader"], False)
     ann = await target.call("Auth/UserGet", pb.AuthUserGetRequest(name="ann"), pb.AuthUserGetResponse)
@@ -210,7 +210,7 @@ async def test_a_second_copy_takes_back_rights_and_names_the_surplus_users(sourc
     for changes_of_rights in (before, after):
         for method, request in changes_of_rights:
             await target.call(f"Auth/{method}", request, pb.AuthResponse)
-        users = await copy_users(target, source)
+        users = await copy_users(target, source, print)
 
     bob = await source.call("Auth/UserGet", pb.AuthUserGetRequest(name="bob"), pb.AuthUserGetResponse)
     app = await source.call("Auth/RoleGet", pb.AuthRoleGetRequest(role="app"), pb.AuthRoleGetResponse)
@@ -252,7 +252,7 @@ async def test_no_right_is_copied_with_an_empty_key_which_etcd_refuses(target: S
         await target.call("Auth/RoleGrantPermission", grant, pb.AuthResponse)
     etcd = AsyncMock()
 
-    await copy_users(target, etcd)
+    await copy_users(target, etcd, print)
 
     granted = [call.args[1] for call in etcd.call.await_args_list if call.args[0] == "Auth/RoleGrantPermission"]
     assert [(each.name, each.perm.key, each.perm.range_end) for each in granted] == [("reader", b"\0", b"m")]
@@ -265,7 +265,7 @@ async def test_copied_users_log_in_when_they_have_new_passwords(source: Store, t
         await target.call("Auth/UserAdd", pb.AuthUserAddRequest(name=user, password="old"), pb.AuthResponse)
     await target.call("Auth/UserGrantRole", root, pb.AuthResponse)
 
-    await copy_users(target, source)
+    await copy_users(target, source, print)
     await source.check_logins()
 
 
@@ -307,7 +307,7 @@ async def test_a_copy_is_protected_while_it_follows(source: Store, target: Store
     protected, enough = asyncio.Event(), asyncio.Event()
 
     async def protect() -> None:
-        await copy_users(source, target)
+        await copy_users(source, target, print)
         protected.set()
 
     async with adopting(source, target) as copying:
@@ -457,7 +457,7 @@ async def test_a_copy_gives_up_its_own_role_last(source: Store, target: Store) -
 
     admin, root = (Store(source.address, source.channel, user=(user, "p")) for user in ("admin", "root"))
     async with admin, root:
-        await copy_users(target, admin)
+        await copy_users(target, admin, print)
         zoe = await root.call("Auth/UserGet", pb.AuthUserGetRequest(name="zoe"), pb.AuthUserGetResponse)
 
     assert not zoe.roles

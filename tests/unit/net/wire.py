@@ -180,6 +180,7 @@ class Site:
             {"/t.T/Talk": self.talk, "/t.T/Watch": self.watch},
             self.page,
             message_bytes_max=32 * MIB,
+            refusal=lambda *_: "",
         )
 
 
