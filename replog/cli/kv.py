@@ -6,10 +6,8 @@ import asyncio
 import base64
 import os
 import re
-import signal
 import sys
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from typing import Annotated, Final, TypeVar, cast, get_args
 
 import typer
@@ -17,6 +15,7 @@ import typer
 from replog.cli import values
 from replog.cli.exit_codes import NegativeAnswer
 from replog.cli.groups import Commands
+from replog.cli.locked_program import run_while_held
 from replog.cli.options import (
     ClusterOptions,
     Request,
@@ -44,7 +43,6 @@ from replog.kv.commands import (
 from replog.kv.errors import RevisionCompacted
 from replog.kv.lock import KeyValueLock
 from replog.server.state_machine import KEY_VALUE
-from replog.system import platform
 from replog.validation import parsing
 
 _T = TypeVar("_T")
@@ -80,8 +78,6 @@ Lease = Annotated[
 ]
 Texts = list[str]
 _NOTHING: Final[Texts] = []
-_GRACE_SHARE: Final = 0.05
-"""Delay before SIGKILL as a fraction of the TTL: half the time until a lost lock can be taken."""
 
 
 @app.command(short_help="Set KEY to VALUE and print the new revision.")
@@ -341,9 +337,9 @@ def lock(
     """Acquire the lock NAME, run the program that follows, and release the lock.
 
     Options must precede NAME. The program gets a fencing token in REPLOG_LOCK_TOKEN, which
-    increases with each holder. If the lock is lost, the program and its children receive SIGTERM,
-    then SIGKILL after 5% of --ttl. SIGTERM and SIGHUP are forwarded to the program. Exits with the
-    program's exit code.
+    increases with each holder. If the lock is lost or this command is killed, the program and its
+    children receive SIGTERM, then SIGKILL after 5% of --ttl. SIGTERM and SIGHUP are forwarded to
+    the program. Exits with the program's exit code.
     """
     command = context.args[1:] if context.args[:1] == ["--"] else context.args
     if not command:
@@ -353,63 +349,10 @@ def lock(
 
     async def run(client: KeyValueClient) -> int:
         async with KeyValueLock(client, os.fsencode(name), ttl=ttl) as held:
-            return await _run_program(command, held)
+            return await run_while_held(command, held)
 
     code = ask(cluster, run)
     raise typer.Exit(code if code >= 0 else 128 - code)  # 128 + signal number, as in shells
-
-
-async def _run_program(command: Texts, held: KeyValueLock) -> int:
-    """Run `command` and return its exit code. The process is reaped even on cancellation."""
-    process: asyncio.subprocess.Process | None = None
-    loop = asyncio.get_running_loop()
-
-    def send(number: int) -> None:
-        if process is None:  # it is being started
-            loop.call_soon(send, number)
-        elif process.returncode is None:
-            with suppress(ProcessLookupError):
-                process.send_signal(number)
-
-    # A signal that is ignored, as under nohup, stays ignored.
-    ignored = {number.name for number in signal.Signals if signal.getsignal(number) == signal.SIG_IGN}
-    platform.on_signals(loop, tuple(name for name in ("SIGTERM", "SIGHUP") if name not in ignored), send)
-    process = await asyncio.create_subprocess_exec(*command, env={**os.environ, "REPLOG_LOCK_TOKEN": str(held.token)})
-    try:
-        return await process.wait()
-    except asyncio.CancelledError:
-        if not held.is_lost:  # after Ctrl-C there is no deadline, but losing the lock cancels this wait too
-            send(signal.SIGTERM)
-            await process.wait()
-        raise
-    finally:
-        if held.is_lost and process.returncode is None:
-            await _end_with_descendants(process.pid, held.ttl * _GRACE_SHARE)
-        send(platform.KILL)
-        await process.wait()
-
-
-async def _end_with_descendants(pid: int, grace_seconds: float) -> None:
-    """A script's present command would otherwise continue beside the lock's next holder.
-
-    A process group of its own would cost the program its terminal.
-    """
-    running = {pid}
-
-    def signal_all(number: int) -> None:
-        running.update([child for each in running for child in platform.descendants(each)])
-        for each in running:
-            with suppress(OSError):  # it has ended, or belongs to another user
-                os.kill(each, number)
-
-    signal_all(signal.SIGTERM)
-    try:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(grace_seconds):
-                while running := {*filter(platform.process_exists, running)}:  # noqa: ASYNC110 - they are no children
-                    await asyncio.sleep(0.01)
-    finally:
-        signal_all(platform.KILL)
 
 
 # -- leases --------------------------------------------------------------------------------------

@@ -63,3 +63,12 @@ async def test_the_children_of_a_script_end_when_the_lock_is_lost(child_trap: st
         await api.execute(Revoke(lease))
 
     assert process.returncode
+
+
+@pytest.mark.parametrize("trap", ["'' TERM", "- TERM"])
+async def test_the_program_and_its_children_end_when_replog_is_killed(trap: str) -> None:
+    async with holding(trap, ttl=2, rest="(echo; cat; true); true") as (process, _):
+        await asyncio.sleep(0.5)  # `sh` can print before replog has learned its id
+        process.kill()
+
+    assert process.returncode == -signal.SIGKILL
