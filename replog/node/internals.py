@@ -34,3 +34,8 @@ def report_trouble(node: Node, kind: Kind, text: str) -> None:
     """Show `text` among the node's warnings. An empty text withdraws the warning."""
     assert node._host is not None, "the node has started"
     node._host.troubles.reported[kind] = text
+
+
+def has_left_backup_incomplete(node: Node) -> bool:
+    """Whether the node has stopped without a successor, and could not upload its last writes."""
+    return node._shipper is not None and node._shipper.has_left_writes

@@ -42,7 +42,7 @@ from replog.kv.store import KeyValueStore
 from replog.net.certificates import Certificates
 from replog.net.scheduling import loop_factory
 from replog.node.endpoints import check_host
-from replog.node.internals import endpoints_of, group_of
+from replog.node.internals import endpoints_of, group_of, has_left_backup_incomplete
 from replog.node.node import Node
 from replog.server import event_loop
 from replog.server.audit_file import audit_to
@@ -241,7 +241,7 @@ async def _serve(configuration: Configuration, make: MakeNode, control: Control 
         print_error(node.failure)
         return EXIT_FAILED
     logger.info("%s: stopped", configuration.node.node_id)
-    return 0
+    return EXIT_FAILED if has_left_backup_incomplete(node) else 0
 
 
 def _explain_empty(node: NodeConfig) -> None:

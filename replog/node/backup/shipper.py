@@ -85,6 +85,8 @@ class Shipper:
         self._tenure: _Tenure | None = None
         self._last_tenure: _Tenure | None = None
         """It outlasts the role, so that the final upload knows where the store ends."""
+        self.has_left_writes = False
+        """The node has stopped with writes that the store may lack, and no leader took over."""
         self._check_error = ""
         self._unreachable_since = math.inf
         """When the first unsuccessful check began. The next tenure's age counts from it."""
@@ -141,6 +143,7 @@ class Shipper:
                         node,
                     )
         except (ReplogError, OSError) as error:
+            self.has_left_writes = not has_successor
             logger.warning(
                 "%s: the backup may lack writes up to index %d: %s; %s",
                 node,
